@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import math
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Generator, Sequence
 from dataclasses import dataclass
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -14,6 +15,8 @@ import click
 from ringcast.errors import ConfigError
 
 from ...discovery.address import split_address
+from ...discovery.sources.dns import Dns
+from ...discovery.sources.source import Seeds, Source
 from ...security.material import Certificates
 from ...security.trust import Trust
 from ..logs.printable import as_json, on_lines
@@ -51,11 +54,9 @@ class QueryOptions:
         Raises:
             UsageError: If the secret or a certificate is unusable.
         """
-        try:
+        with raised_as(click.UsageError, ConfigError):
             set_up_logs()
             return Trust.found(self.secret, self.cluster, tls=self.tls, unique=unique)
-        except ConfigError as error:
-            raise click.UsageError(str(error)) from None
 
     def inquiry(self) -> Inquiry:
         """Return an `Inquiry` for the selected cluster."""
@@ -121,6 +122,21 @@ def certificates(ca: str | None, cert: str | None, key: str | None) -> Certifica
     return None
 
 
+@contextlib.contextmanager
+def raised_as(shown: type[click.ClickException], *errors: type[Exception]) -> Generator[None]:
+    """Turn these errors into one that click prints without a traceback. A `UsageError` exits with 2, others with 1."""
+    try:
+        yield
+    except errors as error:
+        raise shown(str(error)) from None
+
+
+def named_sources(seeds: Sequence[str], dns: str | None) -> list[Source]:
+    """Return the sources of discovery that ``--seed`` and ``--dns`` name."""
+    sources: list[Source] = [Seeds(seeds)] if seeds else []
+    return sources if dns is None else [*sources, Dns(*split_address(dns))]
+
+
 def run(inquiry: Coroutine[Any, Any, R]) -> R:
     """Run a cluster query on a new event loop and return its result.
 
@@ -142,11 +158,9 @@ def checked_address(
     context: click.Context, option: click.Parameter, value: str | tuple[str, ...] | None
 ) -> str | tuple[str, ...] | None:
     """Validate one or several ``HOST:PORT`` values (a click callback)."""
-    try:
+    with raised_as(click.BadParameter, ValueError):
         for address in (value,) if isinstance(value, str) else value or ():
             split_address(address)
-    except ValueError as error:
-        raise click.BadParameter(str(error), context, option) from None
     return value
 
 
@@ -155,20 +169,30 @@ def _tls(name: str, what: str) -> Option:
     return click.option(f"--tls-{name}", metavar="FILE", envvar=variable, show_envvar=True, help=what)
 
 
+def cluster_option(what: str, default: str | None = "default") -> Option:
+    """Return ``--cluster`` with this help text."""
+    return click.option(
+        "--cluster", envvar="RINGCAST_CLUSTER", show_envvar=True, default=default, show_default=True, help=what
+    )
+
+
+def http_token_option(what: str) -> Option:
+    """Return ``--http-token`` with this help text."""
+    return click.option("--http-token", metavar="FILE", envvar="RINGCAST_HTTP_TOKEN_FILE", show_envvar=True, help=what)
+
+
+def wait_option(what: str) -> Option:
+    """Return ``--wait`` with this help text."""
+    return click.option("--wait", type=click.FloatRange(min=0), default=60.0, show_default=True, help=what)
+
+
 NODE: Option = click.option(
     "--node",
     metavar="HOST:PORT",
     callback=checked_address,
     help="Connect through this node.  [default: discover a node on this machine]",
 )
-CLUSTER: Option = click.option(
-    "--cluster",
-    envvar="RINGCAST_CLUSTER",
-    show_envvar=True,
-    default="default",
-    show_default=True,
-    help="Name of the cluster.",
-)
+CLUSTER = cluster_option("Name of the cluster.")
 SECRET: Option = click.option(
     "--secret",
     metavar="FILE",

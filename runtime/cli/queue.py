@@ -12,8 +12,8 @@ import click
 from ...actors.shared import checked_name
 from ...security.audit import operator
 from ..reports.wording import counted
-from .inquiry import Answer, NoAnswerError, unanswered
-from .options import QueryOptions, print_json, query_options, run
+from .inquiry import Answer, answered, unanswered
+from .options import QueryOptions, print_json, query_options, raised_as, run
 from .tables import print_line, print_unanswered, show
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -31,10 +31,8 @@ def queue() -> None:
 
 
 def _checked_name(context: click.Context, option: click.Parameter, name: str) -> str:
-    try:
+    with raised_as(click.BadParameter, ValueError):
         return checked_name("queue", name)
-    except ValueError as error:
-        raise click.BadParameter(str(error), context, option) from None
 
 
 def _one_queue(command: F) -> F:
@@ -78,12 +76,7 @@ def list_queues(options: QueryOptions) -> None:
     Exits with code 1 if a node does not answer, because its queues are then missing.
     """
     replies = run(options.inquiry().everywhere("queues"))
-    rows = [
-        row | {"node": member["id"]}
-        for member, answer in replies
-        if not isinstance(answer, NoAnswerError)
-        for row in answer["queues"]
-    ]
+    rows = [row | {"node": member["id"]} for member, answer in answered(replies) for row in answer["queues"]]
     rows.sort(key=lambda row: (row["name"], not row["durable"]))
     silent = unanswered(replies)
     if options.as_json:

@@ -27,8 +27,6 @@ from ...security.private import write_private
 from ...security.secret import Key, Secret, new_key
 from .inquiry import Answer, NoAnswerError
 
-__all__ = ["Behind", "Step", "behind", "changed", "newest", "next_step", "replace_secret"]
-
 
 class Step(enum.Enum):
     """A step of a key rotation."""
@@ -77,14 +75,10 @@ def behind(secret: Secret, replies: Iterable[tuple[Mapping[str, Any], Answer | N
 
     Args:
         secret: The current content of the secret file.
-        told: Each member with its answer to ``status``.
+        replies: Each member with its answer to ``status``.
     """
-    found: list[Behind] = []
-    for member, answer in replies:
-        reason = _reason(secret, answer)
-        if reason is not None:
-            found.append(Behind(member["id"], member["address"], reason))
-    return found
+    reasons = ((member, _reason(secret, answer)) for member, answer in replies)
+    return [Behind(member["id"], member["address"], reason) for member, reason in reasons if reason is not None]
 
 
 def _reason(secret: Secret, answer: Answer | NoAnswerError) -> str | None:

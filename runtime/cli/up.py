@@ -31,8 +31,6 @@ from ringcast.errors import ConfigError, RingcastError
 from ...actors.props import props
 from ...actors.supervisor import Supervisor
 from ...discovery.address import ListenOn, join_address, split_address
-from ...discovery.sources.dns import Dns
-from ...discovery.sources.source import Seeds, Source
 from ...security.redaction import shown_address
 from ...security.secret import take_secret
 from ...security.secret_passing import secret_file
@@ -40,20 +38,26 @@ from ..logs.setup import set_up_logs
 from ..node.config_variable import VARIABLE, config_from_environment
 from ..node.node import Node
 from ..run import run
-from .options import CONFIG, SECRET, TLS_CA, TLS_CERT, TLS_KEY, Option, certificates
+from .options import (
+    CONFIG,
+    SECRET,
+    TLS_CA,
+    TLS_CERT,
+    TLS_KEY,
+    certificates,
+    cluster_option,
+    http_token_option,
+    named_sources,
+    raised_as,
+)
 from .systemd import Systemd
 from .workers import READY, Workers
 
 STOPPING = (signal.SIGTERM, signal.SIGINT)
 
-HTTP_TOKEN: Option = click.option(
-    "--http-token",
-    metavar="FILE",
-    envvar="RINGCAST_HTTP_TOKEN_FILE",
-    show_envvar=True,
-    help="File with the token that the dashboard asks for. Beyond the loopback, the dashboard is off without one.",
+HTTP_TOKEN = http_token_option(
+    "File with the token that the dashboard asks for. Beyond the loopback, the dashboard is off without one."
 )
-
 NamedSupervisor = tuple[type[Supervisor], str | None]
 
 
@@ -87,11 +91,12 @@ class Up:
             ConfigError: If an option is invalid.
         """
         pairs = [label.partition("=") for label in self.labels]
+        sources = named_sources(self.seeds, self.dns)
         return Node(
             cluster=self.cluster,
             listen=self.listen,
             advertise=self.advertise,
-            discovery=self._discovery(),
+            discovery=sources if sources or self.alone else None,
             secret=self.secret,
             tls=certificates(self.tls_ca, self.tls_cert, self.tls_key),
             labels={name: value for name, _, value in pairs} if pairs else None,
@@ -152,52 +157,29 @@ class Up:
         }
         return [name for name, is_overruled in differs.items() if is_overruled]
 
-    def _discovery(self) -> list[Source] | None:
-        sources: list[Source] = []
-        if self.seeds:
-            sources.append(Seeds(self.seeds))
-        if self.dns is not None:
-            name, _, port = self.dns.rpartition(":")
-            sources.append(Dns(name, int(port)))
-        return sources if sources or self.alone else None
-
     def arguments(self) -> list[str]:
         """Return command-line arguments that reproduce these options."""
-        given = {
-            "--cluster": self.cluster,
-            "--listen": self.listen,
-            "--advertise": self.advertise,
-            "--secret": self.secret,
-            "--tls-ca": self.tls_ca,
-            "--tls-cert": self.tls_cert,
-            "--tls-key": self.tls_key,
-            "--dns": self.dns,
-            "--http": self.http,
-            "--http-token": self.http_token,
-            "--node": self.application,
-        }
-        options = [f"{name}={value}" for name, value in given.items() if value is not None]
-        options += [f"--seed={seed}" for seed in self.seeds]
-        options += [f"--label={label}" for label in self.labels]
-        options += [f"--supervise={supervisor}" for supervisor in self.supervise]
-        options += [f"--config={setting}" for setting in self.config]
-        options += ["--alone"] * self.alone + ["--json"] * self.as_json
-        return [*options, "--", *self.modules]
+        words: list[str] = []
+        for option in (one for one in up.params if isinstance(one, click.Option)):
+            value = getattr(self, option.name or "", None)  # --workers and --lifeline are not among these
+            if option.is_flag:
+                words += [option.opts[-1]] if value else []
+            elif value is not None:
+                words += [f"{option.opts[-1]}={one}" for one in (value if option.multiple else [value])]
+        return [*words, "--", *self.modules]
 
 
 def _listen(context: click.Context, option: click.Parameter, value: str | None) -> str | None:
-    try:
-        if value is not None:
+    if value is not None:
+        with raised_as(click.BadParameter, ConfigError):
             ListenOn.parse(value)
-    except ConfigError as error:
-        raise click.BadParameter(str(error), context, option) from None
     return value
 
 
 def _labels(context: click.Context, option: click.Parameter, value: tuple[str, ...]) -> tuple[str, ...]:
     for label in value:
         if label.find("=") < 1:
-            raise click.BadParameter(f"{label!r} is not of the form name=value", context, option)
+            raise click.BadParameter(f"{label!r} is not of the form name=value")
     return value
 
 
@@ -212,9 +194,7 @@ def _dns(context: click.Context, option: click.Parameter, value: str | None) -> 
     try:
         return None if value is None else join_address(*split_address(value))
     except ValueError:
-        raise click.BadParameter(
-            f"{shown_address(value or '')!r} is not of the form name:port", context, option
-        ) from None
+        raise click.BadParameter(f"{shown_address(value or '')!r} is not of the form name:port") from None
 
 
 @click.command()
@@ -227,12 +207,7 @@ def _dns(context: click.Context, option: click.Parameter, value: str | None) -> 
     "code leaves open.",
 )
 @CONFIG
-@click.option(
-    "--cluster",
-    envvar="RINGCAST_CLUSTER",
-    show_envvar=True,
-    help="Name of the cluster to join or form.  [default: default]",
-)
+@cluster_option("Name of the cluster to join or form.  [default: default]", default=None)
 @click.option(
     "--listen",
     metavar="HOST:PORT",
@@ -300,7 +275,7 @@ def up(workers: int | None, lifeline: bool, **options: object) -> None:
     settings = Up(**options)  # type: ignore[arg-type]  # click has read them as declared above
     if settings.alone and (settings.seeds or settings.dns):
         raise click.UsageError("--alone disables discovery and cannot be combined with --seed or --dns")
-    try:
+    with raised_as(click.UsageError, ConfigError):
         set_up_logs(whole_process=True)
         if workers is not None:
             sys.exit(_supervise(settings, workers))
@@ -308,12 +283,8 @@ def up(workers: int | None, lifeline: bool, **options: object) -> None:
         node = _node(settings)
         import_modules(settings.modules)
         supervisors = [_import_supervisor(given) for given in settings.supervise]
-    except ConfigError as error:
-        raise click.UsageError(str(error)) from None
-    try:
+    with raised_as(click.ClickException, RingcastError):
         stop_requested = run(serve(node, settings, stdin, supervisors))
-    except RingcastError as error:
-        raise click.ClickException(str(error)) from None
     if not stop_requested:
         raise click.ClickException("the node has stopped by itself; the log says why")
 
@@ -431,8 +402,7 @@ async def serve(
         on_end(lifeline, stop_requested.set)
     stopping = asyncio.create_task(stop_requested.wait())
     starting = asyncio.create_task(_start(node, supervisors))
-    ending: asyncio.Task[None] | None = None
-    notifying: asyncio.Task[None] | None = None
+    watching: list[asyncio.Task[object]] = [stopping]
     try:
         await asyncio.wait({starting, stopping}, return_when=asyncio.FIRST_COMPLETED)
         if not starting.done():
@@ -442,7 +412,7 @@ async def serve(
             return True
         await starting
         ending = asyncio.create_task(_end_of(node))
-        notifying = asyncio.create_task(systemd.follow(node))
+        watching += [ending, asyncio.create_task(systemd.follow(node))]
         _print_ready(node, settings)
         if lifeline is not None:
             with contextlib.suppress(OSError):  # the supervisor has exited, which `on_end` handles
@@ -452,9 +422,8 @@ async def serve(
         await node.leave()
         return stop_requested.is_set() or node.was_drained
     finally:
-        for task in (stopping, ending, notifying):
-            if task is not None:
-                task.cancel()
+        for task in watching:
+            task.cancel()
         if lifeline is not None:
             asyncio.get_running_loop().remove_reader(lifeline)
             lifeline.close()
