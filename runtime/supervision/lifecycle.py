@@ -18,16 +18,10 @@ from .watched_side import WatchedSide
 from .watcher_side import WatcherSide
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from ...actors.placement import Placement
-    from ...actors.props import Props
-    from ...actors.ref import ActorRef
-    from ...actors.supervision import Restart, Strategy
+    from ...actors.supervision import Strategy
     from ..activation.cell import Cell
     from ..activation.envelope import Envelope
     from ..activation.host import Host
-    from ..activation.mailbox import Mailbox
     from ..routing.node_calls import NodeCalls
     from ..routing.router import Router
 
@@ -51,7 +45,7 @@ class Lifecycle:
         self.locator = Locator(host, router, self.registry)
         self.lost_trees = LostTrees(host, self.registry)
         self.notes = RowNotes(host, self.registry)
-        self.supervisors = SupervisorSide(host, system, self, root, host.rng, patience)
+        self.supervisors = SupervisorSide(host, system, self, root, host.rng)
         self.spawner = self.registry.starts.starter = Spawner(host, router, system, self)
         self.stops = RecentStops(host, system)
         self.watchers = WatcherSide(host, system, self)
@@ -59,15 +53,21 @@ class Lifecycle:
         self.watched = WatchedSide(host, system, self)
         self.handover = WatchHandover(host, system, self)
 
-    async def spawn(
-        self, props: Props[Any], name: str | None, restart: Restart, on: Placement | None, parent: Cell | None
-    ) -> ActorRef:
-        """Start an actor as a child of `parent`, or return the running actor of that name."""
-        return await self.spawner.spawn(props, name, restart, on, parent)
-
-    async def supervise(self, cls: type[Any], name: str | None) -> ActorRef:
-        """Start a supervisor under the root, or return the running one of that name."""
-        return await self.spawner.supervise(cls, name)
+        # What the host asks of a single part goes straight to that part; see `activation.interfaces.Lifecycle`.
+        self.spawn = self.spawner.spawn
+        self.supervise = self.spawner.supervise
+        self.declare = self.spawner.declare
+        self.released = self.spawner.released
+        self.refuse_spawns = self.spawner.refuse_spawns
+        self.has_successors = self.spawner.has_successors
+        self.started = self.supervisors.started
+        self.is_down = self.supervisors.is_down
+        self.close = self.supervisors.close
+        self.abandon_children = self.supervisors.abandon_children
+        self.stops_with_its_parent = self.supervisors.stops_with_its_parent
+        self.watch = self.watchers.watch
+        self.watch_for = self.watchers.watch_for
+        self.repeat_notice = self.watchers.repeat_notice
 
     async def stop(self, ref: Any, by: Cell | None = None) -> None:
         """Stop an actor permanently. If `by` is its parent, the parent leaves it out at later starts."""
@@ -77,53 +77,15 @@ class Lifecycle:
             leave_out(by, ref)  # a child that never started has not reported its end
             await self.notes.write(require_spawn_state(by))
 
-    async def watch(self, ref: ActorRef, notice: Callable[[str], None]) -> Callable[[], None]:
-        """Call `notice` with the reason when an actor ends; return a function that cancels the watch."""
-        return await self.watchers.watch(ref, notice)
-
-    async def watch_for(self, cell: Cell, ref: Any) -> None:
-        """Call the `on_terminated` of `cell` when the actor of `ref` ends."""
-        await self.watchers.watch_for(cell, ref)
-
-    async def declare(self, cell: Cell, actor: Any) -> None:
-        """Start the children that a supervisor declares."""
-        await self.spawner.declare(cell, actor)
-
     def adopt_children(self, cell: Cell) -> None:
         """Begin to take over the running children of an earlier activation of this actor."""
         children = children_of(cell)
         if children is not None and children.is_listening:
             self._host.background(self.supervisors.start_children(cell, children))
 
-    def started(self, cell: Cell) -> None:
-        """Report to its supervisor that a spawned actor is up."""
-        self.supervisors.started(cell)
-
-    def is_down(self, cell: Cell, event: str, why: str) -> None:
-        """Report to its supervisor that a spawned actor has failed, ended or halted."""
-        self.supervisors.is_down(cell, event, why)
-
-    async def close(self, cell: Cell, reason: str) -> None:
-        """Stop the children of an activation that ends, unless they are kept for its next start."""
-        await self.supervisors.close(cell, reason)
-
-    def abandon_children(self, cell: Cell) -> None:
-        """Forget the children of a fenced activation. Local ones are fenced too; others see that this node is lost."""
-        if (children := children_of(cell)) is not None:
-            cell.children = None
-            self.supervisors.abandon(cell, children)
-
-    def stops_with_its_parent(self, cell: Cell) -> bool:
-        """Return whether an actor on this node is the parent of `cell`, and will stop it."""
-        return self.supervisors.stops_with_its_parent(cell)
-
     def is_notice(self, envelope: Envelope) -> bool:
         """Return whether a message is a call of `on_terminated`, which moves with its watch and is not forwarded."""
-        return self.watchers.is_notice(envelope)
-
-    def repeat_notice(self, cell: Mailbox, envelope: Envelope) -> bool:
-        """Deliver a notice again that has left the mailbox without a turn. Return False if its watch has ended."""
-        return self.watchers.repeat_notice(cell, envelope)
+        return envelope[0].name == "on_terminated"
 
     def seek(self, cell: Cell, envelope: Envelope) -> None:
         """Forward a message to the node on which the spawned actor of `cell` continues."""
@@ -134,15 +96,3 @@ class Lifecycle:
         if cell.spawn_state is None:
             self.watched.released(cell.kind.name, cell.key, reason)
         self.watchers.released(cell, reason)
-
-    def released(self, cell: Cell, reason: str) -> None:
-        """Report to the registry and to watchers that a spawned actor has left this node."""
-        self.spawner.released(cell, reason)
-
-    def refuse_spawns(self) -> None:
-        """Fail the pending spawns that cannot complete because this node is leaving."""
-        self.spawner.refuse_spawns()
-
-    def has_successors(self) -> bool:
-        """Return whether another member can take over this node's actors."""
-        return self.spawner.has_successors()

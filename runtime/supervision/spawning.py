@@ -73,6 +73,7 @@ class Spawner:
         self._host = host
         self._lifecycle = lifecycle
         self._registry = lifecycle.registry
+        self.locate = lifecycle.registry.locate
         self._router = router
         self._system = system
         self._local_arguments: dict[str, tuple[tuple[Any, ...], dict[str, Any]]] = {}
@@ -179,15 +180,15 @@ class Spawner:
             )
         return await self.spawn(props(cls), cls.__name__ if name is None else name, PERMANENT, None, None)
 
-    async def declare(self, parent: Cell, supervisor: Supervisor) -> None:
+    async def declare(self, cell: Cell, actor: Supervisor) -> None:
         """Start a supervisor's declared children in order, both kept and new ones."""
-        children = self._lifecycle.supervisors.ensure_children(parent)
-        spawn_state, names = spawn_state_of(parent), set[str]()
+        children = self._lifecycle.supervisors.ensure_children(cell)
+        spawn_state, names = spawn_state_of(cell), set[str]()
         groups: list[deque[ChildSpec]] = [deque()]
         declared: list[tuple[ActorRef, Restart]] = []
 
         def collect() -> Job:
-            for spec in specs_of(supervisor, names):
+            for spec in specs_of(actor, names):
                 if isinstance(spec.on or actor_type(spec.props.cls).options.placement, LeastLoaded | Near):
                     groups.extend((deque([spec]), deque()))  # its placement may depend on its earlier siblings
                 else:
@@ -197,9 +198,9 @@ class Spawner:
         async def create(spec: ChildSpec) -> None:
             if spawn_state is None or not spawn_state.is_removed(spec.name):
                 kind = self._host.kinds.of(actor_type(spec.props.cls))
-                index, ref = len(declared), self._ref(kind, _key_of(parent, spec.name), self._host.node_id)
+                index, ref = len(declared), self._ref(kind, _key_of(cell, spec.name), self._host.node_id)
                 declared.append((ref, spec.restart))
-                declared[index] = await self._declared(parent, spec, ref), spec.restart
+                declared[index] = await self._declared(cell, spec, ref), spec.restart
 
         if spawn_state is not None:
             spawn_state.is_declaring = True
@@ -209,7 +210,7 @@ class Spawner:
                 spawn_state.declared = names
             for group in consume(groups):
                 await _for_each(group, create)
-            await self._lifecycle.supervisors.start_children(parent, children, consume(declared))
+            await self._lifecycle.supervisors.start_children(cell, children, consume(declared))
         finally:
             if spawn_state is not None:
                 spawn_state.is_declaring = False
@@ -398,14 +399,6 @@ class Spawner:
                     raise
                 await self._host.wait_for_view(LEAVE_DELAY if is_member and not how else RETRY_DELAY)
             last = where
-
-    async def locate(self, ref: ActorRef, *, afresh: bool = False) -> str:
-        """Return the id of the member where an actor runs or would be activated. `afresh` bypasses the cache.
-
-        Raises:
-            Unreachable: If the actor has ended or no member hosts it.
-        """
-        return await self._registry.locate(ref, afresh=afresh)
 
     async def locate_relative(self, ref: ActorRef, *, afresh: bool = False) -> str:
         """Locate a child or a supervisor. Raise `NodeStopped` if it waits for a host while all members are leaving."""

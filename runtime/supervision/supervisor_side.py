@@ -63,9 +63,7 @@ class TooManyRestarts(Exception):
 class SupervisorSide:
     """Executes the decisions of the supervisors on one node."""
 
-    def __init__(
-        self, host: Host, system: NodeCalls, lifecycle: Lifecycle, root: Strategy, rng: random.Random, patience: float
-    ) -> None:
+    def __init__(self, host: Host, system: NodeCalls, lifecycle: Lifecycle, root: Strategy, rng: random.Random) -> None:
         """Create this node's root and install the request handlers.
 
         Args:
@@ -74,18 +72,16 @@ class SupervisorSide:
             lifecycle: Holds the other parts of supervision.
             root: The strategy for actors that have no parent.
             rng: The source of backoff jitter.
-            patience: Seconds that a running turn, and `on_stop`, may take once a supervisor stops an actor.
         """
         self._host = host
         self._lifecycle = lifecycle
         self._registry = lifecycle.registry
         self._system = system
         self._rng = rng
-        self.patience = patience
         self._root_strategy = root
         self.root = Children(root, rng, is_root=True)
         self._closing: dict[Children, tuple[asyncio.Future[None], str]] = {}
-        self._child_side = ChildSide(host, system, lifecycle, patience)
+        self._child_side = ChildSide(host, system, lifecycle, lifecycle.patience)
         self._runs: set[Identity] = set()
         """The members of the last view."""
         self._ups: dict[ActorRef, list[Cell]] = {}
@@ -478,38 +474,44 @@ class SupervisorSide:
         elif is_started():
             self.away(parent, child)
 
-    async def close(self, parent: Cell, reason: str) -> None:
+    async def close(self, cell: Cell, reason: str) -> None:
         """Stop an actor's children in reverse start order, because its activation is ending.
 
         The children of a `Supervisor` that may restart keep their cells and stay down.
         """
-        children = children_of(parent)
+        children = children_of(cell)
         if children is None:
             return
         is_kept = (
-            parent.spawn_state is not None
-            and not parent.spawn_state.is_over
+            cell.spawn_state is not None
+            and not cell.spawn_state.is_over
             and reason in RESTARTABLE_REASONS
-            and issubclass(parent.kind.actor.cls, Supervisor)
+            and issubclass(cell.kind.actor.cls, Supervisor)
         )
         closed = self._host.loop.create_future()
         self._closing[children] = closed, reason if reason in _WITH_THE_NODE else "stopped"
         try:
-            self.execute(parent, children, children.close(is_final=not is_kept))
+            self.execute(cell, children, children.close(is_final=not is_kept))
             await closed
         finally:
             del self._closing[children]
         if not is_kept:
-            parent.children = None
+            cell.children = None
 
-    def abandon(self, parent: Cell, children: Children) -> None:
-        """Give no more orders to the children of a fenced actor, and free their records in slices."""
+    def abandon_children(self, cell: Cell) -> None:
+        """Give no more orders to the children of a fenced actor, and free their records in slices.
+
+        Local ones are fenced too; others see that this node is lost.
+        """
+        if (children := children_of(cell)) is None:
+            return
 
         def forget() -> Job:
             for _ in steps:
                 yield CHECK
-            self.execute(parent, children, [Closed()])
+            self.execute(cell, children, [Closed()])
 
+        cell.children = None
         steps = children.abandon()
         self._host.run_in_slices(forget())
 

@@ -191,7 +191,7 @@ class WatchHandover:
         while reason is not None or self._kept.get(record.id) == record:
             owner = kinds.owner_or_none(kinds.named(record.watcher[0]), record.watcher[1])
             try:
-                if owner is not None and not await self._lifecycle.watchers.may_watch(owner):
+                if owner is not None and not await self._registry.hosts.is_unrestricted(owner):
                     owner = self._host.node_id
                 if owner is not None and await self._system.call(owner, "rewatch", *parts):
                     return

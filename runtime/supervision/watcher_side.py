@@ -362,11 +362,6 @@ class WatcherSide:
         if len(self._notified) > NOTIFIED_MAX:
             del self._notified[next(iter(self._notified))]
 
-    @staticmethod
-    def is_notice(envelope: Envelope) -> bool:
-        """Return whether a message is a call of `on_terminated`, which moves with its watch."""
-        return envelope[0].name == "on_terminated"
-
     # ---- watchers that end or move ---------------------------------------------------------------
 
     def released(self, cell: Cell, reason: str) -> None:
@@ -519,14 +514,6 @@ class WatcherSide:
     def _owner(self, actor: Target) -> str | None:
         return self._host.kinds.owner_or_none(self._host.kinds.named(actor[0]), actor[1])
 
-    async def may_watch(self, node: str) -> bool:
-        """Return whether a watch can be handed to a member. A limited node may not watch.
-
-        Raises:
-            CallError: If the member has not presented its certificate yet and does not reply.
-        """
-        return await self._registry.hosts.is_unrestricted(node)
-
     def _hand_over(self, number: int, watch: Watch) -> None:
         watch.is_handed = True
         self._start_handing(self._hand(number, watch))
@@ -547,7 +534,7 @@ class WatcherSide:
             try:
                 if (
                     owner is not None
-                    and (reason is not None or await self.may_watch(owner))
+                    and (reason is not None or await self._registry.hosts.is_unrestricted(owner))
                     and await self._system.call(owner, "rewatch", *parts, reason)
                 ):
                     if watch.reason == reason and not self._is_owned(watch):  # it may have been handed back
@@ -588,7 +575,7 @@ class WatcherSide:
             return True
         if reason is None and host is not None and self._is_lost(target_id, hint, (host[0], host[1])):
             owner = self._owner(watcher_id)
-            if owner != self._host.node_id and (owner is None or await self.may_watch(owner)):
+            if owner != self._host.node_id and (owner is None or await self._registry.hosts.is_unrestricted(owner)):
                 return False  # this node's view is behind, and may lack the target's node because that has just joined
             reason = "lost"
         number = self._by_watcher.get(watcher_id, {}).get(target_id)
