@@ -106,17 +106,13 @@ class Children:
 
     __slots__ = (
         "_activation",
-        "_awaited",
-        "_backoff",
         "_children",
         "_declares",
         "_deferred",
         "_has_given_up",
         "_intensity",
         "_is_closed",
-        "_is_closing",
         "_is_final",
-        "_is_listening",
         "_is_ready",
         "_is_root",
         "_name_of",
@@ -126,10 +122,13 @@ class Children:
         "_run",
         "_shared_names",
         "_starts",
-        "_stopping",
         "_stops",
         "_strategy",
+        "awaited",
         "by_name",
+        "is_closing",
+        "is_listening",
+        "stopping",
     )
 
     def __init__(
@@ -156,17 +155,18 @@ class Children:
         self._ranks = 0
         self._shared_names: set[str] = set()
         self._strategy = strategy
-        self._backoff = strategy.backoff
         self._rng = rng
         self._is_root = is_root
         self._declares = declares
         self._children: dict[Hashable, Child] = {}
-        self._stopping: Hashable | None = None
+        self.stopping: Hashable | None = None
+        """The child with a pending `Stop`, if any."""
         self._stops: list[Child] = []  # in start order: the last one is next; those that do not run are skipped
         self._starts: list[Child] = []  # in reverse start order; those that are not down are skipped
         self._run: list[Child] = []  # no other child starts until `end_run`
         self._activation = 0
-        self._awaited: Hashable | None = None  # the next start waits until this child is up, or down
+        self.awaited: Hashable | None = None
+        """The starting child for which its later siblings wait until it is up, or down."""
         self._is_final = False
         self._is_ready = True
         self.reopen()
@@ -182,26 +182,6 @@ class Children:
     def __iter__(self) -> Iterator[Hashable]:
         """Yield the children in start order."""
         return iter(tuple(self._children))
-
-    @property
-    def is_closing(self) -> bool:
-        """Whether new children are refused because the supervisor is stopping or has stopped."""
-        return self._is_closing
-
-    @property
-    def is_listening(self) -> bool:
-        """Whether events are only recorded, because `declare` has not been called yet."""
-        return self._is_listening
-
-    @property
-    def stopping(self) -> Hashable | None:
-        """The child with a pending `Stop`, if any."""
-        return self._stopping
-
-    @property
-    def awaited(self) -> Hashable | None:
-        """The starting child for which its later siblings wait, if any."""
-        return self._awaited
 
     # ---- adding and querying children ------------------------------------------------------------
 
@@ -247,12 +227,12 @@ class Children:
         directives: list[Directive] = []
         for key in sorted(self._deferred, key=lambda key: self._children[key].rank):
             directives += self._decide(key, now, has_failed=self._deferred.pop(key))
-        self._is_listening = False
+        self.is_listening = False
         return [*directives, *self._advance()]
 
     def add(self, child: Hashable, restart: Restart, *, is_up: bool = False, is_named: bool = True) -> None:
         """Add a child that is starting or up. Do nothing if the child is already known."""
-        assert not self._is_closing, "a stopping supervisor accepts no children"
+        assert not self.is_closing, "a stopping supervisor accepts no children"
         if child not in self._children:
             phase = Phase.UP if is_up else Phase.STARTING
             self._append(Child(child, restart, phase, is_named=is_named, added_in=self._activation))
@@ -304,9 +284,9 @@ class Children:
             return []
         known.phase = Phase.UP
         known.since = now
-        if self._awaited != child:
+        if self.awaited != child:
             return []
-        self._awaited = None
+        self.awaited = None
         return self._advance()
 
     def moved(self, child: Hashable) -> list[Directive]:
@@ -320,10 +300,10 @@ class Children:
         known.was_due |= known.phase in _MAY_RUN and self._is_to_stop(known)
         known.phase = Phase.AWAY
         self._deferred.pop(child, None)
-        if self._awaited == child:
-            self._awaited = None
-        if self._stopping == child and not self._is_final and known.restart is not TEMPORARY:
-            self._stopping = None
+        if self.awaited == child:
+            self.awaited = None
+        if self.stopping == child and not self._is_final and known.restart is not TEMPORARY:
+            self.stopping = None
         return self._advance()
 
     def failed(self, child: Hashable, now: float) -> list[Directive]:
@@ -336,12 +316,12 @@ class Children:
 
     def halted(self, child: Hashable) -> list[Directive]:
         """Record that a non-final `Stop` has completed, or that a child was found to be down."""
-        if self._is_listening and child in self._children:
+        if self.is_listening and child in self._children:
             self._children[child].phase = Phase.DOWN
             return []
-        if self._stopping is None or self._stopping != child:
+        if self.stopping is None or self.stopping != child:
             return []
-        self._stopping = None
+        self.stopping = None
         self._children[child].phase = Phase.DOWN
         return self._advance()
 
@@ -350,10 +330,10 @@ class Children:
         if child not in self._children:
             return []
         self._remove(child)
-        if self._stopping == child:
-            self._stopping = None
-        if self._awaited == child:
-            self._awaited = None
+        if self.stopping == child:
+            self.stopping = None
+        if self.awaited == child:
+            self.awaited = None
         return self._advance()
 
     def resume(self) -> list[Directive]:
@@ -382,8 +362,8 @@ class Children:
         def follows(child: Child) -> bool:
             return child.phase is Phase.DOWN and is_near(child.key)
 
-        self._run = [self._children[self._awaited], *takewhile(follows, self._starts[: -RUN_MAX - 1 : -1])]
-        self._awaited = None
+        self._run = [self._children[self.awaited], *takewhile(follows, self._starts[: -RUN_MAX - 1 : -1])]
+        self.awaited = None
         for child in self._run:
             child.phase = Phase.IN_RUN
         return [child.key for child in self._run]
@@ -405,8 +385,8 @@ class Children:
                 child.phase, child.since = Phase.UP, now
             elif index < started:
                 child.phase = Phase.STARTING
-                if self._stopping != child.key and not self._is_to_stop(child):
-                    self._awaited = child.key
+                if self.stopping != child.key and not self._is_to_stop(child):
+                    self.awaited = child.key
             elif is_certain:
                 child.phase = Phase.DOWN
         return self._advance()
@@ -422,12 +402,12 @@ class Children:
         for child in self._deferred:  # went down before `declare`
             self._children[child].phase = Phase.DOWN
         self._deferred.clear()
-        self._is_closing = True
-        self._is_closed = self._is_listening = False
+        self.is_closing = True
+        self._is_closed = self.is_listening = False
         self._is_final = self._is_final or is_final
         self._stops = list(self._children.values())
         self._starts.clear()
-        self._awaited = None
+        self.awaited = None
         return self._advance()
 
     def abandon(self) -> Iterator[object]:
@@ -435,9 +415,9 @@ class Children:
         plans, tables = (self._starts, self._stops), (self._children, self.by_name)
         self._starts, self._stops, self._run, self._children, self.by_name = [], [], [], {}, {}
         self._deferred.clear()
-        self._stopping = self._awaited = None
-        self._is_closing = self._is_closed = True
-        self._is_listening = False
+        self.stopping = self.awaited = None
+        self.is_closing = self._is_closed = True
+        self.is_listening = False
         return chain(
             (plan.pop() for plan in plans for _ in range(len(plan))),
             (table.popitem() for table in tables for _ in range(len(table))),
@@ -446,9 +426,12 @@ class Children:
     def reopen(self) -> None:
         """Reset the restart history for a new activation, with the children that `close` has kept."""
         self._intensity = Intensity(self._strategy.max_restarts, self._strategy.within)
-        self._is_closing = self._is_closed = self._is_final = False
+        self.is_closing = False
+        """Whether new children are refused because the supervisor is stopping or has stopped."""
+        self._is_closed = self._is_final = False
         self._has_given_up = False
-        self._is_listening = self._declares
+        self.is_listening = self._declares
+        """Whether events are only recorded, because `declare` has not been called yet."""
         self._deferred: dict[Hashable, bool] = {}  # children that went down before `declare`; True for a failure
         self._pending: tuple[float, Hashable | None, int] = (0.0, None, 0)
         self._activation += 1
@@ -459,7 +442,7 @@ class Children:
         child = self._children.get(key)
         if child is None or child.phase is Phase.DOWN:
             return []
-        if self._is_listening:
+        if self.is_listening:
             self._deferred[key] = has_failed
             return []
         return self._decide(key, now, has_failed=has_failed)
@@ -468,10 +451,10 @@ class Children:
         child = self._children[key]
         was_stable = child.phase is Phase.UP and now - child.since >= self._strategy.within
         child.phase = Phase.DOWN
-        if self._awaited == key:
-            self._awaited = None
+        if self.awaited == key:
+            self.awaited = None
         child.was_due = self._is_to_stop(child)
-        if self._stopping == key or child.was_due or self._is_closing or self._has_given_up:
+        if self.stopping == key or child.was_due or self.is_closing or self._has_given_up:
             return []  # the child was due to stop anyway; the reply to its `Stop` triggers the next step
         if not (child.restart is PERMANENT or (has_failed and child.restart is not TEMPORARY)):
             self._remove(key)
@@ -488,7 +471,8 @@ class Children:
             self._has_given_up = True
             return [Escalate(key, window.count)]
         child.is_failing = child.is_failing or is_too_much
-        delay = self._backoff.limit if child.is_failing else self._backoff.delay(child.failures, self._rng)
+        backoff = self._strategy.backoff
+        delay = backoff.limit if child.is_failing else backoff.delay(child.failures, self._rng)
         if self._is_root or not isinstance(self._strategy, (OneForAll, RestForOne)):
             child.phase = Phase.STARTING
             return [Start(key, delay, key, window.count, child.is_failing), *self._advance()]
@@ -508,8 +492,8 @@ class Children:
         self._stops += reversed(group)
         group += self._starts[bisect_right(self._starts, -first, key=_reverse_rank) :]
         self._starts = group
-        if self._awaited is not None and self._children[self._awaited].rank >= first:
-            self._awaited = None
+        if self.awaited is not None and self._children[self.awaited].rank >= first:
+            self.awaited = None
 
     def _is_to_stop(self, child: Child) -> bool:
         index = bisect_left(self._stops, child.rank, key=_rank)
@@ -517,7 +501,7 @@ class Children:
 
     def _advance(self) -> list[Directive]:
         """Return the next planned step: stops first, then starts."""
-        if self._is_listening or self._stopping is not None or (self._has_given_up and not self._is_closing):
+        if self.is_listening or self.stopping is not None or (self._has_given_up and not self.is_closing):
             return []
         skips = 0
         while self._stops:
@@ -525,26 +509,26 @@ class Children:
                 return [Resume()]
             child = self._stops.pop()
             is_final = self._is_final or child.restart is TEMPORARY
-            must_end = is_final and (self._is_closing or child.was_due) and child.phase is not Phase.GONE
+            must_end = is_final and (self.is_closing or child.was_due) and child.phase is not Phase.GONE
             if must_end or child.phase in _MAY_RUN:
-                self._stopping = child.key
+                self.stopping = child.key
                 return [Stop(child.key, is_final)]
-        if self._is_closing:
+        if self.is_closing:
             was_closed, self._is_closed = self._is_closed, True
             return [] if was_closed else [Closed()]
         if self._run:
             return []
-        while self._starts and self._awaited is None:
+        while self._starts and self.awaited is None:
             if (skips := skips + 1) > SKIPS_MAX:
                 return [Resume()]
             child = self._starts.pop()
             if child.phase is Phase.DOWN or child.phase is Phase.IN_RUN:
                 child.phase = Phase.STARTING
-                self._awaited = child.key
+                self.awaited = child.key
                 delay, cause, restarts = self._pending
                 self._pending = (0.0, cause, restarts)
                 return [Start(child.key, delay, cause, restarts)]
-        if self._awaited is None and not self._is_ready:
+        if self.awaited is None and not self._is_ready:
             self._is_ready = True
             return [Ready()]
         return []
