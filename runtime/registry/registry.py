@@ -103,8 +103,16 @@ class Registry:
     @property
     def me(self) -> Identity | None:
         """This node's incarnation in the current view; None if the node is not a member."""
-        member = self._host.kinds.members.get(self._host.node_id)
+        return self.identity_of(self._host.node_id)
+
+    def identity_of(self, node: str) -> Identity | None:
+        """Return a node's incarnation in the current view; None if it is not a member."""
+        member = self._host.kinds.members.get(node)
         return None if member is None else member.identity
+
+    def known_host(self, ref: ActorRef) -> str | None:
+        """Return the member on which a spawned actor probably runs; None if that takes a lookup."""
+        return self.locations.of(ref._type_name, ref._key, ref._node or "")
 
     def holders(self, partition: int) -> tuple[str, ...]:
         """Return the ids of the members that replicate a partition, leader first; empty without a view."""
@@ -376,7 +384,7 @@ class Registry:
         if hint is None:
             await self._host.hosted(kinds.named(name))
             return kinds.owner(kinds.named(name), key, None)
-        known = None if afresh else self.locations.of(name, key, hint)
+        known = None if afresh else self.known_host(ref)
         if known is not None:
             return known
         host, _ = await self.find(name, key)

@@ -205,11 +205,11 @@ class ChildSide:
         while kind.cells.get(key) is cell:
             await self._host.retired(cell)
         is_recorded = await self._lifecycle.spawner.reported(name, key) and me == self._lifecycle.registry.me
-        if not (is_recorded or is_supervised) and cell.spawn_state is not None and cell.spawn_state.outlives_its_node:
+        if cell.spawn_state is None or not cell.spawn_state.outlives_its_node:
+            return True
+        if not (is_recorded or is_supervised):
             return None  # this node is cut off, and the others may start the actor again: the caller asks the registry
-        goes_on = (
-            cell.spawn_state is not None and cell.spawn_state.outlives_its_node and cell.retiring in ("leaving", FENCED)
-        )
+        goes_on = cell.retiring in ("leaving", FENCED)
         return None if goes_on and reason != "leaving" else True  # None: the caller retries on the new host
 
     def _cancel_turns_later(self, cell: Cell) -> None:

@@ -58,8 +58,5 @@ class RowNotes:
 
 def _outdated_row(spawn_state: SpawnState) -> Row | None:
     """Return the actor's row if it has notes that still need to be written, otherwise None."""
-    return (
-        spawn_state.row
-        if spawn_state.outlives_its_node and spawn_state.row is not None and spawn_state.row.notes != spawn_state.notes
-        else None
-    )
+    row = spawn_state.row
+    return row if row is not None and spawn_state.outlives_its_node and row.notes != spawn_state.notes else None

@@ -109,7 +109,7 @@ class Spawner:
         kind = self._host.kinds.of(actor_type(props.cls))
         await self._host.hosted(kind)
         key = _key_of(parent, name)
-        ref = self._ref(kind, key, self._host.node_id)
+        ref = self._ref(kind, key)
         was_child = parent is not None and parent.children is not None and ref in parent.children
         placement = on if on is not None else kind.actor.options.placement
         transaction = open_transaction()
@@ -150,11 +150,10 @@ class Spawner:
         if parent is not None and parent.spawn_state is not None:
             # the spawn may have taken the child's name out of `removed`
             await self._lifecycle.notes.write(require_spawn_state(parent))
-        kind, key = self._host.kinds.named(ref._type_name), ref._key
-        if where is not None and not is_new and parent is not None and await self._is_up(where, kind, key):
+        if where is not None and not is_new and parent is not None and await self._is_up(ref, where):
             children = self._lifecycle.supervisors.ensure_children(parent)
             self._lifecycle.supervisors.execute(parent, children, children.up(ref, monotonic()))
-        return self._ref(kind, key, where or self._host.node_id)
+        return self._ref(self._host.kinds.named(ref._type_name), ref._key, where)
 
     async def _begin_deferred(self, begin: Callable[[], Awaitable[ActorRef]], ref: ActorRef) -> None:
         """Run a spawn that a transaction deferred. No caller is waiting, so a failure becomes a dead letter."""
@@ -198,7 +197,7 @@ class Spawner:
         async def create(spec: ChildSpec) -> None:
             if spawn_state is None or not spawn_state.is_removed(spec.name):
                 kind = self._host.kinds.of(actor_type(spec.props.cls))
-                index, ref = len(declared), self._ref(kind, _key_of(cell, spec.name), self._host.node_id)
+                index, ref = len(declared), self._ref(kind, _key_of(cell, spec.name))
                 declared.append((ref, spec.restart))
                 declared[index] = await self._declared(cell, spec, ref), spec.restart
 
@@ -216,17 +215,15 @@ class Spawner:
                 spawn_state.is_declaring = False
 
     async def _declared(self, parent: Cell, spec: ChildSpec, ref: ActorRef) -> ActorRef:
-        kind, key = self._host.kinds.named(ref._type_name), ref._key
         kept = cast("ActorRef | None", self._lifecycle.supervisors.ensure_children(parent).get(ref))
         if kept is not None and await self._renew(kept, spec):
             return kept
         where, is_new = await self._create(ref, spec.props, spec.restart, spec.on, parent, is_named=True, is_held=True)
-        if not is_new:
-            self._add_child(parent, ref, spec.restart, is_up=where is not None and await self._is_up(where, kind, key))
+        if where is None or not is_new:
+            self._add_child(parent, ref, spec.restart, is_up=bool(where and await self._is_up(ref, where)))
         if where is None:
-            self._add_child(parent, ref, spec.restart, is_up=False)
             self._lifecycle.supervisors.away(parent, ref)
-        return self._ref(kind, key, where or self._host.node_id)
+        return self._ref(self._host.kinds.named(ref._type_name), ref._key, where)
 
     async def _renew(self, ref: ActorRef, spec: ChildSpec) -> bool:
         """Give a kept child new constructor arguments. Return False if it has ended or cannot be reached."""
@@ -293,7 +290,7 @@ class Spawner:
                 if self._is_last():
                     raise self._no_host(kind.name, ref._key)
                 where, is_new = await self._registry.claim(row, is_held=is_held)
-                if where is None or is_new or await self._is_there(where[0], kind, ref._key):
+                if where is None or is_new or await self._is_up(ref, where[0]) is not None:
                     return None if where is None else where[0], is_new
                 await self._host.wait_for_view(RETRY_DELAY)  # the leader does not know yet that the actor has ended
         finally:
@@ -336,17 +333,12 @@ class Spawner:
                 if limit.when() is None:
                     limit.reschedule(self._host.loop.time() + LOOKUP_GRACE)
 
-    async def _is_there(self, where: str, kind: Kind, key: Any) -> bool:
+    async def _is_up(self, ref: ActorRef, where: str) -> bool | None:
+        """Return whether an actor is up on a node; None if it is not there, or the node does not reply."""
         try:
-            return await self._system.call(where, "has", kind.name, key) is not None
+            return cast("bool | None", await self._system.call(where, "has", ref._type_name, ref._key))
         except CallError:
-            return False
-
-    async def _is_up(self, where: str, kind: Kind, key: Any) -> bool:
-        try:
-            return bool(await self._system.call(where, "has", kind.name, key))
-        except CallError:
-            return False
+            return None
 
     def _add_child(
         self, parent: Cell | None, ref: ActorRef, restart: Restart, *, is_up: bool, is_named: bool = True
@@ -366,8 +358,8 @@ class Spawner:
             spawn_state.set_removed(child_name(parent.me, ref), is_removed=False)
         children.add(ref, restart, is_up=is_up, is_named=is_named)
 
-    def _ref(self, kind: Kind, key: Any, node: str) -> ActorRef:
-        return ref_class(kind.actor)(self._router, kind.name, key, node)
+    def _ref(self, kind: Kind, key: Any, node: str | None = None) -> ActorRef:
+        return ref_class(kind.actor)(self._router, kind.name, key, node or self._host.node_id)
 
     async def stop(self, ref: Any, *how: Any) -> None:
         """Stop an actor permanently and wait until it has ended. A keyed actor is deactivated.
@@ -375,13 +367,11 @@ class Spawner:
         `how` holds the optional `reason` and `is_supervised` arguments of the "stop" request; see `ChildSide`.
         """
         target = require_ref(ref, "stop")
-        name, key, hint = target._type_name, target._key, target._node
-        where: str | None = None
-        if hint is None:
-            where = self._host.kinds.owner(self._host.kinds.named(name), key, None)
-            await self._system.call(where, "stop", name, key)
+        name, key = target._type_name, target._key
+        if target._node is None:
+            await self._system.call(self._host.kinds.owner(self._host.kinds.named(name), key, None), "stop", name, key)
             return
-        where, last = self._registry.locations.of(name, key, hint), None
+        where, last = self._registry.known_host(target), None
         while True:
             if where is None or where == last:
                 host, _ = await self._registry.find(name, key, or_end=True)
@@ -402,13 +392,9 @@ class Spawner:
 
     async def locate_relative(self, ref: ActorRef, *, afresh: bool = False) -> str:
         """Locate a child or a supervisor. Raise `NodeStopped` if it waits for a host while all members are leaving."""
-        if not afresh and ref._node and (known := self._registry.locations.of(ref._type_name, ref._key, ref._node)):
+        if not afresh and ref._node and (known := self._registry.known_host(ref)):
             return known
         return await self._wait_for_host(ref, self.locate(ref, afresh=afresh))
-
-    def is_elsewhere(self, ref: ActorRef) -> bool:
-        """Return whether a spawned actor's last known location is a current member."""
-        return self._registry.locations.of(ref._type_name, ref._key, ref._node or "") is not None
 
     # ---- on the actor's node ---------------------------------------------------------------------
 

@@ -124,7 +124,7 @@ class SupervisorSide:
         """Return the member on which an actor probably runs, without a lookup."""
         if ref._node is None:
             return self._host.kinds.owner_or_none(self._host.kinds.named(ref._type_name), ref._key)
-        return self._registry.locations.of(ref._type_name, ref._key, ref._node)
+        return self._registry.known_host(ref)
 
     def _batch_node(self, ref: ActorRef) -> str | None:
         """Return an actor's node if that is a connected peer which takes requests about several actors."""
@@ -150,7 +150,7 @@ class SupervisorSide:
         if event != "halted":
             spawn_state.why = why
             self._report(cell, event)
-        elif spawn_state.parent is not None and not self._lifecycle.spawner.is_elsewhere(spawn_state.parent):
+        elif spawn_state.parent is not None and self._registry.known_host(spawn_state.parent) is None:
             self._report(cell, "known")  # the supervisor was lost: check whether it has a successor
 
     def moved(self, cell: Cell) -> None:
@@ -159,11 +159,9 @@ class SupervisorSide:
         if spawn_state.parent is None or spawn_state.is_orphan:
             self._handle_event(None, self.root, cell.me, "gone", "")
             return
-        parent = self._host.kinds.named(spawn_state.parent._type_name).cells.get(spawn_state.parent._key)
-        if parent is not None and (children := children_of(parent)) is not None:
-            if children.stopping == cell.me:
-                return  # the pending `Stop` handles the move
-            self.away(parent, cell.me)
+        parent = self._cell_of(spawn_state.parent)
+        if parent is not None and (children := children_of(parent)) is not None and children.stopping != cell.me:
+            self.away(parent, cell.me)  # otherwise the pending `Stop` handles the move
 
     def released(self, cell: Cell, reason: str) -> asyncio.Task[None] | None:
         """Report an actor's permanent end. Return the task that completes the report, if one is needed."""
@@ -180,7 +178,7 @@ class SupervisorSide:
             self._move_to_root(cell, event)
         if event != "gone":
             return None
-        above = spawn_state_of(self._host.kinds.named(spawn_state.parent._type_name).cells.get(spawn_state.parent._key))
+        above = spawn_state_of(self._cell_of(spawn_state.parent))
         return None if above is None else self._lifecycle.notes.note(above)
 
     async def _report_to(self, parent: ActorRef, cell: Cell, event: str, reason: str) -> None:
@@ -195,13 +193,12 @@ class SupervisorSide:
         if not known and not is_obsolete():
             self._move_to_root(cell, event)
 
+    def _cell_of(self, ref: ActorRef) -> Cell | None:
+        return self._host.kinds.named(ref._type_name).cells.get(ref._key)
+
     def _is_here(self, ref: ActorRef) -> bool:
         """Return whether an actor runs on this node or would be activated here."""
-        if ref._key in self._host.kinds.named(ref._type_name).cells:
-            return True
-        if ref._node is not None:
-            return False
-        return self._host.kinds.owner_or_none(self._host.kinds.named(ref._type_name), ref._key) == self._host.node_id
+        return self._cell_of(ref) is not None or (ref._node is None and self._node_of(ref) == self._host.node_id)
 
     def _move_to_root(self, cell: Cell, event: str) -> None:
         """Put an actor under the root, because its supervisor is unreachable or does not know it."""
@@ -226,9 +223,9 @@ class SupervisorSide:
     async def _on_report(self, name: str, key: Any, child: ActorRef, event: str, reason: str) -> bool | None:
         if is_spawned(key) and key not in self._host.kinds.named(name).cells:
             return None  # the supervisor has moved
-        where = self._host.kinds.members.get(child._node or "")
+        where = self._registry.identity_of(child._node or "")
         if where is not None:  # otherwise the child would count as lost when its previous node leaves
-            self._registry.locations.learn(child._type_name, child._key, where.identity)
+            self._registry.locations.learn(child._type_name, child._key, where)
         knows = self._deliver_report(self._host.kinds.ref_by_name(name, key, None), child, event, reason)
         cell = self._host.kinds.named(name).cells.get(key)
         if event == "gone" and cell is not None and cell.spawn_state is not None:
@@ -238,10 +235,10 @@ class SupervisorSide:
     async def _on_report_up(self, name: str, key: Any, node: str, names: list[str], paths: list[str]) -> bool:
         """Record that children are up on `node`. Return whether the supervisor is here and knows them all."""
         kinds = self._host.kinds
-        cell, member = kinds.named(name).cells.get(key), kinds.members.get(node)
-        if (children := children_of(cell)) is None or member is None:
+        cell, host = kinds.named(name).cells.get(key), self._registry.identity_of(node)
+        if (children := children_of(cell)) is None or host is None:
             return False
-        host, now = member.identity, monotonic()
+        now = monotonic()
         for type_name, path in zip(names, paths, strict=True):
             child = cast("ActorRef | None", children.get(kinds.ref_by_name(type_name, (SPAWNED, path), node)))
             if child is None:
@@ -252,7 +249,7 @@ class SupervisorSide:
 
     def _deliver_report(self, parent: ActorRef, child: ActorRef, event: str, reason: str) -> bool:
         """Deliver a report to a local supervisor. Return False if the supervisor does not know the child."""
-        cell = self._host.kinds.named(parent._type_name).cells.get(parent._key)
+        cell = self._cell_of(parent)
         children = children_of(cell)
         if cell is None or children is None or child not in children:
             if cell is None or not cell.kind.supervises:
@@ -278,12 +275,8 @@ class SupervisorSide:
             case "halted":
                 directives = children.halted(child)
             case "gone":
-                if (
-                    parent is not None
-                    and reason == "stopped"
-                    and not children.is_closing
-                    and children.stopping != child
-                ):
+                is_ordered = children.is_closing or children.stopping == child
+                if parent is not None and reason == "stopped" and not is_ordered:
                     leave_out(parent, child)
                 directives = children.gone(child)
             case _:  # "known" only checks that the supervisor knows the child
@@ -467,7 +460,7 @@ class SupervisorSide:
 
     async def _learn(self, parent: Cell, children: Children, child: ActorRef) -> None:
         is_started = partial(children.is_started, child)  # false if it is lost meanwhile; the registry restarts it
-        where = self._registry.locations.of(child._type_name, child._key, child._node or "")
+        where = self._registry.known_host(child)
         event = where and await self._system.call_while(is_started, where, "take_over", child._type_name, child._key)
         if event is not None:
             self._handle_event(parent, children, child, event, "")
@@ -525,7 +518,7 @@ class SupervisorSide:
                 child = kinds.ref_by_name(row.type_name, (SPAWNED, row.path), here)
                 if row.host is not None:
                     self._registry.locations.learn(child._type_name, child._key, row.host)
-                is_up = self._lifecycle.spawner.is_elsewhere(child)
+                is_up = self._registry.known_host(child) is not None
                 if is_up and row.host is not None:  # for whoever gets the ref: a wrong hint costs each message a hop
                     child = kinds.ref_by_name(row.type_name, (SPAWNED, row.path), row.host[0])
                 children.add(child, row.restart, is_up=is_up)
@@ -539,7 +532,7 @@ class SupervisorSide:
     def stops_with_its_parent(self, cell: Cell) -> bool:
         """Return whether an actor has a parent on this node that stops it in order."""
         parent = None if cell.spawn_state is None else cell.spawn_state.parent
-        above = None if parent is None else self._host.kinds.named(parent._type_name).cells.get(parent._key)
+        above = None if parent is None else self._cell_of(parent)
         return above is not None and above.children is not None and cell.me in above.children
 
     def is_failing(self, cell: Cell, now: float) -> bool:

@@ -25,6 +25,7 @@ from ringcast.errors import CallError
 from ...discovery.member import Identity, View
 from ...discovery.partitions.ring import key_hash, partition_of
 from ..flow.slices import CHECK, TASK, Job, consume
+from .recent_stops import Target
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -42,7 +43,6 @@ RETRY_DELAY = 0.5
 BATCH = 50
 """The most records in one message."""
 
-Target = tuple[str, Any]
 WatchId = tuple[Target, Target]
 """The watcher and the watched actor."""
 
@@ -119,9 +119,8 @@ class WatchHandover:
         if self._system.peers.is_limited(self._host.node_id):
             return record
         partition = partition_of(key_hash(*record.watcher))
-        members = self._host.kinds.members
-        holders = (members.get(node) for node in self._registry.holders(partition))
-        others = [member.identity for member in holders if member is not None and member.identity != record.run]
+        holders = map(self._registry.identity_of, self._registry.holders(partition))
+        others = [holder for holder in holders if holder is not None and holder != record.run]
         return replace(record, backups=tuple(others[:BACKUPS]))
 
     def _replace(self, record: WatchRecord) -> None:

@@ -18,13 +18,13 @@ from ringcast.errors import NOT_SENT, Unreachable
 from ...actors.ref import is_spawned
 from ...discovery.member import Identity, View
 from ..flow.slices import CHECK, TASK, Job, consume
+from .recent_stops import Target
 
 if TYPE_CHECKING:
     from ..activation.background import Background
     from ..routing.node_calls import NodeCalls
     from .lifecycle import Lifecycle
 
-Target = tuple[str, Any]
 
 POLL_TIMEOUT = 2.0
 """Seconds until a limited node answers a poll with "not ended yet". Each new poll costs a message."""

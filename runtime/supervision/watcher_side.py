@@ -39,6 +39,7 @@ from ..activation.envelope import Envelope
 from ..activation.ownership import FENCED
 from ..flow.slices import CHECK, TASK, Job, run_to_end
 from ..registry.registry import HasEnded
+from .recent_stops import Target
 from .spawn_state import require_spawn_state, spawn_state_of
 
 if TYPE_CHECKING:
@@ -62,8 +63,6 @@ FOLLOW_ATTEMPTS = 4
 
 NOTIFIED_MAX = 10_000
 """The number of delivered notices that are remembered, to ignore duplicate handovers of their watches."""
-
-Target = tuple[str, Any]
 
 
 @dataclass(slots=True, eq=False)
@@ -205,8 +204,7 @@ class WatcherSide:
                     self._fire(number, "ended")
                     return
                 await self._host.wait_for_view(pause)
-            member = self._host.kinds.members.get(where)
-            watch.host = host = None if member is None else member.identity
+            watch.host = host = self._registry.identity_of(where)
             me = self._registry.me
             run = None if watch.watcher is None or me is None else [*me]
             try:
@@ -217,12 +215,11 @@ class WatcherSide:
                     raise
                 await self._host.wait_for_view(RETRY_DELAY)
                 continue
-            member = self._host.kinds.members.get(where)
             if hint is None and self._owner(watch.target) not in (None, where):  # a review skips a watch in this state
                 watch.former_hosts += (where,)
-            elif reason is None and member is not None and member.identity == host:
+            elif reason is None and host is not None and self._registry.identity_of(where) == host:
                 if where != self._host.node_id and self._system.peers.is_limited(where):
-                    self._host.background(self._poll(number, watch, member.identity))
+                    self._host.background(self._poll(number, watch, host))
                 return
             last = where
 
@@ -442,8 +439,8 @@ class WatcherSide:
                 hosts[watch] = number, watch.host
             watch.host = None
         self._notified.clear()
-        if hosts and (me := self._host.kinds.members.get(self._host.node_id)) is not None:
-            self._host.background(self._catch_up(me.identity, self._view_number, hosts))
+        if hosts and (me := self._registry.me) is not None:
+            self._host.background(self._catch_up(me, self._view_number, hosts))
 
     async def _catch_up(self, run: Identity, last_view: int, hosts: dict[Watch, tuple[int, Identity | None]]) -> None:
         """After rejoining, fire the watches whose keyed targets were stopped or lost while this node was no member.
@@ -604,10 +601,8 @@ class WatcherSide:
 
     def _is_lost(self, target: Target, hint: str | None, host: Identity) -> bool:
         """Return whether the target is a non-durable keyed actor whose `host` has left the view."""
-        kinds = self._host.kinds
-        member = kinds.members.get(host[0])
-        is_over = member is None or member.identity != host
-        return is_over and hint is None and not kinds.named(target[0]).is_durable
+        is_over = self._registry.identity_of(host[0]) != host
+        return is_over and hint is None and not self._host.kinds.named(target[0]).is_durable
 
     async def handed_over(self, seconds: float) -> None:
         """Wait up to `seconds` until other members have taken over the watches of this leaving node's keyed actors."""
