@@ -37,7 +37,7 @@ from ...actors.ref import ActorRef, is_spawned, require_ref
 from ...discovery.member import Identity, View
 from ..activation.envelope import Envelope
 from ..activation.ownership import FENCED
-from ..flow.slices import CHECK, TASK, Job, run_to_end
+from ..flow.slices import CHECK, TASK, Job, consume, run_to_end
 from ..registry.registry import HasEnded
 from .recent_stops import Target
 from .spawn_state import require_spawn_state, spawn_state_of
@@ -70,6 +70,7 @@ class Watch:
     """One watch held on this node.
 
     Attributes:
+        number: Identifies the watch to other nodes.
         ref: The watched actor.
         notice: The callback, called once with the reason; None if the watcher is an actor.
         watcher: The watching actor; None for application code.
@@ -83,6 +84,7 @@ class Watch:
         is_resumed: Whether the watch was restored from the row of a spawned watcher.
     """
 
+    number: int
     ref: ActorRef
     notice: Callable[[str], None] | None = None
     watcher: Target | None = None
@@ -117,7 +119,7 @@ class WatcherSide:
         self._system = system
         self._numbers = itertools.count(1)
         self._watches: dict[int, Watch] = {}
-        self._by_watcher: dict[Target, dict[Target, int]] = {}
+        self._by_watcher: dict[Target, dict[Target, Watch]] = {}
         self._notified: OrderedDict[tuple[Target, Target], int] = OrderedDict()
         """The view number of the last notice, by keyed watcher and target."""
         self.unpinned: set[Target] = set()
@@ -131,53 +133,53 @@ class WatcherSide:
 
     async def watch(self, ref: ActorRef, notice: Callable[[str], None]) -> Callable[[], None]:
         """Call `notice` once with the reason when an actor ends. Return a function that cancels the watch."""
-        number = self._add(Watch(ref, notice))
-        await self._begin(number)
-        return lambda: self._forget(number)
+        watch = self._add(Watch(next(self._numbers), ref, notice))
+        await self._begin(watch)
+        return lambda: self._forget(watch)
 
     async def watch_for(self, cell: Cell, ref: Any) -> None:
         """Call the `on_terminated` of `cell`'s actor when `ref` ends, even if the watcher has moved by then."""
         target, watcher = require_ref(ref, "watch"), (cell.kind.name, cell.key)
-        name, key, hint = target._type_name, target._key, target._node
-        number = self._by_watcher.get(watcher, {}).get((name, key))
-        if number is None:
-            await self._begin(self._add(Watch(target, watcher=watcher)))
+        watched = target._type_name, target._key
+        if self._watch_of(watcher, watched) is None:
+            await self._begin(self._add(Watch(next(self._numbers), target, watcher=watcher)))
         spawn_state = spawn_state_of(cell)
-        if spawn_state is not None and (name, key) in self._by_watcher.get(watcher, {}):
+        if spawn_state is not None and self._watch_of(watcher, watched) is not None:
             spawn_state.watching = spawn_state.watching or {}
-            spawn_state.watching[name, key] = hint
+            spawn_state.watching[watched] = target._node
             await self._lifecycle.notes.write(spawn_state)
 
     def resume(self, cell: Cell) -> None:
         """Restore the watches of a spawned actor that restarts on this node."""
         for (name, key), hint in (require_spawn_state(cell).watching or {}).items():
             ref = self._host.kinds.ref_by_name(name, key, hint)
-            number = self._add(Watch(ref, watcher=(cell.kind.name, cell.key), is_resumed=True))
-            self._seek(self._watches[number], number)
+            self._seek(self._add(Watch(next(self._numbers), ref, watcher=(cell.kind.name, cell.key), is_resumed=True)))
 
-    def _add(self, watch: Watch) -> int:
-        number = next(self._numbers)
-        self._watches[number] = watch
+    def _add(self, watch: Watch) -> Watch:
+        self._watches[watch.number] = watch
         watch.since = watch.since or self._view_number
         if watch.watcher is not None:
-            self._by_watcher.setdefault(watch.watcher, {})[watch.target] = number
-        return number
+            self._by_watcher.setdefault(watch.watcher, {})[watch.target] = watch
+        return watch
+
+    def _watch_of(self, watcher: Target, target: Target) -> Watch | None:
+        return self._by_watcher.get(watcher, {}).get(target)
 
     @property
     def _view_number(self) -> int:
         view = self._host.kinds.view
         return 0 if view is None else view.number
 
-    async def _begin(self, number: int) -> None:
+    async def _begin(self, watch: Watch) -> None:
         try:
-            await self._register(number, self._watches[number])
+            await self._register(watch)
         except BaseException:
-            self._drop(number)
+            self._drop(watch)
             raise
 
     # ---- registering with the target's node ------------------------------------------------------
 
-    async def _register(self, number: int, watch: Watch) -> None:
+    async def _register(self, watch: Watch) -> None:
         """Register a watch with the target's node, or fire it if the target has ended.
 
         Raises:
@@ -185,14 +187,14 @@ class WatcherSide:
         """
         name, key, hint = *watch.target, watch.ref._node
         last, pauses = "", itertools.islice(delays(STALE_DELAY, STALE_DELAY_MAX), STALE_MAX)
-        while number in self._watches and watch.reason is None:
+        while watch.number in self._watches and watch.reason is None:
             if not self._registry.has_view:  # fenced: the target's node would drop the watch with this incarnation
                 await self._host.wait_for_view(RETRY_DELAY)
                 continue
             try:
                 where = await self._lifecycle.spawner.locate(watch.ref, afresh=bool(last))
             except HasEnded:
-                self._fire(number, "lost" if hint not in self._host.kinds.members else "ended")
+                self._fire(watch, "lost" if hint not in self._host.kinds.members else "ended")
                 return
             except CallError:
                 if hint is None:
@@ -201,15 +203,15 @@ class WatcherSide:
                 continue
             if where == last:
                 if (pause := next(pauses, None)) is None:
-                    self._fire(number, "ended")
+                    self._fire(watch, "ended")
                     return
                 await self._host.wait_for_view(pause)
             watch.host = host = self._registry.identity_of(where)
             me = self._registry.me
             run = None if watch.watcher is None or me is None else [*me]
             try:
-                reason = await self._system.call(where, "watch", name, key, self._host.node_id, number, run)
-                await self._back_up(number, watch)
+                reason = await self._system.call(where, "watch", name, key, self._host.node_id, watch.number, run)
+                await self._back_up(watch)
             except CallError:
                 if hint is None:
                     raise
@@ -219,98 +221,96 @@ class WatcherSide:
                 watch.former_hosts += (where,)
             elif reason is None and host is not None and self._registry.identity_of(where) == host:
                 if where != self._host.node_id and self._system.peers.is_limited(where):
-                    self._host.background(self._poll(number, watch, host))
+                    self._host.background(self._poll(watch, host))
                 return
             last = where
 
-    async def _poll(self, number: int, watch: Watch, host: Identity) -> None:
+    async def _poll(self, watch: Watch, host: Identity) -> None:
         """Poll a limited node for the end of a target, as long as the target is on that node."""
 
         def is_due() -> bool:
             is_there = watch.host == host and host[0] in self._host.kinds.members
-            return is_there and self._watches.get(number) is watch and watch.reason is None
+            return is_there and watch.number in self._watches and watch.reason is None
 
         while is_due():
-            reason = await self._system.call_while(is_due, host[0], "end_of", self._host.node_id, number)
+            reason = await self._system.call_while(is_due, host[0], "end_of", self._host.node_id, watch.number)
             if reason is not None and watch.host == host:
-                self._fire(number, reason)
+                self._fire(watch, reason)
 
-    async def _back_up(self, number: int, watch: Watch) -> None:
-        if watch.has_keyed_watcher and watch.watcher is not None and self._current(number):
+    async def _back_up(self, watch: Watch) -> None:
+        if watch.has_keyed_watcher and watch.watcher is not None and self._is_current(watch):
             await self._lifecycle.handover.make(watch.watcher, watch.target, watch.ref._node, watch.host, watch.since)
 
-    def _seek(self, watch: Watch, number: int) -> asyncio.Task[None]:
+    def _seek(self, watch: Watch) -> asyncio.Task[None]:
         """Return the task that locates the target and registers the watch, starting it if necessary."""
         if watch.seeking is None:
-            watch.seeking = self._host.background(self._find(number, watch))
+            watch.seeking = self._host.background(self._find(watch))
         return watch.seeking
 
-    async def _find(self, number: int, watch: Watch) -> None:
+    async def _find(self, watch: Watch) -> None:
         try:
-            while number in self._watches:
+            while watch.number in self._watches:
                 watch.host = None
                 try:
-                    await self._register(number, watch)
+                    await self._register(watch)
                 except CallError:
                     await self._host.wait_for_view(RETRY_DELAY)
                     continue
                 if watch.ref._node is None and watch.host is not None and watch.since < self._view_number:
-                    self._host.background(self._ask_for_stop(number, watch, (watch.host[0], *watch.unasked)))
+                    self._host.background(self._ask_for_stop(watch, (watch.host[0], *watch.unasked)))
                 watch.unasked = ()
                 return
         finally:
             watch.seeking = None
 
-    async def _ask_for_stop(self, number: int, watch: Watch, nodes: tuple[str, ...]) -> None:
+    async def _ask_for_stop(self, watch: Watch, nodes: tuple[str, ...]) -> None:
         """Fire a watch whose keyed target was stopped on one of `nodes` before the watch had followed it there."""
         stops = await self._lifecycle.stops.missed(None, watch.since, [watch.target], dict.fromkeys(nodes))
         if stops:
-            self._fire_from_afar(number, watch, stops[watch.target])
+            self._fire_from_afar(watch, stops[watch.target])
 
-    def _forget(self, number: int) -> None:
+    def _forget(self, watch: Watch) -> None:
         """End a watch, and withdraw it from the nodes with which it is registered."""
-        if (watch := self._drop(number)) is not None:
+        if watch.number in self._watches:
+            self._drop(watch)
+            parts = *watch.target, self._host.node_id, watch.number
             for node in dict.fromkeys(watch.former_hosts + (watch.host[:1] if watch.host else ())):
-                self._system.post(node, "unwatch", *watch.target, self._host.node_id, number, repeat_while=lambda: True)
+                self._system.post(node, "unwatch", *parts, repeat_while=lambda: True)
 
-    def _end_fired(self, number: int, watch: Watch) -> None:
+    def _end_fired(self, watch: Watch) -> None:
         """End a watch that has fired. The node that fired it has forgotten it already."""
-        (self._forget if watch.former_hosts else self._drop)(number)
+        (self._forget if watch.former_hosts else self._drop)(watch)
 
-    def _drop(self, number: int) -> Watch | None:
-        watch = self._watches.pop(number, None)
-        if watch is None or watch.watcher is None:
-            return watch
-        mine = self._by_watcher.get(watch.watcher, {})
-        if mine.get(watch.target) == number:
-            del mine[watch.target]
-            if not mine:
+    def _drop(self, watch: Watch) -> None:
+        self._watches.pop(watch.number, None)
+        if watch.watcher is not None and self._is_current(watch):
+            del self._by_watcher[watch.watcher][watch.target]
+            if not self._by_watcher[watch.watcher]:
                 del self._by_watcher[watch.watcher]
             self._lifecycle.handover.withdraw(watch.watcher, watch.target)
-        return watch
 
     # ---- the notice ------------------------------------------------------------------------------
 
     async def _on_ended(self, number: int, reason: str) -> None:
-        self._fire(number, reason)
+        if (watch := self._watches.get(number)) is not None:
+            self._fire(watch, reason)
 
-    def _fire(self, number: int, reason: str) -> None:
-        watch = self._current(number)
-        if watch is None or watch.reason is not None:
+    def _fire(self, watch: Watch, reason: str) -> None:
+        if not self._is_current(watch) or watch.reason is not None:
             return
         watch.reason = reason
         if watch.notice is not None:
-            self._end_fired(number, watch)
+            self._end_fired(watch)
             watch.notice(reason)
         elif not watch.is_handed:
-            self._notify(number, watch, reason)
+            self._notify(watch, reason)
 
-    def _fire_from_afar(self, number: int, watch: Watch, reason: str) -> None:
+    def _fire_from_afar(self, watch: Watch, reason: str) -> None:
         """Fire a watch for an end that the node with which it is registered knows nothing of."""
         watch.former_hosts += watch.host[:1] if watch.host else ()
-        self._fire(number, reason)
+        self._fire(watch, reason)
 
-    def _notify(self, number: int, watch: Watch, reason: str) -> None:
+    def _notify(self, watch: Watch, reason: str) -> None:
         """Put the notice into the watcher's mailbox, activating a keyed watcher if necessary."""
         assert watch.watcher is not None, "only actors get notices by mailbox"
         kinds = self._host.kinds
@@ -323,8 +323,8 @@ class WatcherSide:
         hook = kind.hooks["on_terminated"]
 
         async def on_terminated(actor: Any, ref: Any, reason: str) -> None:
-            if not watch.is_handed and number in self._watches:
-                self._end_fired(number, watch)
+            if not watch.is_handed and watch.number in self._watches:
+                self._end_fired(watch)
                 self._finish(cell, watch)
                 await hook.function(actor, ref, reason)  # type: ignore[misc]
 
@@ -333,13 +333,13 @@ class WatcherSide:
     def repeat_notice(self, cell: Mailbox, envelope: Envelope) -> bool:
         """Deliver a notice again that has left the mailbox without a turn. Return False if its watch has ended."""
         ref = envelope[1][0]
-        number = self._by_watcher.get((cell.kind.name, cell.key), {}).get((ref._type_name, ref._key))
-        if number is None or (reason := self._watches[number].reason) is None:
+        watch = self._watch_of((cell.kind.name, cell.key), (ref._type_name, ref._key))
+        if watch is None or (reason := watch.reason) is None:
             return False
 
         def notify() -> None:
-            if self._host.ended is None and (watch := self._current(number)) is not None and not watch.is_handed:
-                self._notify(number, watch, reason)
+            if self._host.ended is None and self._is_current(watch) and not watch.is_handed:
+                self._notify(watch, reason)
 
         # A cell that is still there has refused the notice, and would refuse it again now.
         self._host.loop.call_later(RETRY_DELAY if cell.key in cell.kind.cells else 0.0, notify)
@@ -376,8 +376,7 @@ class WatcherSide:
     async def _follow_watcher(self, ref: ActorRef, watcher: Target) -> None:
         """Keep a spawned watcher's watches on keyed actors until its new node has them, and pass on their ends."""
         spawner = self._lifecycle.spawner
-        watches = [self._watches.get(number) for number in self._by_watcher.get(watcher, {}).values()]
-        keyed = [watch for watch in watches if watch is not None and watch.ref._node is None]
+        keyed = [watch for watch in self._by_watcher.get(watcher, {}).values() if watch.ref._node is None]
         passed_on: list[list[Any]] = []
         pauses = itertools.islice(delays(STALE_DELAY, RETRY_DELAY), FOLLOW_ATTEMPTS)
         await spawner.reported(*watcher)
@@ -401,54 +400,52 @@ class WatcherSide:
         if watcher[1] not in self._host.kinds.named(watcher[0]).cells:
             return False
         for (name, key), reason in ends:
-            number = self._by_watcher.get((watcher[0], watcher[1]), {}).get((name, key), 0)
-            if (watch := self._watches.get(number)) is None or not watch.is_resumed:
+            if (watch := self._watch_of((watcher[0], watcher[1]), (name, key))) is None or not watch.is_resumed:
                 continue  # the watcher has had its notice here
             if reason is not None:
-                self._fire(number, reason)
+                self._fire(watch, reason)
             elif watch.seeking is not None:
                 await asyncio.shield(watch.seeking)
         return True
 
-    def _release(self, watcher: Target, numbers: dict[Target, int], reason: str) -> Job:
-        while numbers:
-            target, number = numbers.popitem()
-            if target not in self._by_watcher.get(watcher, ()):  # a new activation may watch it again
+    def _release(self, watcher: Target, watches: dict[Target, Watch], reason: str) -> Job:
+        while watches:
+            target, watch = watches.popitem()
+            if self._watch_of(watcher, target) is None:  # a new activation may watch it again
                 self._lifecycle.handover.withdraw(watcher, target)
             if reason == FENCED:
-                self._drop(number)
+                self._drop(watch)
             else:
-                self._forget(number)
+                self._forget(watch)
             yield TASK
 
-    def _current(self, number: int) -> Watch | None:
-        """Return a watch, unless it has ended or only waits for `_release`."""
-        watch = self._watches.get(number)
-        if watch is None or watch.watcher is None:
-            return watch
-        return watch if self._by_watcher.get(watch.watcher, {}).get(watch.target) == number else None
+    def _is_current(self, watch: Watch) -> bool:
+        """Return False if a watch has ended, or only waits for `_release`."""
+        if watch.watcher is None:
+            return watch.number in self._watches
+        return self._watch_of(watch.watcher, watch.target) is watch
 
     def fenced(self) -> None:
         """Handle the end of this incarnation: drop actors' watches, and mark the others for registering again."""
         self._finish_review()
-        hosts: dict[Watch, tuple[int, Identity | None]] = {}
-        for number, watch in list(self._watches.items()):
+        hosts: dict[Watch, Identity | None] = {}
+        for watch in list(self._watches.values()):
             if watch.watcher is not None:
-                self._drop(number)
+                self._drop(watch)
             elif watch.ref._node is None:
-                hosts[watch] = number, watch.host
+                hosts[watch] = watch.host
             watch.host = None
         self._notified.clear()
         if hosts and (me := self._registry.me) is not None:
             self._host.background(self._catch_up(me, self._view_number, hosts))
 
-    async def _catch_up(self, run: Identity, last_view: int, hosts: dict[Watch, tuple[int, Identity | None]]) -> None:
+    async def _catch_up(self, run: Identity, last_view: int, hosts: dict[Watch, Identity | None]) -> None:
         """After rejoining, fire the watches whose keyed targets were stopped or lost while this node was no member.
 
         Args:
             run: The incarnation of this node that has ended.
             last_view: The number of its last view.
-            hosts: For each watch, its number and the node on which its target ran then.
+            hosts: For each watch, the node on which its target ran then.
         """
         while not self._registry.has_view:
             await self._host.wait_for_view(STALE_DELAY_MAX)
@@ -458,15 +455,15 @@ class WatcherSide:
                 await asyncio.shield(watch.seeking)
         targets = [watch.target for watch in hosts]
         stops = await self._lifecycle.stops.missed(run, last_view, targets, list(self._host.kinds.members))
-        for watch, (number, host) in hosts.items():
+        for watch, host in hosts.items():
             if watch.target in stops or (host is not None and self._is_lost(watch.target, None, host)):
-                self._fire_from_afar(number, watch, stops.get(watch.target, "lost"))
+                self._fire_from_afar(watch, stops.get(watch.target, "lost"))
 
     def view_changed(self, view: View) -> None:
         """Fire the watches on lost targets, and follow the targets and watchers that have moved."""
         self._finish_review()
         runs, unpinned, self.unpinned = {member.identity for member in view.members}, self.unpinned, set()
-        self._review = self._review_watches(list(self._watches), runs, unpinned)
+        self._review = self._review_watches(list(self._watches.values()), runs, unpinned)
         self._host.run_in_slices(self._review)
 
     def _finish_review(self) -> None:
@@ -474,18 +471,21 @@ class WatcherSide:
         for _ in self._review:
             pass
 
-    def _review_watches(self, numbers: list[int], runs: set[Identity], unpinned: set[Target]) -> Job:
-        for number in numbers:
-            watch = self._current(number)
-            if watch is not None and watch.has_keyed_watcher and not watch.is_handed and not self._is_owned(watch):
-                self._hand_over(number, watch)
+    def _review_watches(self, watches: list[Watch], runs: set[Identity], unpinned: set[Target]) -> Job:
+        for watch in consume(watches):
+            if (
+                self._is_current(watch)
+                and watch.has_keyed_watcher
+                and not watch.is_handed
+                and not self._is_owned(watch)
+            ):
+                self._hand_over(watch)
                 yield TASK
-            yield TASK if self._follow_target(number, runs, unpinned) else 2 * CHECK
+            yield TASK if self._follow_target(watch, runs, unpinned) else 2 * CHECK
 
-    def _follow_target(self, number: int, runs: set[Identity], unpinned: set[Target]) -> bool:
+    def _follow_target(self, watch: Watch, runs: set[Identity], unpinned: set[Target]) -> bool:
         """Fire a watch or register it again if its target is lost or has moved; return whether it has."""
-        watch, kinds = self._current(number), self._host.kinds
-        if watch is None or watch.reason is not None:
+        if not self._is_current(watch) or watch.reason is not None:
             return False  # it has ended, or its notice is on the way
         name, is_keyed = watch.target[0], watch.ref._node is None
         owner = self._owner(watch.target) if is_keyed else None
@@ -494,14 +494,14 @@ class WatcherSide:
         if watch.seeking is not None:
             return False
         if watch.host is None or watch.host not in runs:
-            if is_keyed and watch.host and not (kinds.named(name).is_durable or watch.target in unpinned):
-                self._fire(number, "lost")
+            if is_keyed and watch.host and not (self._host.kinds.named(name).is_durable or watch.target in unpinned):
+                self._fire(watch, "lost")
                 return True
         elif owner in (None, watch.host[0]):
             return False
         elif watch.host[0] not in watch.former_hosts:
             watch.former_hosts += (watch.host[0],)  # it still reports an end during the target's last turn there
-        self._seek(watch, number)
+        self._seek(watch)
         return True
 
     def _is_owned(self, watch: Watch) -> bool:
@@ -511,9 +511,9 @@ class WatcherSide:
     def _owner(self, actor: Target) -> str | None:
         return self._host.kinds.owner_or_none(self._host.kinds.named(actor[0]), actor[1])
 
-    def _hand_over(self, number: int, watch: Watch) -> None:
+    def _hand_over(self, watch: Watch) -> None:
         watch.is_handed = True
-        self._start_handing(self._hand(number, watch))
+        self._start_handing(self._hand(watch))
 
     def _start_handing(self, handover: Coroutine[Any, Any, None]) -> None:
         """Run a handover in the background. This node waits for it before it leaves."""
@@ -521,10 +521,10 @@ class WatcherSide:
         self._handing.add(task)
         task.add_done_callback(self._handing.discard)
 
-    async def _hand(self, number: int, watch: Watch) -> None:
+    async def _hand(self, watch: Watch) -> None:
         """Hand a watch to the watcher's owner, and retry until it is accepted or the watcher is local again."""
         assert watch.watcher is not None, "only the watches of actors move"
-        while self._current(number) and not self._is_owned(watch):
+        while self._is_current(watch) and not self._is_owned(watch):
             host = None if watch.host is None else [*watch.host]  # the target may move while this is repeated
             parts = watch.watcher, watch.target, watch.ref._node, host, watch.since
             owner, reason = self._owner(watch.watcher), watch.reason
@@ -535,7 +535,7 @@ class WatcherSide:
                     and await self._system.call(owner, "rewatch", *parts, reason)
                 ):
                     if watch.reason == reason and not self._is_owned(watch):  # it may have been handed back
-                        self._forget(number)
+                        self._forget(watch)
                     continue
                 if owner is not None and reason is None and (me := asyncio.current_task()) is not None:
                     self._handing.discard(me)  # do not delay leaving: the backups have the watch
@@ -543,8 +543,8 @@ class WatcherSide:
                 self._host.log.debug("a node did not answer", peer=owner, verb="rewatch", error=str(error))
             await self._host.wait_for_view(RETRY_DELAY)
         watch.is_handed = False
-        if self._current(number) and watch.reason is not None:
-            self._notify(number, watch, watch.reason)
+        if self._is_current(watch) and watch.reason is not None:
+            self._notify(watch, watch.reason)
 
     async def _on_rewatch(
         self,
@@ -575,29 +575,27 @@ class WatcherSide:
             if owner != self._host.node_id and (owner is None or await self._registry.hosts.is_unrestricted(owner)):
                 return False  # this node's view is behind, and may lack the target's node because that has just joined
             reason = "lost"
-        number = self._by_watcher.get(watcher_id, {}).get(target_id)
-        if number is None:
+        if (watch := self._watch_of(watcher_id, target_id)) is None:
             ref = self._host.kinds.ref_by_name(*target_id, hint)
-            number = self._add(Watch(ref, watcher=watcher_id, since=since))
-        watch = self._watches[number]
+            watch = self._add(Watch(next(self._numbers), ref, watcher=watcher_id, since=since))
         if reason is not None:
-            await self._back_up(number, watch)
-            self._fire_from_afar(number, watch, reason)
+            await self._back_up(watch)
+            self._fire_from_afar(watch, reason)
         elif watch.host is None and watch.reason is None:
-            seeking = self._seek(watch, number)
+            seeking = self._seek(watch)
             if hint is None and host is not None and host[0] != self._owner(target_id):
-                await self._register_with_former_host(number, watch, host[0])
+                await self._register_with_former_host(watch, host[0])
             await asyncio.shield(seeking)
-        if not watch.is_handed and number in self._watches and not self._is_owned(watch):
-            self._hand_over(number, watch)
+        if not watch.is_handed and watch.number in self._watches and not self._is_owned(watch):
+            self._hand_over(watch)
         return True
 
-    async def _register_with_former_host(self, number: int, watch: Watch, node: str) -> None:
+    async def _register_with_former_host(self, watch: Watch, node: str) -> None:
         """Register a watch with the node that its keyed target is leaving, where it may end during its last turn."""
         if node in self._host.kinds.members and (me := self._registry.me) is not None:
             watch.former_hosts += (node,)
             with contextlib.suppress(CallError):
-                await self._system.call(node, "watch", *watch.target, self._host.node_id, number, [*me])
+                await self._system.call(node, "watch", *watch.target, self._host.node_id, watch.number, [*me])
 
     def _is_lost(self, target: Target, hint: str | None, host: Identity) -> bool:
         """Return whether the target is a non-durable keyed actor whose `host` has left the view."""
