@@ -28,6 +28,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from itertools import islice
+from typing import Any
 
 from ...actors.supervision import TEMPORARY
 from ...discovery.member import Identity, View
@@ -42,11 +43,12 @@ from .decisions import (
     Moved,
     Noted,
     Place,
+    Reply,
     Stopping,
     Unplaced,
 )
 from .messages import Message
-from .replicas import BATCH, NEVER, Committed, ReplicaEffect, Replicas, Send, Settled
+from .replicas import BATCH, NEVER, Committed, ReplicaEffect, Replicas, Settled
 from .rows import Notes, Row, RowId, partition_of_path
 
 PLACE_AGAIN = 1.0
@@ -93,7 +95,7 @@ class Leader:
         self._claims: dict[RowId, dict[int, str]] = {}
         self._fresh: set[RowId] = set()
         self._held: set[RowId] = set()
-        self._waiters: dict[RowId, dict[int, bool]] = {}
+        self._waiters: dict[RowId, dict[int, None]] = {}
         self._releases: dict[RowId, dict[int, None]] = {}
         self._ends: dict[RowId, list[int]] = {}
         self._note_writes: dict[RowId, dict[int, None]] = {}
@@ -107,45 +109,32 @@ class Leader:
 
     def clear(self) -> list[Effect]:
         """Drop all state at the end of this node's incarnation. Pending requests get `Moved`."""
-        tokens = self._all_tokens()
         self.replicas.clear()
         self._phases.clear()
         self._led.clear()
         self._runs = frozenset()
-        self._clear_requests()
-        return [Answer(token, Moved()) for token in tokens]
+        return self._drop_requests()
 
-    def _all_tokens(self) -> list[int]:
-        tokens = {token for claims in self._claims.values() for token in claims}
-        tokens.update(token for waiting in self._waiters.values() for token in waiting)
-        tokens.update(token for leaving in self._releases.values() for token in leaving)
-        tokens.update(token for ends in self._ends.values() for token in ends)
-        tokens.update(token for noting in self._note_writes.values() for token in noting)
-        return sorted(tokens)
-
-    def _clear_requests(self) -> None:
+    def _drop_requests(self) -> list[Effect]:
+        """Forget the work of the current view, and reply `Moved` to the pending requests."""
+        tokens: set[int] = set()
+        for waiting in (self._claims, self._waiters, self._releases, self._ends, self._note_writes):
+            tokens.update(*waiting.values())
+            waiting.clear()
         self._serving.clear()
         self._jobs.clear()
-        self._claims.clear()
         self._fresh.clear()
         self._held.clear()
-        self._waiters.clear()
-        self._releases.clear()
-        self._ends.clear()
-        self._note_writes.clear()
         self._to_start.clear()
         self._starting.clear()
         self._again_at.clear()
         self.why.clear()
+        return [Answer(token, Moved()) for token in sorted(tokens)]
 
     def install(self, view: View, now: float) -> list[Effect]:
         """Apply a new view. Pending requests get `Moved`, so their callers retry."""
         old, old_runs, served = self.replicas.view, self._runs, set(self._serving)
-        if old is not None and old.lineage != view.lineage:
-            effects = self.clear()
-        else:
-            effects = [Answer(token, Moved()) for token in self._all_tokens()]
-            self._clear_requests()
+        effects = self.clear() if old is not None and old.lineage != view.lineage else self._drop_requests()
         queued, self._queued = self._queued, {}
         self._runs = frozenset(member.identity for member in view.members)
         is_next = self.replicas.view is not None and view.number == self.replicas.view.number + 1
@@ -320,7 +309,7 @@ class Leader:
         if not self._is_pending(row_id):
             assert row.host is not None, "a running actor has a host"
             return [Answer(token, Located(row.host))]
-        self._waiters.setdefault(row_id, {})[token] = or_end
+        self._waiters.setdefault(row_id, {})[token] = None
         if or_end and self._phases[row_id] in (Phase.PLACING, Phase.WAITING) and row.host not in self._runs:
             return self._end(row, "stopped", now)
         return []
@@ -382,12 +371,13 @@ class Leader:
             self.why.pop(row_id, None)
             self._again_at.pop(row_id, None)
             return self._write(self._next(row, host=host), now)
-        self.why[row_id] = why
-        self._place_later(row_id, now)
-        leaving: list[Effect] = [Answer(token, Gone(None)) for token in self._releases.pop(row_id, {})]
+        self._place_later(row_id, why, now)
+        leaving = _answer(row_id, Gone(None), self._releases)
         return [*leaving, *(self._write(self._next(row, host=None), now) if self._claims.get(row_id) else [])]
 
-    def _place_later(self, row_id: RowId, now: float) -> None:
+    def _place_later(self, row_id: RowId, why: str, now: float) -> None:
+        self._phases[row_id] = Phase.PLACING
+        self.why[row_id] = why
         self._again_at.pop(row_id, None)  # keeps the dict in the order of its times
         self._again_at[row_id] = now + PLACE_AGAIN
 
@@ -396,8 +386,7 @@ class Leader:
         row = self.replicas.row(row_id)
         if row is None or row.ended is not None:
             return []
-        answers: list[Effect] = [Answer(token, Unplaced(why)) for token in self._claims.pop(row_id, {})]
-        return [*answers, *self._end(row, "stopped", now)]
+        return _answer(row_id, Unplaced(why), self._claims) + self._end(row, "stopped", now)
 
     def begun(self, host: Identity, outcomes: Mapping[RowId, str | None], now: float) -> list[Effect]:
         """Handle the result of `Begin`: for each actor, None on success or the reason for the failure."""
@@ -412,9 +401,7 @@ class Leader:
             elif self._claims.get(row_id) and why != LEAVES:
                 effects += self.unplaceable(row_id, why, now)
             else:
-                self._phases[row_id] = Phase.PLACING
-                self.why[row_id] = why
-                self._place_later(row_id, now)
+                self._place_later(row_id, why, now)
         return effects
 
     def unanswered(self, host: Identity) -> None:
@@ -432,9 +419,7 @@ class Leader:
         del self._phases[row.id]
         self._fresh.discard(row.id)
         self._held.discard(row.id)
-        effects = self._answer_claims(row)
-        for token in (*self._waiters.pop(row.id, ()), *self._releases.pop(row.id, ())):
-            effects.append(Answer(token, Located(row.host)))
+        effects = self._answer_claims(row) + _answer(row.id, Located(row.host), self._waiters, self._releases)
         return effects + self._release_children(row, now)
 
     def _answer_claims(self, row: Row) -> list[Effect]:
@@ -482,7 +467,7 @@ class Leader:
         assert row is not None and row.version == committed.version, "only the latest write commits"  # noqa: PT018
         if row.ended is not None:
             return self._delete(row, now)
-        noted: list[Effect] = [Answer(token, Noted()) for token in self._note_writes.pop(row.id, {})]
+        noted = _answer(row.id, Noted(), self._note_writes)
         phase = self._phases.get(row.id)
         if phase is Phase.NOTING:
             del self._phases[row.id]
@@ -502,26 +487,18 @@ class Leader:
 
     def _end(self, row: Row, reason: str, now: float) -> list[Effect]:
         """Write that an actor has ended. Pending spawns of its name get `Moved` and retry."""
-        tokens = self._claims.pop(row.id, {})
         self._fresh.discard(row.id)
         self._held.discard(row.id)
         self.why.pop(row.id, None)
         self._again_at.pop(row.id, None)
-        answers: list[Effect] = [Answer(token, Moved()) for token in tokens]
-        return [*answers, *self._write(self._next(row, host=row.host, ended=reason), now)]
+        return _answer(row.id, Moved(), self._claims) + self._write(self._next(row, host=row.host, ended=reason), now)
 
     def _delete(self, row: Row, now: float) -> list[Effect]:
         """Delete an ended row that all replicas have acknowledged, and reply to the pending requests."""
-        gone = Gone(row.ended)
-        tokens = [
-            *self._ends.pop(row.id, ()),
-            *self._waiters.pop(row.id, {}),
-            *self._releases.pop(row.id, {}),
-            *self._note_writes.pop(row.id, {}),
-        ]
+        answers = _answer(row.id, Gone(row.ended), self._ends, self._waiters, self._releases, self._note_writes)
         self.replicas.forget(row)
         self._phases.pop(row.id, None)
-        return [*(Answer(token, gone) for token in tokens), *self._release_children(row, now)]
+        return answers + self._release_children(row, now)
 
     # ---- time ------------------------------------------------------------------------------------
 
@@ -535,7 +512,7 @@ class Leader:
         self._steps_left = STEPS
         self._jobs.rotate(-1)  # a large tree must not hold up the others
         effects = self._run_jobs()
-        effects += [effect for effect in self.replicas.flush() if isinstance(effect, Send)]
+        effects += self.replicas.flush()
         for host in sorted(self._to_start.keys() - self._starting.keys()):
             waiting, rows = self._to_start[host], list[Row]()
             while waiting and not rows:
@@ -586,6 +563,11 @@ class Leader:
         waiting = [row_id for row_id, phase in self._phases.items() if phase in (Phase.PLACING, Phase.WAITING)]
         rows = [row for row_id in waiting if (row := self.replicas.row(row_id)) is not None]
         return [(row, self.why.get(row.id, self._phases[row.id].value)) for row in rows]
+
+
+def _answer(row_id: RowId, reply: Reply, *tables: dict[RowId, Any]) -> list[Effect]:
+    """Reply to the requests that wait for a row in these tables, and take them out."""
+    return [Answer(token, reply) for table in tables for token in table.pop(row_id, ())]
 
 
 def _snapshot(rows: dict[RowId, Row]) -> Iterator[Row]:

@@ -35,8 +35,6 @@ from ...discovery.partitions.ring import Ring
 from .messages import Digests, Fetch, Forget, InSync, Message, Offer, OfferAck, Put, PutAck, Rows, Safe
 from .rows import Row, RowId, Version, partition_of_path
 
-__all__ = ["BATCH", "REPEAT", "REPLICAS", "Committed", "Replica", "ReplicaEffect", "Replicas", "Send", "Settled"]
-
 REPLICAS = 3
 """The number of replicas of each row. A row survives the loss of any two."""
 
@@ -151,12 +149,12 @@ class Replicas:
         self.partitions = {}
         self._ring: Ring | None = None
         self._holders: dict[int, tuple[str, ...]] = {}
-        self._others: tuple[str, ...] = ()
         self._leads: dict[int, _Lead] = {}
         self._offered_by: set[str] = set()
         self._unacked_offers: set[str] = set()
         self._early: dict[str, deque[Message]] = {}
         self._pending: dict[str, dict[RowId, Version]] = {}
+        """The unacknowledged writes for each other member that takes part in the protocol."""
         self._unsent: dict[str, deque[RowId]] = {}
         self._arriving: dict[str, tuple[int, Replica]] = {}
         """By sender: the sequence number of `Rows` that arrive in parts, and the rows so far."""
@@ -167,6 +165,11 @@ class Replicas:
         self._answered_at: dict[str, float] = {}
 
     # ---- queries ---------------------------------------------------------------------------------
+
+    @property
+    def _number(self) -> int:
+        assert self.view is not None, "nothing is settled or sent without a view"
+        return self.view.number
 
     def holders(self, partition: int) -> tuple[str, ...]:
         """Return the ids of the members that replicate a partition, leader first."""
@@ -198,8 +201,8 @@ class Replicas:
         if lead.fetching is not None:
             return (lead.fetching,)
         if not lead.is_settled:
-            return tuple(node for node in self._others if node not in self._offered_by)
-        return tuple(node for node in self._others if row_id in self._pending[node])
+            return tuple(node for node in self._pending if node not in self._offered_by)
+        return tuple(node for node in self._pending if row_id in self._pending[node])
 
     @property
     def is_clear(self) -> bool:
@@ -219,19 +222,19 @@ class Replicas:
         self._ring = Ring([member.id for member in eligible if not member.leaving] or [one.id for one in eligible])
         self._holders = {}
         # Members that neither host actors nor hold replicas take no part in the protocol.
-        self._others = tuple(node for node in ids if node != self._me) if self._me in ids else ()
+        others = tuple(node for node in ids if node != self._me) if self._me in ids else ()
         self._leads = {}
         self._offered_by = set()
-        self._unacked_offers = set(self._others)
-        self._pending = {node: {} for node in self._others}
-        self._unsent = {node: deque() for node in self._others}
+        self._unacked_offers = set(others)
+        self._pending = {node: {} for node in others}
+        self._unsent = {node: deque() for node in others}
         self._discarded += [replica for _, replica in self._arriving.values()]
         self._arriving = {}
-        self._forgotten = {node: [] for node in self._others}
+        self._forgotten = {node: [] for node in others}
         self._seq = 0
         self._last_seq = {}
         self._repeat_at = now + REPEAT
-        effects = [Send(node, self._offer(node)) for node in self._others]
+        effects = [Send(node, self._offer(node)) for node in others]
         for partition in sorted(self.partitions):
             if self.leads(partition):
                 self._lead(partition)
@@ -245,28 +248,19 @@ class Replicas:
         if pending is None:
             return []
         del self._unsent[node], self._forgotten[node]
-        self._others = tuple(other for other in self._others if other != node)
         self._offered_by.discard(node)
-        safe: dict[str, list[int]] = {}
-        for partition, lead in self._leads.items():
-            if node in lead.out_of_sync:
-                lead.out_of_sync.discard(node)
-                self._note_safe(partition, safe)
-        assert self.view is not None, "pending writes imply a view"
-        return [
-            *(Send(other, Safe(self.view.number, tuple(found))) for other, found in sorted(safe.items())),
-            *self._committed(pending),
-            *self._settle_all(),
-        ]
+        unsynced = [partition for partition, lead in self._leads.items() if node in lead.out_of_sync]
+        for partition in unsynced:
+            self._leads[partition].out_of_sync.discard(node)
+        return [*self._tell_safe(unsynced), *self._committed(pending), *self._settle_all()]
 
     def _followers(self, partition: int) -> list[str]:
         """Return the other holders of a partition that this member leads."""
         return [node for node in self.holders(partition) if node in self._pending]
 
     def _offer(self, node: str) -> Offer:
-        assert self.view is not None, "an offer is made under a view"
         return Offer(
-            self.view.number,
+            self._number,
             {
                 partition: (replica.complete_in, replica.digest)
                 for partition, replica in sorted(self.partitions.items())
@@ -287,9 +281,8 @@ class Replicas:
 
     def _settle(self, partitions: Iterable[int]) -> list[ReplicaEffect]:
         """Settle the partitions that are complete here, and fetch those for which a peer has a newer replica."""
-        assert self.view is not None, "nothing is settled without a view"
-        before = self.view.number - 1
-        has_all_offers = len(self._offered_by) == len(self._others)
+        before = self._number - 1
+        has_all_offers = len(self._offered_by) == len(self._pending)
         fetches: dict[str, list[int]] = {}
         settled: list[int] = []
         for partition in partitions:
@@ -308,35 +301,35 @@ class Replicas:
                     continue
             settled.append(partition)
         effects: list[ReplicaEffect] = [
-            Send(node, Fetch(self.view.number, tuple(wanted))) for node, wanted in sorted(fetches.items())
+            Send(node, Fetch(self._number, tuple(wanted))) for node, wanted in sorted(fetches.items())
         ]
         return [*effects, *self._begin(settled)]
 
     def _begin(self, partitions: list[int]) -> list[ReplicaEffect]:
         """Mark complete partitions as settled, and send their digests to the followers."""
-        assert self.view is not None, "leading needs a view"
         digests: dict[str, dict[int, int]] = {}
-        safe: dict[str, list[int]] = {}
         for partition in partitions:
             lead, replica = self._leads[partition], self.partitions.setdefault(partition, Replica())
             lead.is_settled = True
-            replica.complete_in = self.view.number
+            replica.complete_in = self._number
             lead.out_of_sync = set(self._followers(partition))
             for node in lead.out_of_sync:
                 digests.setdefault(node, {})[partition] = replica.digest
-            self._note_safe(partition, safe)
         return [
-            *(Send(node, Digests(self.view.number, found)) for node, found in sorted(digests.items())),
-            *(Send(node, Safe(self.view.number, tuple(found))) for node, found in sorted(safe.items())),
+            *(Send(node, Digests(self._number, found)) for node, found in sorted(digests.items())),
+            *self._tell_safe(partitions),
             *(Settled(partition) for partition in partitions),
         ]
 
-    def _note_safe(self, partition: int, safe: dict[str, list[int]]) -> None:
-        """If a partition is fully replicated, add it to `safe` for each former holder."""
-        lead = self._leads[partition]
-        if lead.is_settled and not lead.out_of_sync:
-            for node in sorted(lead.offers.keys() - set(self.holders(partition))):
-                safe.setdefault(node, []).append(partition)
+    def _tell_safe(self, partitions: Iterable[int]) -> list[Send]:
+        """Tell the former holders of these partitions which of them are fully replicated."""
+        safe: dict[str, list[int]] = {}
+        for partition in partitions:
+            lead = self._leads[partition]
+            if lead.is_settled and not lead.out_of_sync:
+                for node in lead.offers.keys() - set(self.holders(partition)):
+                    safe.setdefault(node, []).append(partition)
+        return [Send(node, Safe(self._number, tuple(found))) for node, found in sorted(safe.items())]
 
     # ---- messages --------------------------------------------------------------------------------
 
@@ -387,28 +380,23 @@ class Replicas:
 
     def _offered(self, message: Offer, sender: str) -> list[ReplicaEffect]:
         self._offered_by.add(sender)
-        safe: dict[str, list[int]] = {}
-        for partition in filter(self.leads, message.replicas):
+        led = list(filter(self.leads, message.replicas))
+        for partition in led:
             self._lead(partition).offers[sender] = message.replicas[partition]
-            self._note_safe(partition, safe)
-        answers: list[ReplicaEffect] = [Send(sender, OfferAck(message.view))]
-        if sender in safe:
-            answers.append(Send(sender, Safe(message.view, tuple(safe[sender]))))
-        return [*answers, *self._settle_all()]
+        safe = [send for send in self._tell_safe(led) if send.to == sender]
+        return [Send(sender, OfferAck(message.view)), *safe, *self._settle_all()]
 
     def _snapshot(self, partition: int, node: str) -> Send:
-        assert self.view is not None, "messages are handled only with a view"
         self._seq += 1
-        return Send(node, Rows(self.view.number, self._seq, partition, tuple(self.partitions[partition].rows.values())))
+        return Send(node, Rows(self._number, self._seq, partition, tuple(self.partitions[partition].rows.values())))
 
     def _compare(self, message: Digests, sender: str) -> list[ReplicaEffect]:
         """Compare the leader's digests with the local replicas, and fetch the partitions that differ."""
         same: list[int] = []
         other: list[int] = []
-        led = {
-            partition: digest for partition, digest in message.digests.items() if self.holders(partition)[0] == sender
-        }
-        for partition, digest in led.items():
+        for partition, digest in message.digests.items():
+            if self.holders(partition)[0] != sender:
+                continue
             replica = self.partitions.setdefault(partition, Replica())
             if replica.complete_in == message.view or replica.digest == digest:
                 replica.complete_in = message.view
@@ -452,17 +440,16 @@ class Replicas:
 
     def _on_in_sync(self, partitions: Iterable[int], sender: str) -> list[ReplicaEffect]:
         """Record that a follower is in sync, and queue the pending writes for it."""
-        safe: dict[str, list[int]] = {}
+        synced: list[int] = []
         for partition in partitions:
             lead = self._leads.get(partition)
             if lead is not None and sender in lead.out_of_sync:
                 lead.out_of_sync.discard(sender)
-                self._note_safe(partition, safe)
+                synced.append(partition)
                 self._unsent[sender].extend(lead.withheld)
                 if not lead.out_of_sync:
                     lead.withheld.clear()
-        assert self.view is not None, "messages are handled only with a view"
-        return [Send(node, Safe(self.view.number, tuple(found))) for node, found in sorted(safe.items())]
+        return [*self._tell_safe(synced)]
 
     # ---- writing ---------------------------------------------------------------------------------
 
@@ -500,24 +487,20 @@ class Replicas:
                 return
             replica.unlink(replica.rows.popitem()[1])
 
-    def flush(self) -> list[ReplicaEffect]:
+    def flush(self) -> list[Send]:
         """Return the messages for the deletions since the last flush, and one batch of writes for each member."""
         if self._discarded:
             self._free_some()
-        if self.view is None:
-            return []
-        number = self.view.number
-        effects: list[ReplicaEffect] = []
-        for node in self._others:
-            unsent = self._unsent[node]
+        effects: list[Send] = []
+        for node, unsent in self._unsent.items():
             if unsent:
                 batch = dict.fromkeys([unsent.popleft() for _ in range(min(len(unsent), BATCH))])
                 found = [self.row(row_id) for row_id in batch if row_id in self._pending[node]]
                 if rows := [row for row in found if row and node not in self._leads[row.partition].out_of_sync]:
                     self._seq += 1
-                    effects.append(Send(node, Put(number, self._seq, tuple(rows))))
+                    effects.append(Send(node, Put(self._number, self._seq, tuple(rows))))
             if self._forgotten[node]:
-                effects.append(Send(node, Forget(number, tuple(self._forgotten[node]))))
+                effects.append(Send(node, Forget(self._number, tuple(self._forgotten[node]))))
                 self._forgotten[node] = []
         return effects
 
@@ -552,10 +535,7 @@ class Replicas:
         for row_id in row_ids:
             row = self.row(row_id)
             assert row is not None, "a row is not deleted before it is committed"
-            for node in self.holders(row.partition):
-                if row_id in self._pending.get(node, ()):
-                    break
-            else:
+            if not any(row_id in self._pending.get(node, ()) for node in self.holders(row.partition)):
                 effects.append(Committed(row_id, row.version))
         return effects
 
@@ -566,9 +546,8 @@ class Replicas:
         if self.view is None or now < self._repeat_at:
             return []
         self._repeat_at = now + REPEAT
-        number = self.view.number
         effects: list[ReplicaEffect] = []
-        for node in self._others:
+        for node in self._pending:
             if now - self._answered_at.get(node, -NEVER) < REPEAT:
                 continue  # the peer is making progress, and duplicates would slow it down
             offer = self._offer(node)
@@ -577,11 +556,11 @@ class Replicas:
                 effects.append(Send(node, offer))
             fetching = [partition for partition, lead in sorted(self._leads.items()) if lead.fetching == node]
             if fetching:
-                effects.append(Send(node, Fetch(number, tuple(fetching))))
+                effects.append(Send(node, Fetch(self._number, tuple(fetching))))
             out_of_sync = [partition for partition, lead in sorted(self._leads.items()) if node in lead.out_of_sync]
             if out_of_sync:
                 digests = {partition: self.partitions[partition].digest for partition in out_of_sync}
-                effects.append(Send(node, Digests(number, digests)))
+                effects.append(Send(node, Digests(self._number, digests)))
             self._unsent[node] = deque(self._pending[node])
         return [*effects, *self.flush()]
 
