@@ -58,12 +58,10 @@ class Locator:
             self._routes.incoming.place(link, kind, key, envelope, hops, once)
             return
         charge(envelope)
-        waiting = self._held.get((kind.name, key))
-        if waiting is not None:
-            waiting.append((link, envelope, hops, once))
-            return
-        held = self._held[kind.name, key] = [(link, envelope, hops, once)]
-        self._host.background(self._seek(kind, key, held))
+        held = self._held.setdefault((kind.name, key), [])
+        held.append((link, envelope, hops, once))
+        if len(held) == 1:
+            self._host.background(self._seek(kind, key, held))
 
     async def _seek(self, kind: Kind, key: Any, held: list[HeldMessage]) -> None:
         host, me = None, self._host.node_id
@@ -77,30 +75,23 @@ class Locator:
 
     def started_here(self, kind: Kind, key: Any) -> None:
         """Deliver the held messages of an actor that has just got its cell, before later ones can overtake them."""
-        if self._held:
-            self._release(kind, key, self._host.node_id)
+        self._release(kind, key, self._host.node_id)
 
     def _release(self, kind: Kind, key: Any, to: str | None) -> None:
+        incoming = self._routes.incoming
         for link, envelope, hops, once in self._held.pop((kind.name, key), ()):
             uncharge(envelope)
-            self._send_on(link, kind, key, envelope, hops, once, to)
-
-    def _send_on(
-        self, link: Link | None, kind: Kind, key: Any, envelope: Envelope, hops: int, once: str | None, to: str | None
-    ) -> None:
-        incoming = self._routes.incoming
-        if incoming.drop_if_cancelled(link, key, envelope):
-            return
-        is_here = key in kind.cells
-        if is_here or to is None or to == self._host.node_id:
-            incoming.place(link, kind, key, envelope, hops, once)  # refuses the message if the actor has ended
-            return
-        if link is not None:
-            link.grant(envelope[0], key, 1)
-        try:
-            self._routes.forward(kind, key, envelope, hops, once, to)
-        except CallError as error:
-            incoming.refuse(None, key, envelope, error)
+            if incoming.drop_if_cancelled(link, key, envelope):
+                continue
+            if key in kind.cells or to is None or to == self._host.node_id:
+                incoming.place(link, kind, key, envelope, hops, once)  # refuses the message if the actor has ended
+                continue
+            if link is not None:
+                link.grant(envelope[0], key, 1)
+            try:
+                self._routes.forward(kind, key, envelope, hops, once, to)
+            except CallError as error:
+                incoming.refuse(None, key, envelope, error)
 
     # ---- routes with an unknown destination ------------------------------------------------------
 

@@ -6,7 +6,7 @@ sequence number that increases per sender and view, so a delayed message cannot 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, cast
 
@@ -144,7 +144,7 @@ def from_wire(parts: list[Any]) -> Message:
         LookupError, TypeError or ValueError: If the message is malformed.
     """
     code, view, *rest = parts
-    kind = cast("type[Any]", _KINDS[code])
+    kind = cast("Callable[..., Message]", _KINDS[code])
     if kind is Offer:
         return Offer(view, {partition: (replica[0], replica[1]) for partition, replica in rest[0].items()})
     if kind is OfferAck:
@@ -156,9 +156,5 @@ def from_wire(parts: list[Any]) -> Message:
     if kind is Put:
         return Put(view, rest[0], tuple(rows_from_wire(rest[1])))
     if kind is PutAck or kind is Forget:
-        named = tuple(((name, path), (number, count)) for name, path, number, count in rest[0])
-        return PutAck(view, named) if kind is PutAck else Forget(view, named)
-    partitions = tuple(rest[0])
-    if kind is Safe:
-        return Safe(view, partitions)
-    return Fetch(view, partitions) if kind is Fetch else InSync(view, partitions)
+        return kind(view, tuple(((name, path), (number, count)) for name, path, number, count in rest[0]))
+    return kind(view, tuple(rest[0]))

@@ -185,7 +185,7 @@ class Registry:
     @property
     def is_clear(self) -> bool:
         """Whether this node has no replica left to hand over."""
-        return self._leader.replicas.view is None or self._is_limited or self._leader.replicas.is_clear
+        return not self.has_view or self._is_limited or self._leader.replicas.is_clear
 
     def waiting(self) -> list[tuple[Row, str]]:
         """Return the rows that this node leads and that wait for a host, each with the reason."""
@@ -399,27 +399,23 @@ class Registry:
 
     async def ended(self, row_id: RowId, host: Identity, reason: str) -> None:
         """Report the permanent end of a local actor, and wait until all replicas have it."""
-        if self._may_update(row_id):
-            await self.requests.ask("row_ended", row_id, [[*row_id], [*host], reason])
+        await self._update("row_ended", row_id, host, reason)
 
     async def released(self, row_id: RowId, host: Identity) -> None:
         """Hand over an actor that this leaving node has stopped, and wait until it is on its new host."""
-        if not self._may_update(row_id):
-            return
-        reply = await self.requests.ask("row_released", row_id, [[*row_id], [*host]])
-        if reply[0] == "located":
+        reply = await self._update("row_released", row_id, host)
+        if reply is not None and reply[0] == "located":
             self._learn(row_id, (reply[1], reply[2]))
 
-    async def noted(self, row_id: RowId, host: Identity, notes: Notes) -> bool:
-        """Store a local actor's notes in its row. Return False if `host` may no longer write them."""
-        if not self._may_update(row_id):
-            return False
-        reply = await self.requests.ask("row_noted", row_id, [[*row_id], [*host], notes.to_wire()])
-        return bool(reply[0] == "noted")
+    async def noted(self, row_id: RowId, host: Identity, notes: Notes) -> None:
+        """Store a local actor's notes in its row, unless `host` may no longer write them."""
+        await self._update("row_noted", row_id, host, notes.to_wire())
 
-    def _may_update(self, row_id: RowId) -> bool:
-        """Return whether a row's leader accepts updates from this node. Others accept none from a limited node."""
-        return not self._is_limited or self.holders(partition_of_path(row_id[1]))[:1] == (self._host.node_id,)
+    async def _update(self, verb: str, row_id: RowId, host: Identity, *rest: Any) -> list[Any] | None:
+        """Send an update to a row's leader and return its reply. Other members accept none from a limited node."""
+        if self._is_limited and self.holders(partition_of_path(row_id[1]))[:1] != (self._host.node_id,):
+            return None
+        return await self.requests.ask(verb, row_id, [[*row_id], [*host], *rest])
 
     def _learn(self, row_id: RowId, host: Identity) -> None:
         self.locations.learn(row_id[0], (SPAWNED, row_id[1]), host)
