@@ -17,6 +17,7 @@ from ringcast.errors import NOT_SENT, CallError, NodeStopped, NotAllowed, Unreac
 
 from ...actors.ref import SPAWNED, display
 from ..flow.slices import TASK, TASKS_PER_SLICE, Job
+from ..stores.interfaces import settle
 from .messages import reads_batches
 from .replicas import Replicas
 from .rows import RowId, partition_of_path, row_from_wire, rows_to_wire
@@ -86,19 +87,19 @@ class Requests:
             if deadline > now or count == TASKS_PER_SLICE:
                 self._timer = self._host.loop.call_later(max(deadline - now, 0.001), self._expire_claims)
                 return
-            _fail(reply, TimeoutError())
+            settle(reply, None, TimeoutError())
 
     def fail_claims(self, error_for: Callable[[RowId], Exception]) -> None:
         """Fail the pending claims."""
         for reply, (_, row_id) in self._claims.items():
-            _fail(reply, error_for(row_id))
+            settle(reply, None, error_for(row_id))
 
     def stop(self) -> None:
         """Fail the pending requests."""
         if self._timer is not None:
             self._timer.cancel()
         for reply in self._unanswered:
-            _fail(reply, self._stopped())
+            settle(reply, None, self._stopped())
 
     def _stopped(self) -> NodeStopped:
         node = self._host.node_id
@@ -137,13 +138,13 @@ class Requests:
             for _, (name, path), _, reply in batch:
                 what = display(name, (SPAWNED, path))
                 why = f"cannot look up {what} in the registry: {error}"
-                _fail(reply, Unreachable(why, certainty=NOT_SENT, actor=what, node=leader))
+                settle(reply, None, Unreachable(why, certainty=NOT_SENT, actor=what, node=leader))
         except CallError as error:
             self._host.log.debug("a registry leader did not answer", peer=leader, verb=verb, error=str(error))
             await self._retry(batch, RETRY)
         except Exception as error:
             for *_, reply in batch:
-                _fail(reply, error)
+                settle(reply, None, error)
         else:
             self._take(batch, replies)
 
@@ -203,8 +204,3 @@ def _resolve(answered: list[tuple[Request, list[Any]]]) -> Job:
         if not future.done():
             future.set_result(reply)
             yield TASK // 2
-
-
-def _fail(reply: asyncio.Future[Any], error: Exception) -> None:
-    if not reply.done():
-        reply.set_exception(error)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.clock import monotonic
 
 from ..flow.slices import UPDATE, Job
+from ..stores.interfaces import settle
 from .class_fetch import ClassFetcher
 from .decisions import Claimed, Effect, Gone, Located, Moved, Noted, Reply, Unplaced
 from .host_choice import HostChoice
@@ -83,7 +84,7 @@ class Server:
         batch = _Batch(sender, batch_id, [[]] * len(requests), len(requests), loop.create_future())
         asked: dict[int, RowId] = {}
         self._work.run(self._submit(batch, verb, requests, asked))
-        timer = loop.call_later(REQUEST_TIMEOUT, _finish, batch)
+        timer = loop.call_later(REQUEST_TIMEOUT, settle, batch.done, None, None)
         try:
             await batch.done
         finally:
@@ -125,7 +126,7 @@ class Server:
         batch.replies[index] = _to_wire(reply)
         batch.missing -= 1
         if not batch.missing:
-            _finish(batch)
+            settle(batch.done, None, None)
         elif batch.linger is None:
             batch.linger = self._host.loop.call_later(LINGER, self._send_ahead, batch)
 
@@ -153,11 +154,6 @@ class Server:
         if reply and reply[0] == "claimed":  # the caller reads only the row's id and host
             return ["claimed", replace(row, host=tuple(reply[2:]) or None).to_wire(), reply[1]]
         return reply
-
-
-def _finish(batch: _Batch) -> None:
-    if not batch.done.done():
-        batch.done.set_result(None)
 
 
 def _to_wire(reply: Reply) -> WireReply:

@@ -29,6 +29,7 @@ from ringcast.errors import (
 from ....actors.turn import running_turn
 from ...activation.ownership import check_not_fenced
 from ...flow.wakeup import Signal
+from ...stores.interfaces import settle
 from ..shared import Service, Shared
 from .ledger import BATCH, BATCH_BYTES, POSTPONED, Grant, Lane, Request, Response, decode, encode
 
@@ -117,7 +118,7 @@ class _Puts:
             put.doubts = 0
             if number <= last_put and put in self:
                 self.remove(put)
-                _resolve(put.stored)
+                settle(put.stored, None, None)
         self._batch = len(sent) - len(refused) + 1 if refused else min(self._batch * 2, BATCH)
         if refused or self._batch == BATCH:
             self._full_at = refused[0].limit if refused else 0.0
@@ -273,8 +274,7 @@ class Session:
         self._fail_puts(error, list(self._puts))
         takers, self._takers = self._takers, {}
         for taker in itertools.chain(*takers.values()):
-            if not taker.done():
-                taker.set_exception(error)
+            settle(taker, None, error)
 
     def stop(self, why: str) -> None:
         """End all waiting, because the node has stopped."""
@@ -288,7 +288,7 @@ class Session:
 
     def _stop_waiting_for_results(self) -> None:
         for _, stored in self.results.values():
-            _resolve(stored)
+            settle(stored, None, None)
 
     def _fail_puts(self, error: Exception, puts: list[_Put]) -> None:
         for put in puts:
@@ -297,8 +297,7 @@ class Session:
             if isinstance(error, CallError | StoreError):
                 certainty = MAYBE_EXECUTED if put.doubts else NOT_SENT
                 told = type(error)(f"{self._what}: {error.args[0]}", certainty=certainty, node=error.node)
-            if not put.stored.done():
-                put.stored.set_exception(told)
+            settle(put.stored, None, told)
 
     async def _run(self) -> None:
         wait = POLL
@@ -369,7 +368,7 @@ class Session:
     def _takings_answered(self, request: Request, response: Response) -> None:
         for key, _ in request.results:
             if self.held.pop(key, None) is not None:
-                _resolve(self.results.pop(key)[1])
+                settle(self.results.pop(key)[1], None, None)
         for lane, parts in response.grants:
             taking = Taking(self, Grant(*parts))
             if taking.grant.key:
@@ -400,11 +399,6 @@ class Session:
         self.wake()
         self.service.changed()
         await self.host.wait_for_view(next(self._pauses))
-
-
-def _resolve(future: asyncio.Future[None]) -> None:
-    if not future.done():
-        future.set_result(None)
 
 
 def withdraw(taker: asyncio.Future[Taking]) -> None:
