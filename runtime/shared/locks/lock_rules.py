@@ -101,8 +101,7 @@ class LockRules(Rules):
 
     def _apply(self, node: str, request: Entry, now: float) -> None:
         if request[0] == "take":
-            _, number, name, count, is_durable, tries_once = request
-            self._take(node, number, name, count, is_durable, tries_once)
+            self._take(node, *request[1:])
             return
         _, number, name = request
         if (places := self.locks.get(name)) is not None:

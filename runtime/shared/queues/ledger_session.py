@@ -488,8 +488,6 @@ class Sessions(Service):
 def session_of(shared: Shared, owner: Any, what: str) -> Session:
     """Return this node's session with an owner, to be used before the next await; see `Shared.require_member`."""
     shared.require_member(what)
-    if asyncio.get_running_loop() is not shared.host.loop:
-        raise RuntimeError(f"{what} was used in another event loop than that of node {shared.host.node_id}")
     if (turn := running_turn()) is not None:
         check_not_fenced(turn[0])
     service, name = shared.service(Sessions), (owner._type_name, owner._key)

@@ -89,9 +89,7 @@ class LogLedger(Ledger):
 
     async def _follow(self, name: str) -> Any:
         """Subscribe with a cursor that, if it is new, starts at the end of the log."""
-        if await self._find(name) is None:
-            self._cursors[name] = _Cursor(self.head["end"])
-            self._save(name)
+        await self._cursor(name, start="end")
         return await self.command("subscribe", name)
 
     async def _names(self) -> list[str]:
@@ -149,9 +147,9 @@ class LogLedger(Ledger):
             self._cursors[name] = _Cursor(*decode(found[f"c{name}"]))
         return self._cursors.get(name)
 
-    async def _cursor(self, name: str) -> _Cursor:
+    async def _cursor(self, name: str, start: str = "first") -> _Cursor:
         if await self._find(name) is None:
-            self._cursors[name] = _Cursor(self.head["first"])
+            self._cursors[name] = _Cursor(self.head[start])
             self._save(name)
         return self._cursors[name]
 

@@ -17,6 +17,7 @@ from ....actors.topics import Inbox, Topic, WhenFull
 from ....actors.turn import DEADLINE, running_turn
 from ...activation.context import open_transaction
 from ...activation.ownership import check_not_fenced
+from ...codec.codec import Codec
 from ...flow.inbox import BufferedInbox, let_readers_run, room_in
 from ...flow.wakeup import Signal
 from ..owner import OwnedService, Owner, shard_of
@@ -302,13 +303,7 @@ class LiveTopic(Topic[T]):
 
     async def publish(self, message: T, *, key: Any = None) -> None:
         """Send a message. In a turn of a durable actor, it is sent when the turn has been saved."""
-        if not isinstance(message, self._classes):
-            raise self._wrong_type(message)
-        host = self._shared.host
-        try:
-            packed = host.codec.pack(message)
-        except CodecError:
-            raise host.codec.explain(message, "message") from None
+        packed = self._pack(self._shared.host.codec, message)
         turn, topics = running_turn(), self._topics
         if turn is None and topics is not None and topics.try_publish(self.name, packed):
             return
@@ -334,9 +329,11 @@ class LiveTopic(Topic[T]):
         return self._shared.ref(TopicRelay, self.name).publish, (self._storable(*args, **kwargs),)
 
     def _storable(self, message: T, *, key: Any = None) -> bytes:
+        return self._pack(self._shared.store.codec, message)
+
+    def _pack(self, codec: Codec, message: T) -> bytes:
         if not isinstance(message, self._classes):
             raise self._wrong_type(message)
-        codec = self._shared.store.codec
         try:
             return codec.pack(message)
         except CodecError:
