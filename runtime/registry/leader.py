@@ -253,12 +253,13 @@ class Leader:
 
     # ---- requests --------------------------------------------------------------------------------
 
-    def _ask(self, row_id: RowId, token: int, ask: Callable[[float], list[Effect]], now: float) -> list[Effect] | None:
-        """Redirect or defer a request unless its partition is served here; return None if it is."""
+    def _serves(self, row_id: RowId) -> bool:
+        return partition_of_path(row_id[1]) in self._serving
+
+    def _defer(self, row_id: RowId, token: int, ask: Callable[[float], list[Effect]], now: float) -> list[Effect]:
+        """Redirect a request whose partition is not served here, or `ask` again once it is."""
         partition = partition_of_path(row_id[1])
-        if partition in self._serving:
-            return None
-        if self.replicas.view is None or not self.replicas.leads(partition):
+        if not self.replicas.leads(partition):
             return [Answer(token, Moved())]
         effects = self._apply(self.replicas.lead(partition), now)
         if partition in self._serving:
@@ -278,9 +279,8 @@ class Leader:
             is_held: Whether the actor starts only on its supervisor's request.
             host: The host for a new row, if it is already chosen. That saves the `Place` effect.
         """
-        late = self._ask(requested.id, token, lambda now: self.claim(token, requested, now, is_held=is_held), now)
-        if late is not None:
-            return late
+        if not self._serves(requested.id):
+            return self._defer(requested.id, token, lambda now: self.claim(token, requested, now, is_held=is_held), now)
         row = self.replicas.row(requested.id)
         if row is not None and row.ended is not None:
             return [Answer(token, Moved())]  # the name is about to become free
@@ -300,9 +300,8 @@ class Leader:
 
     def where(self, token: int, row_id: RowId, now: float, *, or_end: bool = False) -> list[Effect]:
         """Reply with an actor's host once it has one. With `or_end`, end an actor that has no host."""
-        late = self._ask(row_id, token, lambda now: self.where(token, row_id, now, or_end=or_end), now)
-        if late is not None:
-            return late
+        if not self._serves(row_id):
+            return self._defer(row_id, token, lambda now: self.where(token, row_id, now, or_end=or_end), now)
         row = self.replicas.row(row_id)
         if row is None:
             return [Answer(token, Gone(None))]
@@ -316,9 +315,8 @@ class Leader:
 
     def ended(self, token: int, row_id: RowId, host: Identity, reason: str, now: float) -> list[Effect]:
         """Record that an actor has ended permanently. Reply once all replicas have the change."""
-        late = self._ask(row_id, token, lambda now: self.ended(token, row_id, host, reason, now), now)
-        if late is not None:
-            return late
+        if not self._serves(row_id):
+            return self._defer(row_id, token, lambda now: self.ended(token, row_id, host, reason, now), now)
         row = self.replicas.row(row_id)
         if row is None or (row.ended is None and row.host != host):
             return [Answer(token, Gone(None))]
@@ -327,9 +325,8 @@ class Leader:
 
     def released(self, token: int, row_id: RowId, host: Identity, now: float) -> list[Effect]:
         """Relocate an actor that a leaving node has stopped. Reply once the actor is on its new host."""
-        late = self._ask(row_id, token, lambda now: self.released(token, row_id, host, now), now)
-        if late is not None:
-            return late
+        if not self._serves(row_id):
+            return self._defer(row_id, token, lambda now: self.released(token, row_id, host, now), now)
         row = self.replicas.row(row_id)
         if row is None or row.ended is not None:
             return [Answer(token, Gone(None))]
@@ -344,9 +341,8 @@ class Leader:
 
     def noted(self, token: int, row_id: RowId, host: Identity, notes: Notes, now: float) -> list[Effect]:
         """Store an actor's notes. Reply once all replicas have them, or with `Gone` if the actor is not on `host`."""
-        late = self._ask(row_id, token, lambda now: self.noted(token, row_id, host, notes, now), now)
-        if late is not None:
-            return late
+        if not self._serves(row_id):
+            return self._defer(row_id, token, lambda now: self.noted(token, row_id, host, notes, now), now)
         row = self.replicas.row(row_id)
         if row is None or row.ended is not None or row.host != host:
             return [Answer(token, Gone(None))]

@@ -148,21 +148,25 @@ class Replicas:
         self._discarded += self.partitions.values()
         self.partitions = {}
         self._ring: Ring | None = None
+        self._early: dict[str, deque[Message]] = {}
+        self._repeat_at = NEVER
+        self._answered_at: dict[str, float] = {}
+        self._start_over(())
+
+    def _start_over(self, others: tuple[str, ...]) -> None:
+        """Reset what is valid only in one view, in which these other members take part in the protocol."""
         self._holders: dict[int, tuple[str, ...]] = {}
         self._leads: dict[int, _Lead] = {}
         self._offered_by: set[str] = set()
-        self._unacked_offers: set[str] = set()
-        self._early: dict[str, deque[Message]] = {}
-        self._pending: dict[str, dict[RowId, Version]] = {}
-        """The unacknowledged writes for each other member that takes part in the protocol."""
-        self._unsent: dict[str, deque[RowId]] = {}
+        self._unacked_offers = set(others)
+        self._pending: dict[str, dict[RowId, Version]] = {node: {} for node in others}
+        """The unacknowledged writes for each of the others."""
+        self._unsent: dict[str, deque[RowId]] = {node: deque() for node in others}
         self._arriving: dict[str, tuple[int, Replica]] = {}
         """By sender: the sequence number of `Rows` that arrive in parts, and the rows so far."""
-        self._forgotten: dict[str, list[tuple[RowId, Version]]] = {}
+        self._forgotten: dict[str, list[tuple[RowId, Version]]] = {node: [] for node in others}
         self._seq = 0
         self._last_seq: dict[str, int] = {}
-        self._repeat_at = NEVER
-        self._answered_at: dict[str, float] = {}
 
     # ---- queries ---------------------------------------------------------------------------------
 
@@ -220,19 +224,10 @@ class Replicas:
         eligible = trusted or hosting
         ids = sorted({member.id for member in (*hosting, *eligible)})
         self._ring = Ring([member.id for member in eligible if not member.leaving] or [one.id for one in eligible])
-        self._holders = {}
         # Members that neither host actors nor hold replicas take no part in the protocol.
         others = tuple(node for node in ids if node != self._me) if self._me in ids else ()
-        self._leads = {}
-        self._offered_by = set()
-        self._unacked_offers = set(others)
-        self._pending = {node: {} for node in others}
-        self._unsent = {node: deque() for node in others}
         self._discarded += [replica for _, replica in self._arriving.values()]
-        self._arriving = {}
-        self._forgotten = {node: [] for node in others}
-        self._seq = 0
-        self._last_seq = {}
+        self._start_over(others)
         self._repeat_at = now + REPEAT
         effects = [Send(node, self._offer(node)) for node in others]
         for partition in sorted(self.partitions):
