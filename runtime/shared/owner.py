@@ -53,7 +53,6 @@ class Owner(Actor, Generic[R], name="ringcast:Owner", idle_after=None):
         self._cell, self._shared = cell_of(self), shared_of(self)
         self._service = self._shared.service(service)
         self._rules = rules(self.context.epoch)
-        self._members: dict[str, int] = {}
         self._view_number = 0
         self._tasks: dict[object, asyncio.Task[None]] = {}
         self._timer: asyncio.TimerHandle | None = None
@@ -85,10 +84,10 @@ class Owner(Actor, Generic[R], name="ringcast:Owner", idle_after=None):
         if self._cell.retiring is not None or number < self._rules.epoch >> 32:
             return  # an activation can begin just before the event loop has installed its view
         members = {member.id: member.incarnation for member in self._shared.members}
-        for node, run in self._members.items():
+        for node, run in self._rules.members.items():
             if members.get(node) != run and (task := self._tasks.pop((node, run), None)) is not None:
                 task.cancel()
-        self._members, self._view_number = members, number
+        self._view_number = number
         self._rules.set_members(members, monotonic())
         for member in self._rules.missing.items():
             self._start(member, self._serve, *member)
@@ -98,7 +97,7 @@ class Owner(Actor, Generic[R], name="ringcast:Owner", idle_after=None):
         """Carry out what the rules have decided."""
         rules = self._rules
         for node in rules.notified:
-            member = node, self._members[node]
+            member = node, rules.members[node]
             self._start(member, self._serve, *member)
         if rules.deadline < self._timer_due:
             if self._timer is not None:

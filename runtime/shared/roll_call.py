@@ -73,17 +73,18 @@ class Rules(ABC):
         """The members that have new notices. The code that sends the notices clears this."""
         self.deadline = math.inf
         """When `tick` is due."""
-        self._members: Mapping[str, int] = {}
+        self.members: Mapping[str, int] = {}
+        """The incarnation of each node of the view."""
 
     @property
     def missing(self) -> dict[str, int]:
         """The incarnations of the members that have not answered, by node id."""
-        return {node: run for node, run in self._members.items() if node not in self.channels}
+        return {node: run for node, run in self.members.items() if node not in self.channels}
 
     def set_members(self, members: Mapping[str, int], now: float) -> None:
         """Follow a view, given as the incarnation of each node."""
-        gone = [node for node in self.channels if members.get(node) != self._members[node]]
-        self._members = members
+        gone = [node for node in self.channels if members.get(node) != self.members[node]]
+        self.members = members
         for node in gone:
             del self.channels[node]
             self.notified.pop(node, None)
@@ -93,7 +94,7 @@ class Rules(ABC):
 
     def answered(self, node: str, run: int, answer: list[Any], now: float) -> None:
         """Take the result of a member's `MemberState.answer`."""
-        if self._members.get(node) == run and node not in self.channels:
+        if self.members.get(node) == run and node not in self.channels:
             position, report = answer
             self.channels[node] = Channel(position)
             self._join(node, report, now)
@@ -102,7 +103,7 @@ class Rules(ABC):
             self._open_if_complete(now)
 
     def _open_if_complete(self, now: float) -> None:
-        if not self.is_open and len(self.channels) == len(self._members):
+        if not self.is_open and len(self.channels) == len(self.members):
             self.is_open = True
             self.notified = dict.fromkeys(self.channels)
             self._open(now)
@@ -110,7 +111,7 @@ class Rules(ABC):
     def receive(self, node: str, run: int, packet: list[Any], now: float) -> bool:
         """Apply a member's packet. Return False if it has to be sent again after the roll call."""
         channel = self.channels.get(node)
-        if channel is None or not self.is_open or packet[0] != self.epoch or self._members[node] != run:
+        if channel is None or not self.is_open or packet[0] != self.epoch or self.members[node] != run:
             return False
         for request in channel.take(packet):
             self._apply(node, request, now)

@@ -215,10 +215,9 @@ class Shared:
 
     async def leave(self, patience: float) -> None:
         """Give the services `patience` seconds to finish up."""
-        if self._services:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(patience):
-                    await asyncio.gather(*(service.leave() for service in self._services.values()))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(patience):
+                await asyncio.gather(*(service.leave() for service in self._services.values()))
 
     def stop(self, why: str) -> None:
         """Tell the services that the node has stopped."""

@@ -81,7 +81,7 @@ class World(ABC, Generic[R, S]):
             rules.set_members(dict(self.view), self.clock(home))
         if rules.deadline <= self.clock(home):
             rules.tick(self.clock(home))
-        if (run := rules._members.get(node)) is not None:
+        if (run := rules.members.get(node)) is not None:
             packet = rules.channels[node].packet(rules.epoch) if node in rules.channels else None
             self.network.append(partial(self._arrive, home, rules, node, run, packet))
 
