@@ -69,3 +69,9 @@ def test_a_leader_stops_waiting_for_an_excluded_member() -> None:
     assert leader.replicas.awaited(ROW.id) == (FOLLOWER,)
     leader.exclude(FOLLOWER, 0.0)
     assert leader.replicas.is_settled(PARTITION)
+
+
+def test_digests_from_a_member_that_does_not_lead_the_partition_are_ignored() -> None:
+    leader = member(LEADER)
+    assert leader.receive(Digests(1, {PARTITION: 0}), FOLLOWER, 0.0) == []
+    assert PARTITION not in leader.partitions
