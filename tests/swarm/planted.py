@@ -429,6 +429,26 @@ async def serving_never_returns(real: Method, *args: Any, **options: Any) -> Non
     await asyncio.Event().wait()
 
 
+bug("tick-lost", "ticker", PUBLISHES)(nothing)
+
+
+@bug("tick-order", "ticker", PUBLISHES)
+async def published_twice(real: Method, message: object) -> None:
+    await real(message)
+    await real(message)
+
+
+@bug("gap-not-counted", "ticker", PUBLISHES)
+async def every_other_is_dropped(real: Method, message: tuple[str, int]) -> None:
+    if message[1] % 2:
+        await real(message)
+
+
+@bug("over-the-limit", "limiters", around(Node, "limiter"))
+def limiter_is_local(real: Method, node: Node, name: str, *args: Any, **options: Any) -> Any:
+    return real(node, f"{name} of {node.id}", *args, **options)
+
+
 @bug("too-many-holders", "locks", around(Node, "lock"))
 def lock_is_local(real: Method, node: Node, name: str, **options: Any) -> Any:
     return real(node, f"{name} of {node.id}", **options)
@@ -459,6 +479,26 @@ def lock_is_not_released(real: Method, node: Node, name: str, **options: Any) ->
 
     detach(keep())
     return real(node, name, timeout=1.0)
+
+
+# ---- tasks ---------------------------------------------------------------------------------------------------
+
+
+@bug("task-result", "tasks", around(Node, "map"))
+async def results_are_reversed(real: Method, *args: Any) -> list[int]:
+    return (await real(*args))[::-1]
+
+
+@bug("task-twice", "tasks", in_handle("tasks", "submit"))
+async def submitted_twice(real: Method, *args: Any) -> Any:
+    await real(*args)
+    return await real(*args)
+
+
+@bug("task-failed", "tasks", in_handle("tasks", "submit"))
+async def result_is_lost(real: Method, *args: Any) -> None:
+    await real(*args)
+    raise Unreachable("planted")
 
 
 # ---- the cluster ---------------------------------------------------------------------------------------------

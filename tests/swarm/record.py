@@ -11,9 +11,9 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from random import Random
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
-from ringcast import NOT_SENT, DeadLetter
+from ringcast import NOT_SENT, DeadLetter, Inbox
 from ringcast.testing import Cluster, ClusterClient, ClusterNode
 
 from .switches import HARSH
@@ -159,6 +159,17 @@ class Publication(Operation):
     received: list[tuple[float, str]] = field(default_factory=list[tuple[float, str]])
 
 
+@dataclass(eq=False)
+class Listener:
+    """A subscriber of the topic that keeps nothing."""
+
+    process: str
+    since: float
+    inbox: Inbox[Any] = field(repr=False)
+    heard: defaultdict[str, list[int]] = field(default_factory=lambda: defaultdict(list), repr=False)
+    """By publisher: the numbers of its messages, as they arrived."""
+
+
 @dataclass(eq=False, kw_only=True)
 class Update(Operation):
     """The addition of its own id to a list in the dict."""
@@ -183,6 +194,23 @@ class Hold(Operation):
     fence: int = 0
     entered: float | None = None
     left: float | None = None
+
+
+@dataclass(eq=False, kw_only=True)
+class Entry(Operation):
+    """An attempt to enter the limiter."""
+
+    entered: float | None = None
+
+
+@dataclass(eq=False, kw_only=True)
+class Computation(Operation):
+    """A task, whose result is its id."""
+
+    seconds: float
+    retries: int
+    runs: list[float] = field(default_factory=list[float])
+    result: int | None = None
 
 
 @dataclass(eq=False, kw_only=True)
@@ -315,6 +343,11 @@ class Record:
         self.updates: list[Update] = []
         self.lookups: list[Lookup] = []
         self.holds: list[Hold] = []
+        self.entries: list[Entry] = []
+        self.listeners: list[Listener] = []
+        self.ticks_sent: defaultdict[str, list[float]] = defaultdict(list)
+        """By publisher: when each of its messages was published on the topic that keeps nothing."""
+        self.computations: dict[int, Computation] = {}
 
         self.transfers: dict[int, Transfer] = {}
         self.answers: dict[int, Answer] = {}

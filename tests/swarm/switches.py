@@ -38,8 +38,11 @@ FEATURES = {
     "stops": 0.25,
     "queues": 0.3,
     "topics": 0.3,
+    "ticker": 0.3,  # a topic that keeps nothing
     "dicts": 0.3,
     "locks": 0.3,
+    "limiters": 0.3,
+    "tasks": 0.3,
     "transfers": 0.35,  # context.send
     "collections": 0.3,  # stored_list and stored_dict
     "provided": 0.3,  # one node lacks a dependency

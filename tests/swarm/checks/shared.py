@@ -1,4 +1,4 @@
-"""Checks of the queue, the kept topic, the dict and the locks."""
+"""Checks of the queue, the topics, the dict, the locks and the limiter."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from collections.abc import Iterator
 from ringcast import LockLost
 
 from ..record import Hold, Publication, record
-from ..workload.shared import TRIES
+from ..switches import HARSH
+from ..workload.shared import LIMIT, PERIOD, TRIES
 from .promises import Violation
 
 CLOCKS_APART = 1.5
@@ -50,6 +51,21 @@ def topic() -> Iterator[Violation]:
                 yield Violation("message-order", f"{first}, overtaken by {second}")
 
 
+def ticker() -> Iterator[Violation]:
+    for listener in record.listeners:
+        gaps = 0
+        for publisher, times in record.ticks_sent.items():
+            heard = listener.heard[publisher]
+            if any(first >= second for first, second in itertools.pairwise(heard)):
+                yield Violation("tick-order", f"{listener} heard {heard} from {publisher}")
+            gaps += heard[-1] - heard[0] + 1 - len(heard) if heard else 0
+            lost = {number for number, at in enumerate(times) if at > listener.since} - set(heard)
+            if lost and not record.had(*HARSH, "leave", "reset"):
+                yield Violation("tick-lost", f"{listener} lacks {sorted(lost)} from {publisher}")
+        if gaps > listener.inbox.missed:
+            yield Violation("gap-not-counted", f"{listener} lacks {gaps}, and has counted {listener.inbox.missed}")
+
+
 def dictionary() -> Iterator[Violation]:
     counts = {key: Counter(ids) for key, ids in record.survey.lists.items()}
     for update in record.updates if counts else ():
@@ -85,8 +101,20 @@ def locks() -> Iterator[Violation]:
                     yield Violation("fence", f"{hold} after {other}")
 
 
+def limiter() -> Iterator[Violation]:
+    # A frozen process enters late.
+    times = sorted(
+        entry.entered
+        for entry in record.entries
+        if entry.entered is not None and not record.was_frozen(entry.process, entry.sent, entry.entered)
+    )
+    for first, last in zip(times, times[LIMIT:], strict=False):
+        if last - first < PERIOD:
+            yield Violation("over-the-limit", f"{LIMIT + 1} entries from {first:.4f} to {last:.4f}")
+
+
 def _end(hold: Hold) -> float:
     return record.gone.get(hold.process, math.inf) if hold.left is None else hold.left
 
 
-CHECKS = (queue, topic, dictionary, locks)
+CHECKS = (queue, topic, ticker, dictionary, locks, limiter)

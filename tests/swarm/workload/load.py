@@ -10,7 +10,7 @@ from typing import Any
 from ringcast import Client, Node, ViewChanged
 
 from ..record import record
-from . import accounts, calls, chats, long_work, shared, supervision
+from . import accounts, calls, chats, long_work, shared, supervision, tasks
 from .operations import ERRORS
 
 Activity = Callable[[Any, Random], Coroutine[Any, Any, None]]
@@ -27,6 +27,9 @@ REPEATED: list[tuple[str, Activity, float]] = [
     ("queues", shared.put, 1.0),
     ("dicts", shared.use_dict, 3.0),
     ("locks", shared.hold, 1.5),
+    ("limiters", shared.pass_limiter, 3.0),
+    ("tasks", tasks.submit, 2.0),
+    ("tasks", tasks.spread, 0.3),
     ("transfers", accounts.transfer, 1.2),
     ("collections", accounts.edit, 2.0),
     ("long", long_work.long_work, 0.4),
@@ -38,6 +41,8 @@ STANDING: list[tuple[str, Activity]] = [
     ("queues", shared.take),
     ("topics", shared.publish),
     ("topics", shared.subscribe),
+    ("ticker", shared.tick),
+    ("ticker", shared.listen),
 ]
 """Activities that a node starts once. They have to end by themselves when it leaves."""
 
@@ -108,7 +113,7 @@ class Load:
         self._has_left = True
         await asyncio.sleep(AFTER_LEAVE)
         for task, activity in standing.items():
-            if not task.done() and activity is not shared.publish:  # which may be asleep
+            if not task.done() and activity not in (shared.publish, shared.tick):  # which may be asleep
                 record.outliving.append((self._process, activity.__name__))
         for task in self._tasks:
             task.cancel()

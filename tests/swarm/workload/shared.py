@@ -1,4 +1,4 @@
-"""A queue, a kept topic, a dict, locks and a semaphore, used from every node."""
+"""A queue, two kinds of topic, a dict, locks, a semaphore and a limiter, used from every node."""
 
 from __future__ import annotations
 
@@ -8,11 +8,12 @@ from random import Random
 
 from ringcast import Backoff, Dict, LockLost, Node, NodeStopped, Queue, Topic, task
 
-from ..record import Hold, Lookup, Publication, Put, Update, record
+from ..record import Entry, Hold, Listener, Lookup, Publication, Put, Update, record
 from .actors import Planned
 from .operations import ERRORS, attempt
 
 TRIES = 3
+LIMIT, PERIOD = 10, 1.0
 LISTS = range(3)
 LOCKS = {"lock-0": 1, "lock-1": 1, "semaphore": 2}
 
@@ -94,6 +95,27 @@ async def subscribe(node: Node, rng: Random) -> None:
             await asyncio.sleep(rng.choice([0, 0.01, 0.2]))
 
 
+async def tick(node: Node, rng: Random) -> None:
+    """Publish on the topic that keeps nothing. Each message is its publisher's name and its number there."""
+    times = record.ticks_sent[record.here()]
+    while record.is_loading and record.here() not in record.leaving:
+        with contextlib.suppress(*ERRORS):
+            for _ in range(rng.choice([1, 1, 20])):
+                began = record.now
+                await node.topic("ticker", tuple).publish((record.here(), len(times)))
+                times.append(began)
+        await asyncio.sleep(rng.expovariate(3))
+
+
+async def listen(node: Node, rng: Random) -> None:
+    """Read the topic that keeps nothing, until the node leaves."""
+    with contextlib.suppress(*ERRORS):
+        async with node.topic("ticker", tuple).subscribe() as inbox:
+            record.listeners.append(listener := Listener(record.here(), record.now, inbox))
+            async for publisher, number in inbox:
+                listener.heard[publisher].append(number)
+
+
 @task
 def append(ids: list[int], id: int) -> None:
     ids.append(id)
@@ -121,3 +143,10 @@ async def hold(node: Node, rng: Random) -> None:
                 await asyncio.sleep(rng.choice([0, 0.02, 0.3, 1.0]))
             finally:
                 held.left = record.now
+
+
+async def pass_limiter(node: Node, rng: Random) -> None:
+    record.entries.append(entry := Entry())
+    with attempt(entry, TimeoutError):
+        async with node.limiter("limiter", LIMIT, PERIOD, timeout=rng.choice([0, 1.0, None])):
+            entry.entered = record.now
