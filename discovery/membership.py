@@ -29,9 +29,8 @@ from .driver import Driver
 from .lease_gate import Gate
 from .member import Event, Member, View
 from .messages.agreement import Charter
-from .messages.codec import ID_BYTES_MAX
 from .messages.effects import Record
-from .messages.fields import LABELS_MAX
+from .messages.fields import ID_BYTES_MAX, LABELS_MAX
 from .options import Callbacks, Setup
 from .partitions.handoff import Open, Shares
 from .partitions.table import Share

@@ -16,45 +16,12 @@ from typing import cast
 import msgpack
 
 from ..msgpack_check import SHORT, check_msgpack
-from .agreement_codec import AGREEMENT_KINDS, pack_agreement, unpack_agreement
 from .claims import Claim, Status
-from .fields import (
-    ADDRESS_MAX,
-    HOSTS_MAX,
-    ID_BYTES_MAX,
-    LABELS_MAX,
-    TEXT_MAX,
-    address_of,
-    array_of,
-    flag_of,
-    node_id_of,
-    number_of,
-    text_of,
-)
-from .membership import (
-    Ack,
-    Envelope,
-    Exchange,
-    Gossip,
-    Message,
-    Nack,
-    Ping,
-    PingRequest,
-    Refused,
-)
+from .fields import address_of, array_of, node_id_of, number_of
+from .layouts import LAYOUTS
+from .membership import Envelope, Refused
 
-__all__ = [
-    "ADDRESS_MAX",
-    "HOSTS_MAX",
-    "ID_BYTES_MAX",
-    "LABELS_MAX",
-    "LEVELS_MAX",
-    "PROTOCOL",
-    "TEXT_MAX",
-    "Codec",
-    "Rejected",
-    "cluster_tag",
-]
+__all__ = ["LEVELS_MAX", "PROTOCOL", "Codec", "Rejected", "cluster_tag"]
 
 PROTOCOL = 1
 """The version of the membership protocol; others are refused."""
@@ -62,17 +29,8 @@ PROTOCOL = 1
 LEVELS_MAX = 7
 """Maximum nesting of arrays and maps. The deepest value is a label of a member of a view in a vote."""
 
-_KINDS: tuple[type[Message], ...] = (
-    Ping,
-    Ack,
-    Nack,
-    PingRequest,
-    Gossip,
-    Exchange,
-    Refused,
-    *AGREEMENT_KINDS,
-)
-"""Message types, indexed by wire number. Append only."""
+_KINDS = tuple(LAYOUTS)
+"""Message types, indexed by wire number."""
 
 
 # msgpack ships no type annotations.
@@ -107,7 +65,7 @@ class Codec:
             self._tag,
             _KINDS.index(type(message)),
             [sender.id, sender.address, sender.incarnation, sender.refutation],
-            _pack_message(message),
+            LAYOUTS[type(message)].write(message),
             [_pack_claim(claim) for claim in envelope.claims],
         ]
         return _pack(fields)
@@ -126,51 +84,11 @@ class Codec:
                 return Rejected.FOREIGN
             return Envelope(
                 _unpack_sender(sender),
-                _unpack_message(kind, body),
+                LAYOUTS[kind].read(body),
                 tuple(map(_unpack_claim, array_of(claims))),
             )
         except (ValueError, IndexError, msgpack.UnpackException):
             return Rejected.MALFORMED
-
-
-def _pack_message(message: Message) -> list[object]:
-    match message:
-        case Ping(seq, target):
-            return [seq, target]
-        case Ack(seq) | Nack(seq):
-            return [seq]
-        case PingRequest(seq, target, incarnation, address):
-            return [seq, target, incarnation, address]
-        case Gossip():
-            return []
-        case Exchange(wants_reply):
-            return [wants_reply]
-        case Refused(cluster, protocol):
-            return [cluster, protocol]
-        case _:
-            return pack_agreement(message)
-
-
-def _unpack_message(kind: type[Message], body: object) -> Message:
-    if kind is Ping:
-        seq, target = array_of(body, 2)
-        return Ping(number_of(seq), node_id_of(target))
-    if kind is Ack:
-        return Ack(number_of(array_of(body, 1)[0]))
-    if kind is Nack:
-        return Nack(number_of(array_of(body, 1)[0]))
-    if kind is PingRequest:
-        seq, target, incarnation, address = array_of(body, 4)
-        return PingRequest(number_of(seq), node_id_of(target), number_of(incarnation), address_of(address))
-    if kind is Gossip:
-        array_of(body, 0)
-        return Gossip()
-    if kind is Exchange:
-        return Exchange(flag_of(array_of(body, 1)[0]))
-    if kind is Refused:
-        cluster, protocol = array_of(body, 2)
-        return Refused(text_of(cluster), number_of(protocol))
-    return unpack_agreement(kind, body)
 
 
 def _pack_claim(claim: Claim) -> list[object]:

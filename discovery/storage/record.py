@@ -12,9 +12,9 @@ from typing import cast
 
 import msgpack
 
-from ..messages.agreement_codec import BALLOT, VIEW, VOTE, maybe
 from ..messages.effects import Record
 from ..messages.fields import array_of, number_of
+from ..messages.layouts import BALLOT, VIEW, VOTE, maybe
 
 __all__ = ["decode_record", "encode_record"]
 

@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, get_args
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ringcast.discovery.member import Member, View
-from ringcast.discovery.messages.agreement import Ballot, Charter, Denial, Vote
-from ringcast.discovery.messages.agreement_codec import AGREEMENT_KINDS, pack_agreement, unpack_agreement
+from ringcast.discovery.messages.agreement import AgreementMessage, Ballot, Charter, Denial, Vote
 from ringcast.discovery.messages.claims import Claim
 from ringcast.discovery.messages.codec import Codec
 from ringcast.discovery.messages.fields import array_of, pack_member, unpack_member
+from ringcast.discovery.messages.layouts import LAYOUTS
 from ringcast.discovery.messages.membership import Envelope
-from ringcast.discovery.partitions.handoff import Drained
+from ringcast.discovery.partitions.handoff import Drained, DrainedSeen
 
 numbers = st.integers(0, (1 << 63) - 1)
 ids = st.sampled_from(["a", "node-7", "ключ", "x" * 100])
@@ -53,7 +53,7 @@ parts: dict[str, st.SearchStrategy[Any]] = {
 }
 
 
-@pytest.mark.parametrize("kind", AGREEMENT_KINDS)
+@pytest.mark.parametrize("kind", [*get_args(AgreementMessage), Drained, DrainedSeen])
 @settings(max_examples=30)
 @given(data=st.data())
 def test_messages_round_trip(kind: type[Any], data: st.DataObject) -> None:
@@ -63,7 +63,7 @@ def test_messages_round_trip(kind: type[Any], data: st.DataObject) -> None:
     codec = Codec("test")
     assert codec.decode(codec.encode(envelope)) == envelope
     with pytest.raises(ValueError, match="fields instead of"):
-        unpack_agreement(kind, [*pack_agreement(message), 0])
+        LAYOUTS[kind].read([*array_of(LAYOUTS[kind].write(message)), 0])
 
 
 def test_labels_are_a_map() -> None:
@@ -83,6 +83,6 @@ def test_parts_that_do_not_fit_are_refused() -> None:
 
 @pytest.mark.parametrize("held", ["text", b"\0" * 129], ids=["no bytes", "too many partitions"])
 def test_an_invalid_partition_set_is_refused(held: object) -> None:
-    lineage, number, seq, _ = pack_agreement(Drained("l", 1, 2, 1 << 1023))
+    lineage, number, seq, _ = array_of(LAYOUTS[Drained].write(Drained("l", 1, 2, 1 << 1023)))
     with pytest.raises(ValueError, match="set of partitions"):
-        unpack_agreement(Drained, [lineage, number, seq, held])
+        LAYOUTS[Drained].read([lineage, number, seq, held])

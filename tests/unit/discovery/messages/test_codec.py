@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ringcast.discovery.member import KEY_BYTES, Member, View
-from ringcast.discovery.messages import agreement_codec
+from ringcast.discovery.messages import layouts
 from ringcast.discovery.messages.agreement import Decided, Hello
 from ringcast.discovery.messages.claims import Claim, Status
 from ringcast.discovery.messages.codec import PROTOCOL, Codec, Rejected, cluster_tag
@@ -164,10 +164,10 @@ def test_a_refusal_round_trips() -> None:
 
 def test_the_cache_of_decoded_views_is_bounded() -> None:
     codec = Codec("shop")
-    for number in range(1, 2 * agreement_codec._VIEWS_KEPT):
+    for number in range(1, 2 * layouts._VIEWS_KEPT):
         envelope = Envelope(ME, Decided("x", (View("x", number, (Member("me", "h:1"),)),)))
         assert codec.decode(codec.encode(envelope)) == envelope
-        assert len(agreement_codec._views) <= agreement_codec._VIEWS_KEPT
+        assert len(layouts._views) <= layouts._VIEWS_KEPT
 
 
 def test_fields_of_the_wrong_type_or_size_are_refused() -> None:
@@ -179,4 +179,4 @@ def test_fields_of_the_wrong_type_or_size_are_refused() -> None:
     with pytest.raises(ValueError, match="fingerprint"):
         key_of(bytes(KEY_BYTES + 1))
     with pytest.raises(ValueError, match="not a set of partitions"):
-        agreement_codec._read_bits(bytes(PARTITIONS // 8 + 1))
+        layouts._read_bits(bytes(PARTITIONS // 8 + 1))
