@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 __all__ = ["LAN", "LOCAL", "WAN", "Profile"]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Profile:
     """A set of timing and size parameters for the membership protocol."""
 
@@ -41,7 +41,7 @@ class Profile:
     """`max = factor * min` is the suspicion of a single accuser. Raising it protects
     against one bad observer and delays losses that only one member noticed."""
 
-    health_limit: int
+    health_limit: int = 8
     """The local health multiplier is at most this. Raising it lets a starved node wait
     longer before it accuses anyone; it is then slower to notice true losses."""
 
@@ -66,16 +66,10 @@ class Profile:
     Raising it delays the repair of missed updates.
     """
 
-    datagram_bytes: int
+    datagram_bytes: int = 1200
     """Maximum size of a sealed datagram in bytes.
 
     Above the path's MTU, datagrams are fragmented, and one lost fragment loses the whole datagram.
-    """
-
-    metadata_bytes: int
-    """Maximum bytes of a member's own data in gossip.
-
-    Only the identity counts, because labels and hosted classes are sent over TCP.
     """
 
     lease: float
@@ -86,7 +80,7 @@ class Profile:
     """Leases are renewed each interval. Seconds, a quarter of `lease`. Cost: one message
     to each voter per interval."""
 
-    clock_drift: float
+    clock_drift: float = 0.005
     """rho: how far two clocks' rates may differ. Fraction; promises last `L(1 + 4 rho)`."""
 
     settle: float
@@ -110,13 +104,13 @@ class Profile:
     drain: float
     """A running turn may take this long when its actor moves to a joiner. Seconds."""
 
-    dead_remembered: float
+    dead_remembered: float = 24 * 3600.0
     """Seconds for which dead members are remembered.
 
     During this time stale gossip cannot revive them, and their addresses are redialled. Cost: memory per dead member.
     """
 
-    redial: float
+    redial: float = 30.0
     """Seeds and remembered members are dialled again each interval, for ever. Seconds.
     Lowering it heals splits sooner, at the price of one connection attempt each."""
 
@@ -131,23 +125,17 @@ LOCAL = Profile(
     indirect_checks=1,
     suspicion_multiplier=3,
     suspicion_max_factor=2,
-    health_limit=8,
     gossip_interval=0.05,
     gossip_fanout=3,
     retransmit_multiplier=2,
     full_exchange_interval=5.0,
-    datagram_bytes=1200,
-    metadata_bytes=256,
     lease=1.0,
     renewal=0.25,
-    clock_drift=0.005,
     settle=0.1,
     settle_departure=0.02,
     retry=0.2,
     discovery_window=1.0,
     drain=2.0,
-    dead_remembered=24 * 3600.0,
-    redial=30.0,
 )
 """For nodes of one machine, on the loopback."""
 
@@ -157,23 +145,17 @@ LAN = Profile(
     indirect_checks=3,
     suspicion_multiplier=3,
     suspicion_max_factor=2,
-    health_limit=8,
     gossip_interval=0.1,
     gossip_fanout=3,
     retransmit_multiplier=4,
     full_exchange_interval=15.0,
-    datagram_bytes=1200,
-    metadata_bytes=256,
     lease=2.0,
     renewal=0.5,
-    clock_drift=0.005,
     settle=0.3,
     settle_departure=0.05,
     retry=0.3,
     discovery_window=2.0,
     drain=2.0,
-    dead_remembered=24 * 3600.0,
-    redial=30.0,
 )
 """For one site; the default as soon as a node listens beyond the loopback."""
 
@@ -183,22 +165,16 @@ WAN = Profile(
     indirect_checks=3,
     suspicion_multiplier=5,
     suspicion_max_factor=4,
-    health_limit=8,
     gossip_interval=0.5,
     gossip_fanout=4,
     retransmit_multiplier=4,
     full_exchange_interval=60.0,
-    datagram_bytes=1200,
-    metadata_bytes=256,
     lease=8.0,
     renewal=2.0,
-    clock_drift=0.005,
     settle=2.0,
     settle_departure=0.2,
     retry=3.0,
     discovery_window=6.0,
     drain=10.0,
-    dead_remembered=24 * 3600.0,
-    redial=30.0,
 )
 """For members on several sites."""
