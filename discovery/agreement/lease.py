@@ -25,7 +25,7 @@ from ..messages.agreement import Renew
 from ..profile import Profile
 from .quorum import lease_quorum, voters_of
 
-__all__ = ["LeaseRenewer", "LocalLease", "promise_seconds"]
+__all__ = ["LeaseRenewer", "promise_seconds"]
 
 _ROUNDS_KEPT = 8
 """Number of recent rounds whose grants still count. Older rounds would hardly extend the lease."""
@@ -36,58 +36,8 @@ def promise_seconds(profile: Profile) -> float:
     return profile.lease * (1 + 4 * profile.clock_drift)
 
 
-class LocalLease:
-    """Computes a lease's expiry time from the grants of each round."""
-
-    def __init__(self, profile: Profile) -> None:
-        """Start without a lease."""
-        self.until = float("-inf")
-        self._profile = profile
-        self._needed = 0
-        self._number = 0
-        self._round = 0
-        self._sent: dict[int, float] = {}
-        self._granted: dict[int, set[str]] = {}
-
-    def is_valid(self, now: float) -> bool:
-        """Return whether the member may act at this instant."""
-        return now < self.until
-
-    def end(self) -> None:
-        """End the lease immediately."""
-        self.until = float("-inf")
-
-    def begin(self, number: int, needed: int) -> None:
-        """Switch to view `number`, in which a renewal takes `needed` grants."""
-        self._number = number
-        self._needed = needed
-        self._sent.clear()
-        self._granted.clear()
-
-    def ask(self, now: float) -> int:
-        """Start a round that is sent at `now`; return its number."""
-        self._round += 1
-        self._sent[self._round] = now
-        self._granted[self._round] = set()
-        self._sent.pop(self._round - _ROUNDS_KEPT, None)
-        self._granted.pop(self._round - _ROUNDS_KEPT, None)
-        return self._round
-
-    def grant(self, number: int, round_: int, voter: str) -> bool:
-        """Count a voter's grant; return whether it extended the lease."""
-        if number != self._number or round_ not in self._sent:
-            return False
-        granted = self._granted[round_]
-        granted.add(voter)
-        until = self._sent[round_] + self._profile.lease
-        if len(granted) < self._needed or until <= self.until:
-            return False
-        self.until = until
-        return True
-
-
 class LeaseRenewer:
-    """Builds a member's renewal requests, and tracks how long the member has been without a lease.
+    """Builds a member's renewal requests, and computes the lease's expiry time from the grants of each round.
 
     A round goes to all voters every renewal interval, and immediately after a view change. The request includes the
     view for voters that have not replied under it, because they may not have it yet.
@@ -95,46 +45,59 @@ class LeaseRenewer:
 
     def __init__(self, profile: Profile, now: float) -> None:
         """Start without a lease."""
+        self.until = float("-inf")
+        """When the lease ends, unless it is renewed; -inf if there is none."""
         self.renew_at = now
         self._profile = profile
-        self._lease = LocalLease(profile)
+        self._needed = 0
+        self._number = 0
+        self._round = 0
+        self._rounds: dict[int, tuple[float, set[str]]] = {}
+        """When each recent round was sent, and the voters that have granted it."""
         self._unserved_since = now
         self._informed: set[str] = set()
 
-    @property
-    def until(self) -> float:
-        """When the lease ends, unless it is renewed; -inf if there is none."""
-        return self._lease.until
-
     def is_serving(self, now: float) -> bool:
         """Return whether the lease is valid at `now`."""
-        return self._lease.is_valid(now)
+        return now < self.until
 
     def seconds_without_lease(self, now: float) -> float:
         """Return the seconds since this node last held a lease."""
-        return max(0.0, now - max(self._unserved_since, self._lease.until))
+        return max(0.0, now - max(self._unserved_since, self.until))
 
     def end(self, now: float) -> None:
-        """End the lease."""
-        self._unserved_since = max(self._unserved_since, min(now, self._lease.until))
-        self._lease.end()
+        """End the lease immediately."""
+        self._unserved_since = max(self._unserved_since, min(now, self.until))
+        self.until = float("-inf")
 
     def begin(self, view: View, now: float) -> None:
         """Switch to `view` and make a renewal due. The existing lease stays valid."""
-        self._lease.begin(view.number, lease_quorum(view))
+        self._number = view.number
+        self._needed = lease_quorum(view)
+        self._rounds.clear()
         self._informed.clear()
         self.renew_at = now
 
     def ask(self, view: View, now: float) -> list[tuple[Member, Renew]]:
-        """Start a round; return each voter with its request."""
+        """Start a round that is sent at `now`; return each voter with its request."""
         self.renew_at = now + self._profile.renewal
-        round_ = self._lease.ask(now)
+        self._round += 1
+        self._rounds[self._round] = now, set()
+        self._rounds.pop(self._round - _ROUNDS_KEPT, None)
         return [
-            (voter, Renew(view.lineage, view.number, round_, () if voter.id in self._informed else (view,)))
+            (voter, Renew(view.lineage, view.number, self._round, () if voter.id in self._informed else (view,)))
             for voter in voters_of(view)
         ]
 
     def grant(self, number: int, round_: int, voter: str) -> bool:
         """Count a voter's grant under the current view; return whether it extended the lease."""
         self._informed.add(voter)
-        return self._lease.grant(number, round_, voter)
+        if number != self._number or round_ not in self._rounds:
+            return False
+        sent, granted = self._rounds[round_]
+        granted.add(voter)
+        until = sent + self._profile.lease
+        if len(granted) < self._needed or until <= self.until:
+            return False
+        self.until = until
+        return True

@@ -2,11 +2,16 @@ from dataclasses import replace
 
 import pytest
 
-from ringcast.discovery.agreement.lease import LeaseRenewer, LocalLease, promise_seconds
+from ringcast.discovery.agreement.lease import LeaseRenewer, promise_seconds
 from ringcast.discovery.member import Member, View
 from ringcast.discovery.profile import LAN, LOCAL, WAN, Profile
 
 VIEW = View("x", 3, tuple(Member(name, f"{name}:1", {}, i) for i, name in enumerate("abc")))
+ALONE = replace(VIEW, members=VIEW.members[:1])
+
+
+def ask(lease: LeaseRenewer, view: View, now: float) -> int:
+    return lease.ask(view, now)[0][1].round
 
 
 @pytest.mark.parametrize("profile", [LOCAL, LAN, WAN, replace(LAN, clock_drift=0.2)])
@@ -17,42 +22,43 @@ def test_a_promise_outlasts_the_lease_on_clocks_that_drift_apart(profile: Profil
 
 
 def test_a_lease_starts_when_the_granted_round_was_sent() -> None:
-    lease = LocalLease(LOCAL)
-    lease.begin(3, 2)
-    first, second = lease.ask(10.0), lease.ask(10.3)
+    lease = LeaseRenewer(LOCAL, 10.0)
+    lease.begin(VIEW, 10.0)
+    first, second = ask(lease, VIEW, 10.0), ask(lease, VIEW, 10.3)
     assert not lease.grant(3, first, "a")
     assert not lease.grant(3, first, "a")
     assert not lease.grant(3, second, "b")
-    assert not lease.is_valid(10.4)
+    assert not lease.is_serving(10.4)
     assert lease.grant(3, first, "b")
     assert lease.until == 10.0 + LOCAL.lease
     assert lease.grant(3, second, "a")
-    assert lease.is_valid(11.2)
-    assert not lease.is_valid(11.3)
+    assert lease.is_serving(11.2)
+    assert not lease.is_serving(11.3)
     # A late answer to the older round takes nothing away.
     assert not lease.grant(3, first, "c")
     assert lease.until == 10.3 + LOCAL.lease
 
 
 def test_a_lease_outlasts_a_new_view_and_old_answers_count_for_nothing() -> None:
-    lease = LocalLease(LOCAL)
-    lease.begin(3, 1)
-    old = lease.ask(10.0)
+    lease = LeaseRenewer(LOCAL, 10.0)
+    lease.begin(ALONE, 10.0)
+    old = ask(lease, ALONE, 10.0)
     assert lease.grant(3, old, "a")
-    lease.begin(4, 1)
+    later = replace(ALONE, number=4)
+    lease.begin(later, 10.0)
     assert lease.until == 10.0 + LOCAL.lease
     assert not lease.grant(3, old, "a")
     assert not lease.grant(4, old, "a")
-    assert lease.grant(4, lease.ask(10.5), "a")
+    assert lease.grant(4, ask(lease, later, 10.5), "a")
     assert lease.until == 10.5 + LOCAL.lease
-    lease.end()
-    assert not lease.is_valid(10.6)
+    lease.end(10.6)
+    assert not lease.is_serving(10.6)
 
 
 def test_only_the_last_rounds_are_kept() -> None:
-    lease = LocalLease(LOCAL)
-    lease.begin(3, 1)
-    rounds = [lease.ask(10.0 + i / 100) for i in range(9)]
+    lease = LeaseRenewer(LOCAL, 10.0)
+    lease.begin(ALONE, 10.0)
+    rounds = [ask(lease, ALONE, 10.0 + i / 100) for i in range(9)]
     assert not lease.grant(3, rounds[0], "a")
     assert lease.grant(3, rounds[1], "a")
 
