@@ -20,7 +20,7 @@ from ringcast.logger import get_logger
 
 from ..security.channels import ALPN, MEMBERSHIP
 from ..security.trust import Trust
-from .address import is_wildcard, split_address
+from .address import is_loopback, is_wildcard, split_address
 from .agreement.waiting_reason import LogThrottle, WaitingReason
 from .lease_gate import boot_time
 from .member import Member, View
@@ -91,9 +91,7 @@ class Driver:
         sources: Sequence[Source],
         setup: Setup,
         callbacks: Callbacks,
-        *,
-        is_loopback: bool,
-        admission: Admission | None = None,
+        admission: Admission | None,
     ) -> None:
         """Prepare the driver; nothing runs until `open`. The caller must close the sockets in `bound`."""
         self._bound = bound
@@ -111,7 +109,6 @@ class Driver:
             )
         self._write_again: asyncio.TimerHandle | None = None
         self._callbacks = callbacks
-        self._is_loopback = is_loopback
         self._codec = Codec(trust.cluster)
         self._last_encoded: tuple[object, object, object] = (None, None, None)
         self._last_packed = b""
@@ -540,7 +537,7 @@ class Driver:
     @property
     def _announcement(self) -> Announcement:
         listens_on = None if is_wildcard(self._bound.host) else self._bound.host
-        return Announcement(self._tags, self._me.id, self._me.address, self._is_loopback, listens_on)
+        return Announcement(self._tags, self._me.id, self._me.address, is_loopback(self._bound.host), listens_on)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)

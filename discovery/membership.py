@@ -22,14 +22,12 @@ from ringcast.errors import ConfigError, HandshakeRefused
 from ringcast.logger import get_logger, load
 
 from ..security.trust import Trust
-from .address import is_loopback
 from .agreement.joining import Founding
 from .agreement.waiting_reason import WaitingReason
 from .driver import Driver
 from .lease_gate import Gate
 from .member import Event, Member, View
 from .messages.agreement import Charter
-from .messages.effects import Record
 from .messages.fields import ID_BYTES_MAX, LABELS_MAX
 from .options import Callbacks, Setup
 from .partitions.handoff import Open, Shares
@@ -73,7 +71,7 @@ class Membership:
         on_lease: Callable[[], None] = _ignore,
         on_fence: Callable[[str, Member], None] = _ignore,
         on_met: Callable[[str], None] = _ignore,
-        on_failure: Callable[[BaseException], None] | None = None,
+        on_failure: Callable[[BaseException], None] = _ignore,
         admission: Admission | None = None,
         archive: Archive | None = None,
         expect: int | None = None,
@@ -135,21 +133,24 @@ class Membership:
         self._sources = discovery
         self._profile = profile
         self._gate = gate
-        self._shares_of = shares_of
-        self._founding = Founding(may_found, bool(discovery), expect if expect is not None else 1)
-        self._charter = Charter(config_digest)
+        founding = Founding(may_found, bool(discovery), expect if expect is not None else 1)
+        self._setup = Setup(gate, shares_of, founding, Charter(config_digest), archive, trusts_refusal=trusts_refusal)
         self._archive = archive
-        self._voter: Record | None = None
-        self._trusts_refusal = trusts_refusal
         self._admission = admission
         self._tell_view = on_view
-        self._tell_event = on_event
-        self._tell_met = on_met
-        self._tell_connection = on_connection
-        self._tell_opened = on_opened
-        self._tell_lease = on_lease
-        self._tell_fence = on_fence
         self._tell_failure = on_failure
+        self._callbacks = Callbacks(
+            on_view=self._on_view,
+            on_event=on_event,
+            on_opened=on_opened,
+            on_lease=on_lease,
+            on_fence=on_fence,
+            on_departed=self._on_departed,
+            on_connection=on_connection,
+            on_refusal=self._on_refusal,
+            on_failure=self._fail,
+            on_met=on_met,
+        )
         self._log = get_logger("ringcast.discovery").bind(node=trust.node_id, cluster=trust.cluster)
         self._thread: LoopThread | None = None
         self._driver: Driver | None = None
@@ -206,8 +207,9 @@ class Membership:
         assert self._thread is None, "a membership starts once"
         if self._archive is not None:
             self._archive.claim()
-            self._voter = self._archive.begin(self._record.incarnation)
-            self._record = replace(self._record, incarnation=self._voter.incarnation)
+            voter = self._archive.begin(self._record.incarnation)
+            self._setup = replace(self._setup, record=voter)
+            self._record = replace(self._record, incarnation=voter.incarnation)
         self._thread = LoopThread(f"ringcast {self._record.id}", self._run, self._on_end)
         self._thread.start()
         try:
@@ -276,7 +278,7 @@ class Membership:
 
     def knock(self, address: str, token: bytes, times: int) -> None:
         """Send `times` knocks that only the token's holder can decrypt. Thread-safe; requires `start`."""
-        self._call(self._knock, address, token, times)
+        self._on_driver(Driver.knock, address, token, times)
 
     def refresh(self) -> None:
         """Apply the changes made by `Trust.refresh`. Thread-safe.
@@ -364,27 +366,6 @@ class Membership:
         try:
             address = advertised_address(bound, self._advertise)
             self._record = replace(self._record, address=address)
-            callbacks = Callbacks(
-                on_view=self._on_view,
-                on_event=self._tell_event,
-                on_opened=self._tell_opened,
-                on_lease=self._tell_lease,
-                on_fence=self._tell_fence,
-                on_departed=self._on_departed,
-                on_connection=self._tell_connection,
-                on_refusal=self._on_refusal,
-                on_failure=self._fail,
-                on_met=self._tell_met,
-            )
-            setup = Setup(
-                self._gate,
-                self._shares_of,
-                self._founding,
-                self._charter,
-                self._archive,
-                self._voter,
-                trusts_refusal=self._trusts_refusal,
-            )
             driver = self._driver = Driver(
                 bound,
                 self._record,
@@ -392,10 +373,9 @@ class Membership:
                 self._profile,
                 self._seal,
                 self._sources,
-                setup,
-                callbacks,
-                is_loopback=is_loopback(bound.host),
-                admission=self._admission,
+                self._setup,
+                self._callbacks,
+                self._admission,
             )
             try:
                 await driver.open()
@@ -440,10 +420,6 @@ class Membership:
         else:
             self._driver.refresh()
 
-    def _knock(self, address: str, token: bytes, times: int) -> None:
-        if self._driver is not None:
-            self._driver.knock(address, token, times)
-
     def _on_loop_error(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         self._fail(context.get("exception") or RuntimeError(context["message"]))
 
@@ -456,5 +432,4 @@ class Membership:
         elif not self._has_failed:
             self._has_failed = True
             self._log.error("membership failed, so this node stops", exc_info=error)
-            if self._tell_failure is not None:
-                self._tell_failure(error)
+            self._tell_failure(error)
