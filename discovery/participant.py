@@ -370,7 +370,7 @@ class Participant:
                 continue
             effect = queue.popleft()
             match effect:
-                case Changed(claim, _):
+                case Changed(claim):
                     has_changed = True
                     queue.extend(self._on_change(claim, now))
                 case Dial(address):

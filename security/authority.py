@@ -56,7 +56,6 @@ class Authority:
     def __init__(self, key: Key, role: Role) -> None:
         """Derive the CA's private key and name."""
         self.role: Role = role
-        self.key_id = key.id
         self._private = Ed25519PrivateKey.from_private_bytes(authority_seed(key.material, role))
         self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, signer_name(role, key.id))])
         self._identifier = x509.SubjectKeyIdentifier.from_public_key(self._private.public_key())

@@ -12,9 +12,6 @@ import re
 
 __all__ = ["normalised", "unquoted"]
 
-_MARKS = "rc1.", "-----BEGIN "
-"""Markers of the files that ringcast writes; random bytes do not contain them."""
-
 _WIDE = "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"
 _COLOUR = re.compile(rb"\x1b\[[0-9;]*m")
 _BLANK = " \t\v\f\u00a0\u200b\u2060\ufeff"
@@ -53,6 +50,7 @@ def _to_utf8(data: bytes) -> bytes:
 
 
 def _is_marked(text: bytes) -> bool:
+    """Return whether the text has a marker of the files that ringcast writes, which random bytes do not contain."""
     return re.search(rb"rc1\.\d{9,12}\.|-----BEGIN [A-Z]", text) is not None
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from ..member import Event, Member, View
 from ..partitions.handoff import Open
 from .agreement import Ballot, Vote
-from .claims import Claim, Status
+from .claims import Claim
 from .membership import DatagramMessage, Message
 
 __all__ = [
@@ -71,10 +71,9 @@ class Notify:
 
 @dataclass(frozen=True, slots=True)
 class Changed:
-    """SWIM's claim about a node has changed. `was` is the previous status, or None for a new node."""
+    """SWIM's claim about a node has changed."""
 
     claim: Claim
-    was: Status | None
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,10 +34,6 @@ class Disk(Protocol):
         """Create or overwrite the file. Not durable until `sync`."""
         ...
 
-    def append(self, path: str, data: bytes) -> None:
-        """Append to the file. Until `sync`, a crash may lose all or part of the data."""
-        ...
-
     def sync(self, path: str) -> None:
         """Make the file's content durable.
 
@@ -117,11 +113,6 @@ class Folder:
     def write(self, path: str, data: bytes) -> None:
         """See `Disk`."""
         (self._path / path).write_bytes(data)
-
-    def append(self, path: str, data: bytes) -> None:
-        """See `Disk`."""
-        with (self._path / path).open("ab") as file:
-            file.write(data)
 
     def sync(self, path: str) -> None:
         """See `Disk`."""

@@ -135,7 +135,8 @@ class Swim:
         peer.refusals = 0
         if peer.claim.status.is_final:
             return effects + self._on_dead_sender(envelope, now)
-        effects += self._learn_all(envelope.claims, now)
+        for claim in envelope.claims:
+            effects += self._learn(claim, now)
         match envelope.message:
             case Ping(seq, target):
                 if target == self.me.id:
@@ -143,7 +144,7 @@ class Swim:
             case PingRequest() as request:
                 effects.append(self._relay(sender, request, now))
             case Ack(seq):
-                effects += self._on_ack(seq, sender.id, by_tcp)
+                effects += self._on_ack(seq, by_tcp)
             case Nack(seq):
                 if self._probe is not None and self._probe.seq == seq:
                     self._probe.nacks.add(sender.id)
@@ -254,23 +255,15 @@ class Swim:
 
     # Applying claims
 
-    def _learn_all(self, claims: tuple[Claim, ...], now: float) -> list[Effect]:
-        effects: list[Effect] = []
-        for claim in claims:
-            effects += self._learn(claim, now)
-        return effects
-
     def _learn(self, claim: Claim, now: float) -> list[Effect]:
         if claim.id == self.me.id:
-            return self._on_claim_about_self(claim, now)
+            return self._on_claim_about_self(claim)
         peer = self._peers.get(claim.id)
         if peer is None:
             peer = self._peers[claim.id] = _Peer(claim, now)
-            was = None
             # Insert at a random position; otherwise all members would probe a new node at the same time.
             self._order.insert(self._rng.randrange(len(self._order) + 1), claim.id)
         elif claim.supersedes(peer.claim):
-            was = peer.claim.status
             if claim.incarnation > peer.claim.incarnation:
                 self._peers[claim.id] = peer = _Peer(claim, now)
             peer.claim = claim
@@ -284,12 +277,12 @@ class Swim:
         if claim.status.is_final:
             peer.ask_again_at = None
         self._queue.push(claim)
-        return [Changed(claim, was)]
+        return [Changed(claim)]
 
-    def _on_claim_about_self(self, claim: Claim, now: float) -> list[Effect]:
+    def _on_claim_about_self(self, claim: Claim) -> list[Effect]:
         if claim.incarnation > self.me.incarnation:
             # Peers will ignore this node until it switches to a still later incarnation.
-            return [Changed(claim, None)]
+            return [Changed(claim)]
         if not claim.supersedes(self.me) or claim.status in (Status.ALIVE, Status.LEFT):
             return []
         self.health.worsen()
@@ -423,7 +416,7 @@ class Swim:
             return self._learn(replace(peer.claim, accuser=self.me.id), now)
         return self._suspect(peer, now)
 
-    def _on_ack(self, seq: int, sender_id: str, by_tcp: bool) -> list[Effect]:
+    def _on_ack(self, seq: int, by_tcp: bool) -> list[Effect]:
         probe = self._probe
         if probe is not None and probe.seq == seq:
             if by_tcp:

@@ -137,7 +137,6 @@ class Client(TopicAccess, QueueWriterAccess, TaskMethods):
             batch_bytes=wire.MAX_BATCH,
             message_bytes=max_message_bytes,
             in_flight_bytes=IN_FLIGHT_BYTES,
-            expansion=1,
             unsent_bytes=IN_FLIGHT_BYTES,
             half_frame_timeout=HALF_FRAME,
         )

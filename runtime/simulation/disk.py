@@ -53,10 +53,6 @@ class VirtualDisk:
             self._changed()
         file.content = bytes(data)
 
-    def append(self, path: str, data: bytes) -> None:
-        """See `Disk`."""
-        self.write(path, (self._files[path].content if path in self._files else b"") + data)
-
     def sync(self, path: str) -> None:
         """See `Disk`."""
         file = self._file(path)
@@ -158,10 +154,6 @@ class VirtualFolder:
     def write(self, path: str, data: bytes) -> None:
         """See `Disk`."""
         self._disk.write(self._at(path), data)
-
-    def append(self, path: str, data: bytes) -> None:
-        """See `Disk`."""
-        self._disk.append(self._at(path), data)
 
     def sync(self, path: str) -> None:
         """See `Disk`."""

@@ -27,8 +27,6 @@ SYN_TIMEOUT = 1.0
 
 SYN_TRIES = 7
 
-UNKNOWN_PATH = 0.001
-
 
 @dataclass(slots=True)
 class Quality:

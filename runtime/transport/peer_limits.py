@@ -30,7 +30,6 @@ class PeerLimits:
         message_bytes: Maximum size of a large message.
         in_flight_bytes: Limit on the peer's queued messages and announced large messages. Above it the peer is asked to
             hold back (see `flow.in_flight`).
-        expansion: The weight of one byte of a small message in that limit.
         unsent_bytes: Limit on replies that the peer has not read. Above it the connection is closed.
         half_frame_timeout: Seconds that the peer may stall within a frame or large message before it is disconnected.
     """
@@ -38,7 +37,6 @@ class PeerLimits:
     batch_bytes: int
     message_bytes: int
     in_flight_bytes: int
-    expansion: int
     unsent_bytes: int
     half_frame_timeout: float
 
@@ -49,7 +47,6 @@ class PeerLimits:
             batch_bytes=MAX_BATCH,
             message_bytes=config.max_message_bytes,
             in_flight_bytes=config.link_in_flight_bytes,
-            expansion=1,
             unsent_bytes=config.unsent_bytes,
             half_frame_timeout=config.half_frame_timeout,
         )
@@ -61,7 +58,6 @@ class PeerLimits:
             batch_bytes=CLIENT_BATCH,
             message_bytes=config.client_max_message_bytes,
             in_flight_bytes=config.client_in_flight_bytes,
-            expansion=16,
             unsent_bytes=config.client_unsent_bytes,
             half_frame_timeout=config.half_frame_timeout,
         )

@@ -43,14 +43,6 @@ def test_claims_are_sent_least_sent_first_then_newest_within_the_budget() -> Non
     assert queue.take(PLENTY, limit=5) == (claim("b"), claim("a"), claim("old"))
 
 
-def test_a_dropped_claim_is_no_longer_gossiped() -> None:
-    queue = GossipQueue()
-    queue.push(claim("a"))
-    queue.drop("a")
-    queue.drop("a")
-    assert queue.take(PLENTY, limit=5) == ()
-
-
 def test_claims_are_totally_ordered_and_only_a_goodbye_is_final() -> None:
     rising = [
         Claim("x", "h:1", 1),

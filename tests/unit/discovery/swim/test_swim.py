@@ -259,7 +259,7 @@ def test_a_false_goodbye_about_this_node_is_ignored() -> None:
 def test_a_later_run_of_this_node_is_reported_and_a_new_incarnation_gossiped() -> None:
     bench = Bench("a")
     later = replace(ME, incarnation=9_000_000, status=Status.SUSPECT)
-    assert bench.hear("a", Gossip(), later) == [Changed(later, None)]
+    assert bench.hear("a", Gossip(), later) == [Changed(later)]
     assert bench.swim.me == ME
     bench.swim.me = replace(ME, refutation=3)
     bench.swim.health.worsen(5)

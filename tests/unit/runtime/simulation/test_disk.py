@@ -38,13 +38,12 @@ def test_files_are_written_read_renamed_and_removed(disk: Disk) -> None:
     assert disk.names() == []
     disk.write("b", b"one")
     disk.write("b", b"two")
-    disk.append("b", b" three")
-    disk.append("a", b"first")
+    disk.write("a", b"first")
     disk.sync("b")
     disk.sync_folder()
-    assert (disk.names(), disk.read("b"), disk.read("a")) == (["a", "b"], b"two three", b"first")
+    assert (disk.names(), disk.read("b"), disk.read("a")) == (["a", "b"], b"two", b"first")
     disk.rename("b", "a")
-    assert (disk.names(), disk.read("a")) == (["a"], b"two three")
+    assert (disk.names(), disk.read("a")) == (["a"], b"two")
     disk.remove("a")
     assert disk.names() == []
 
