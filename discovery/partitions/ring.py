@@ -31,7 +31,7 @@ import struct
 from array import array
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import TypeAlias, cast
 from uuid import UUID
 
@@ -211,10 +211,6 @@ class Ring:
         nodes: The node ids, ascending and distinct.
     """
 
-    __slots__ = ("_owners", "_partitions", "_vnodes", "nodes")
-
-    nodes: tuple[str, ...]
-
     def __init__(self, node_ids: Sequence[str], partitions: int = PARTITIONS, vnodes: int = VNODES) -> None:
         """Create a ring. Owners are computed on first use.
 
@@ -231,21 +227,14 @@ class Ring:
         self.nodes = tuple(sorted(set(node_ids)))
         self._partitions = partitions
         self._vnodes = vnodes
-        self._owners: tuple[str, ...] | None = None
 
-    @property
+    @cached_property
     def owners(self) -> tuple[str, ...]:
         """The owners' ids, indexed by partition.
 
         The first access takes about 5 ms for 50 cached nodes, or 0.2 ms if a recent ring differs by one node.
         """
-        if self._owners is None:
-            self._owners = _table(self.nodes, self._partitions, self._vnodes).owners
-        return self._owners
-
-    def owner(self, partition: int) -> str:
-        """Return the id of the node that owns `partition`."""
-        return self.owners[partition]
+        return _table(self.nodes, self._partitions, self._vnodes).owners
 
     def successors(self, partition: int, n: int) -> list[str]:
         """Return up to `n` distinct nodes clockwise from `partition`, its owner first."""

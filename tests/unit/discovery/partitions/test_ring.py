@@ -144,14 +144,14 @@ def test_owner_is_the_first_vnode_clockwise() -> None:
     for partition in range(64):
         start = partition << 58
         clockwise = [node for point, node in points if point >= start] + [node for _, node in points]
-        assert ring.owner(partition) == clockwise[0]
+        assert ring.owners[partition] == clockwise[0]
         assert ring.successors(partition, 3) == list(dict.fromkeys(clockwise))
 
 
 def test_successors_begin_with_the_owner_and_end_with_the_nodes() -> None:
     ring = Ring(["a", "b", "c"])
     for partition in (0, 500, 1023):
-        assert ring.successors(partition, 1) == [ring.owner(partition)]
+        assert ring.successors(partition, 1) == [ring.owners[partition]]
         assert sorted(ring.successors(partition, 9)) == ["a", "b", "c"]
 
 
@@ -166,7 +166,7 @@ def test_owners_do_not_depend_on_the_rings_before(first: set[int], changes: list
         by_distance = [
             min((_reach(name, PARTITIONS, VNODES)[p], name) for name in names)[1] for p in range(0, 1024, 37)
         ]
-        assert [Ring(names).owner(p) for p in range(0, 1024, 37)] == by_distance
+        assert [Ring(names).owners[p] for p in range(0, 1024, 37)] == by_distance
 
 
 def test_of_equal_distances_the_lower_id_owns(monkeypatch: pytest.MonkeyPatch) -> None:
