@@ -123,7 +123,7 @@ class Agreement:
         self._has_departed = False
         if record is not None and record.view is not None and record.view.member(me.id) is not None:
             self._state = LineageState(me, profile, rng, [record.view], self.death_proofs, self._charter, now)
-            self._state.restore(record, now)
+            self._state.voting.restore(record, now)
         else:
             self._start_joining(now)
 
@@ -235,7 +235,7 @@ class Agreement:
         return self._accuse(self.death_proofs.answered(address, by, now))
 
     def _accuse(self, accused: list[Identity]) -> list[Effect]:
-        return self._state.accuse(accused) if self._state is not None else []
+        return self._state.voting.accuse(accused) if self._state is not None else []
 
     def receive(self, message: AgreementMessage, sender: Claim, now: float) -> list[Effect]:
         """Handle a message from `sender`, which the transport has authenticated."""
@@ -395,7 +395,7 @@ class Agreement:
         assert self._state is not None, "a node looks for a lineage or has one"
         held = self._state.view.member(sender.id)
         if held is not None and is_same_process(hello.member, held):
-            self.death_proofs.replaced(held.identity, now)
+            self.death_proofs.prove(held.identity, now)
         answer = Send(sender.address, self._state.meet(now, is_reply=True))
         return [answer, *self._state.believe(self._claims, now)]
 

@@ -120,9 +120,17 @@ class DeathProofs:
         if pending is not None:
             self._postpone(pending, now, 0.0 if now < pending.since + _IN_FLIGHT else self._profile.lease)
 
-    def replaced(self, who: Identity, now: float) -> None:
-        """Mark the run dead because a newer run in the same process has sent a message."""
-        self._prove(who, now)
+    def prove(self, who: Identity, now: float) -> None:
+        """Mark the run dead.
+
+        Besides a refused connection, two things prove a death: a message from a newer run in the same process, and a
+        proposer's proof that this node has no reason to doubt.
+        """
+        self._pending.pop(who, None)
+        address = self._connected.pop(who, None)
+        if address is not None:
+            self._ended[who] = address
+        self.proven.setdefault(who, now)
 
     def withdraw(self, who: Identity, now: float) -> None:
         """Withdraw or postpone the proof because the run was reported alive."""
@@ -131,10 +139,6 @@ class DeathProofs:
             self._pending[who] = _PendingProof(self._ended[who], now, now, now)
         if who in self._pending:
             self._postpone(self._pending[who], now, self._profile.lease)
-
-    def believe(self, who: Identity, now: float) -> None:
-        """Adopt a proposer's proof of the run's death, which this node has no reason to doubt."""
-        self._prove(who, now)
 
     # Timers
 
@@ -146,7 +150,7 @@ class DeathProofs:
                 del self._pending[who]
             elif pending.proven_at is not None:
                 if now >= pending.proven_at:
-                    self._prove(who, now)
+                    self.prove(who, now)
             elif now >= pending.check_at:
                 pending.tries += 1
                 pending.check_at = now + (_TRY_PAUSE if pending.tries < _TRIES else self._profile.lease)
@@ -165,13 +169,6 @@ class DeathProofs:
         self._kept = kept
         self.proven = {who: since for who, since in self.proven.items() if who in kept or now < since + _RETENTION}
         self._ended = {who: at for who, at in self._ended.items() if who in kept or who in self.proven}
-
-    def _prove(self, who: Identity, now: float) -> None:
-        self._pending.pop(who, None)
-        address = self._connected.pop(who, None)
-        if address is not None:
-            self._ended[who] = address
-        self.proven.setdefault(who, now)
 
     def _postpone(self, pending: _PendingProof, now: float, silence: float) -> None:
         pending.proven_at = None

@@ -187,12 +187,8 @@ class Joiner:
             return False
         if founding.expect > 1:
             return self._votes(now) > founding.expect // 2
-        lower = [
-            heard
-            for node_id, heard in self._heard.items()
-            if node_id < self.me.id and heard.is_candidate and now < heard.at + _LOWER_ID_WINDOWS * window
-        ]
-        return not lower or now >= self._since + _DEFER_WINDOWS * window
+        has_lower = any(node_id < self.me.id for node_id in self._candidates(now))
+        return not has_lower or now >= self._since + _DEFER_WINDOWS * window
 
     def waiting_reason(self, now: float) -> WaitingReason:
         """Return the reason why this node is not in a view yet."""
@@ -230,17 +226,16 @@ class Joiner:
         return self._retry_at
 
     def _give_vote(self, now: float) -> str:
-        window = self._profile.discovery_window
-        if now >= self._voted_at + _VOTE_WINDOWS * window:
-            recent = [
-                node_id
-                for node_id, heard in self._heard.items()
-                if heard.is_candidate and now < heard.at + _LOWER_ID_WINDOWS * window
-            ]
+        if now >= self._voted_at + _VOTE_WINDOWS * self._profile.discovery_window:
             mine = [self.me.id] if self.is_candidate else []
-            self._vote = min((*recent, *mine), default="")
+            self._vote = min((*self._candidates(now), *mine), default="")
             self._voted_at = now
         return self._vote
+
+    def _candidates(self, now: float) -> list[str]:
+        """Return the ids of the other nodes that have recently offered to found a lineage."""
+        recent = _LOWER_ID_WINDOWS * self._profile.discovery_window
+        return [node_id for node_id, heard in self._heard.items() if heard.is_candidate and now < heard.at + recent]
 
     def _votes(self, now: float) -> int:
         """Count the votes for this node that are too recent to have changed, including its own."""

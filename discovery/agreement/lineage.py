@@ -44,7 +44,7 @@ from ..messages.agreement import (
     other_store,
 )
 from ..messages.claims import Claim
-from ..messages.effects import Check, Effect, InstallView, LeaseUntil, Record, Send, Warn
+from ..messages.effects import Check, Effect, InstallView, LeaseUntil, Send, Warn
 from ..profile import Profile
 from .death_proofs import DeathProofs, is_same_process
 from .lease import LeaseRenewer, promise_seconds
@@ -153,10 +153,6 @@ class LineageState:
         assert self.is_member, "only a member of the view can begin"
         return self._start_as_member(now)
 
-    def restore(self, record: Record, now: float) -> None:
-        """Start as a restarted voter, from its stored record."""
-        self.voting.restore(record, now)
-
     def believe(self, claims: Iterable[Claim], now: float) -> list[Effect]:
         """Replace the known SWIM claims, and propose a view if one is due."""
         self._planner.believe(claims)
@@ -177,10 +173,6 @@ class LineageState:
             self._depart_by = now + self._profile.drain + _LEAVE_LIMIT
             self._apply_at = now
         return [*self._end_lease(now), *self.tick(now)]
-
-    def accuse(self, accused: Iterable[Identity]) -> list[Effect]:
-        """Ask the voters whether these members are dead."""
-        return self.voting.accuse(accused)
 
     # Incoming messages
 
@@ -286,7 +278,7 @@ class LineageState:
                 return [Send(sender.address, Unfit(other_store(applicant.store, store_of(others))))]
         held = self.view.member(applicant.id)
         if held is not None and is_same_process(applicant, held):
-            self._death_proofs.replaced(held.identity, now)
+            self._death_proofs.prove(held.identity, now)
         is_new = not self._planner.has_applied(applicant.identity, now)
         may_enter = self._planner.apply(applicant, now)
         if self._planner.is_in_view(applicant.identity) or not may_enter:

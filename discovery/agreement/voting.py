@@ -88,7 +88,7 @@ class Voting:
     def _answer(self, message: Prepare | Accept, address: str, now: float) -> list[Effect]:
         """Adopt the ballot's uncontested death proofs, and vote."""
         for who in message.dead:
-            self._death_proofs.believe(who, now)
+            self._death_proofs.prove(who, now)
         if message.ballot.node_id != self._planner.me.id:
             self.proposer.back_off(self._proposal(now), now)
         if isinstance(message, Prepare):

@@ -283,7 +283,7 @@ def test_a_voter_renews_members_and_updates_outdated_nodes() -> None:
 
 def test_a_member_believed_dead_is_not_renewed_and_objects() -> None:
     bench = member(B, C)
-    bench.core.death_proofs.replaced(B.identity, bench.now)
+    bench.core.death_proofs.prove(B.identity, bench.now)
     assert ("b:1", NotRenewed(X, 5, Denial.PROVEN)) in bench.said(B, Renew(X, 5, 9))
     assert bench.said(B, NotRenewed(X, 5, Denial.PROVEN)) == [("b:1", Alive(X, ME.identity))]
     bench.hear(B, Alive(X, B.identity))
@@ -517,7 +517,7 @@ def test_a_ballot_waits_for_the_probe_of_a_member_that_it_calls_dead() -> None:
 
 def test_an_objection_withdraws_the_proof() -> None:
     bench = member(B, C)
-    bench.core.death_proofs.replaced(C.identity, bench.now)
+    bench.core.death_proofs.prove(C.identity, bench.now)
     [ballot] = {sent.ballot for _, sent in bench.told(LOCAL.settle_departure + 0.01) if isinstance(sent, Prepare)}
     bench.hear(B, Nack(X, 6, ballot, None, (C.identity,)))
     assert bench.core.death_proofs.proven == {}
@@ -565,7 +565,7 @@ def test_a_record_without_this_node_is_ignored() -> None:
 def test_a_node_starts_over_when_no_quorum_is_possible() -> None:
     bench = member(B, C)
     for other in (B, C):
-        bench.core.death_proofs.replaced(other.identity, bench.now)
+        bench.core.death_proofs.prove(other.identity, bench.now)
     bench.run(2 * P - 0.1)
     assert bench.core.lineage == X
     [fence] = of(SelfFence, bench.run(0.4))

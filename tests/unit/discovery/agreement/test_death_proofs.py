@@ -98,9 +98,9 @@ def test_a_new_connection_cancels_the_proof() -> None:
 def test_a_newer_run_or_a_proposers_proof_counts_without_trusting_refusals() -> None:
     death_proofs = DeathProofs(LOCAL, trusts_refusal=False)
     death_proofs.connected(X, AT)
-    death_proofs.replaced(X, NOW)
-    death_proofs.replaced(("y", 1), NOW)
-    death_proofs.believe(("z", 1), NOW)
+    death_proofs.prove(X, NOW)
+    death_proofs.prove(("y", 1), NOW)
+    death_proofs.prove(("z", 1), NOW)
     assert sorted(death_proofs.proven) == [X, ("y", 1), ("z", 1)]
     assert not death_proofs.is_connected(X)
 
@@ -114,7 +114,7 @@ def test_proof_is_withdrawn_and_gathered_again() -> None:
     assert death_proofs.tick(NOW + 1 + LOCAL.lease) == [Check(AT)]
     assert death_proofs.refused(AT, NOW + 3) == [X]
     # No proof starts for a run whose connection never closed.
-    death_proofs.replaced(("y", 1), NOW)
+    death_proofs.prove(("y", 1), NOW)
     death_proofs.withdraw(("y", 1), NOW)
     assert death_proofs.proven == {}
     death_proofs.withdraw(("z", 1), NOW)
@@ -122,8 +122,8 @@ def test_proof_is_withdrawn_and_gathered_again() -> None:
 
 def test_evidence_about_non_members_is_forgotten() -> None:
     death_proofs = ended()
-    death_proofs.replaced(("y", 1), NOW)
-    death_proofs.replaced(("z", 1), NOW)
+    death_proofs.prove(("y", 1), NOW)
+    death_proofs.prove(("z", 1), NOW)
     death_proofs.forget({("z", 1)}, NOW + 61)
     assert sorted(death_proofs.proven) == [("z", 1)]
     assert death_proofs.tick(NOW + 61) == []
