@@ -113,6 +113,7 @@ class Link(asyncio.Protocol):
         speaker: The peer's node id and incarnation, known after its first message.
         identity: The peer's authenticated identity; None without TLS and before the handshake completes.
         objection: The reason why either end refused the connection, if known.
+        is_connected: Whether a TCP connection was ever made, authenticated or not.
     """
 
     def __init__(self, owner: LinkOwner, dialled: str | None, *, is_watch: bool = False) -> None:
@@ -123,10 +124,10 @@ class Link(asyncio.Protocol):
         self.speaker: tuple[str, int] | None = None
         self.identity: Identity | None = None
         self.objection: HandshakeRefused | None = None
+        self.is_connected = False
         self._owner = owner
         self._work: asyncio.Task[None] | None = None
         self._socket: socket.socket | None = None
-        self._is_attached = False
         self._signing = ""
         """The id of the key that signed the certificate which this node presents on the link."""
         self._tunnel: Tunnel | None = None
@@ -139,11 +140,6 @@ class Link(asyncio.Protocol):
         self._has_ended = False
         self._timer: asyncio.TimerHandle | None = None
         self._set_timer(HANDSHAKE_TIMEOUT)
-
-    @property
-    def is_connected(self) -> bool:
-        """Whether a TCP connection was ever made, authenticated or not."""
-        return self._is_attached
 
     @property
     def has_begun(self) -> bool:
@@ -174,7 +170,7 @@ class Link(asyncio.Protocol):
     def _on_setup_done(self, work: asyncio.Task[None]) -> None:
         # A task cancelled before its first step does not even run its `finally` blocks. The link, not the task,
         # therefore owns the socket until a transport takes it over.
-        if not self._is_attached:
+        if not self.is_connected:
             if self._socket is not None:
                 self._socket.close()
             self._end(None)
@@ -197,7 +193,7 @@ class Link(asyncio.Protocol):
         if context is not None:
             outside = self._tunnel = Tunnel(context, self, is_server=not self.dialled, prologue=opening)
         (tolerate_outages if self.is_watch else fail_fast)(self._socket)
-        self._is_attached = True
+        self.is_connected = True
         loop = asyncio.get_running_loop()
         self._raw, _ = await loop.connect_accepted_socket(lambda: outside, self._socket)
         self._owner.raw[self._raw] = None
