@@ -71,10 +71,6 @@ class VirtualLoop(RefusingLoop):
             self.is_listed = True
             self.world.make_ready(self)
 
-    def enqueue_call(self, function: Callable[..., object], *args: Any) -> None:
-        """Schedule a call from outside any loop."""
-        self.enqueue(Handle(function, args, self, None))
-
     def pause(self) -> None:
         """Run nothing until `resume`."""
         self.is_paused = True
@@ -126,12 +122,7 @@ class VirtualLoop(RefusingLoop):
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> Handle:  # type: ignore[override]
         """Schedule a callback after the queued callbacks."""
         handle = Handle(callback, args, self, context)
-        if self.is_dead:
-            return handle
-        self.queue.append(handle)
-        if not self.is_listed and not self.is_paused:
-            self.is_listed = True
-            self.world.make_ready(self)
+        self.enqueue(handle)
         return handle
 
     def call_soon_threadsafe(  # type: ignore[override]

@@ -118,20 +118,20 @@ class Machine:
 
     def kill(self) -> None:
         """End the process at once (SIGKILL); its kernel closes its sockets."""
-        if self.process is not None:
-            process, self.process = self.process, None
-            self.former.append(process)
-            process.end(closes_sockets=True)
+        self._end_process(closes_sockets=True)
 
     def power_off(self) -> None:
         """Cut the power: crash the disk and end the process without closing its connections."""
         self.is_on = False
         self.disk.crash()
+        self._end_process(closes_sockets=False)
+        self._ports.clear()
+
+    def _end_process(self, *, closes_sockets: bool) -> None:
         if self.process is not None:
             process, self.process = self.process, None
             self.former.append(process)
-            process.end(closes_sockets=False)
-        self._ports.clear()
+            process.end(closes_sockets=closes_sockets)
 
     def power_on(self) -> None:
         """Switch the machine on without starting a process."""

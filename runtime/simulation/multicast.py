@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
 from ...discovery.sources.source import Announcement
 from .loop import VirtualLoop
@@ -50,7 +51,7 @@ class MulticastGroup:
         self.network.after_a_packet(
             sender.machine.ip,
             receiver.machine.ip,
-            lambda: None if receiver.loop.is_dead else receiver.loop.enqueue_call(receiver.found, address),
+            partial(receiver.loop.call_soon, receiver.found, address),
         )
 
     def add(self, listener: _Listener) -> None:
@@ -68,7 +69,7 @@ class MulticastGroup:
             self.network.after_a_packet(
                 listener.machine.ip,
                 other.machine.ip,
-                lambda other=other: other.loop.enqueue_call(other.gone, listener.announcement.address),  # type: ignore[misc]
+                partial(other.loop.call_soon, other.gone, listener.announcement.address),
             )
 
 

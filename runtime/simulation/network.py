@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING
 
 from .world import World
@@ -134,7 +135,7 @@ class Network:
         for _ in range(copies):
             seconds = self.time_of(source[0], target[0], is_resent=False)
             if seconds is not None:
-                self.world.later(lead + seconds, _Datagram(self, data, source, target))
+                self.world.later(lead + seconds, partial(self.receive_datagram, data, source, target))
 
     def receive_datagram(self, data: bytes, source: tuple[str, int], target: tuple[str, int]) -> None:
         """Deliver a datagram if its path is still open."""
@@ -142,23 +143,8 @@ class Network:
             self.world.trace.arrived(self.world.now, target[0], data)
             self.machines[target[0]].receive_datagram(data, source, target[1])
 
-    def after_a_packet(self, source: str, target: str, action: Callable[[], None]) -> None:
+    def after_a_packet(self, source: str, target: str, action: Callable[[], object]) -> None:
         """Send one packet without retransmission, and call `action` if and when the packet arrives."""
         seconds = self.time_of(source, target, is_resent=False)
         if seconds is not None:
             self.world.later(seconds, lambda: action() if self.is_open(source, target) else None)
-
-
-class _Datagram:
-    """A datagram in flight."""
-
-    __slots__ = ("_data", "_network", "_source", "_target")
-
-    def __init__(self, network: Network, data: bytes, source: tuple[str, int], target: tuple[str, int]) -> None:
-        self._network = network
-        self._data = data
-        self._source = source
-        self._target = target
-
-    def __call__(self) -> None:
-        self._network.receive_datagram(self._data, self._source, self._target)

@@ -154,10 +154,8 @@ class SimulatedNode(Node):
 
     def unregister(self) -> None:
         """Remove the node from global state that outlives the simulation, because its process has ended."""
-        forget: Callable[[], None] | None = getattr(self, "_forget_definitions", None)
-        if forget is not None:
-            with contextlib.suppress(ValueError):  # already removed by `leave`
-                forget()
+        with contextlib.suppress(ValueError):  # already removed by `leave`
+            self._forget_definitions()
 
 
 class Simulation:

@@ -49,6 +49,7 @@ class End:
         remote: The peer's address.
         error: The error that broke the connection, if any.
         is_closed: Whether the program has closed the socket or has ended.
+        unread_bytes: The number of bytes in the receive buffer.
         on_change: Called when data, EOF or an error arrives.
         on_room: Called when the send window has room again.
     """
@@ -67,7 +68,7 @@ class End:
         self._unanswered_since: float | None = None
         self.is_ended = False
         self._unread: deque[bytes] = deque()
-        self._unread_bytes = 0
+        self.unread_bytes = 0
         self._boot = machine.boots
         self.out: Flow
         self.into: Flow
@@ -106,7 +107,7 @@ class End:
                 parts.append(part)
                 left -= len(part)
             data = b"".join(parts)
-        self._unread_bytes -= len(data)
+        self.unread_bytes -= len(data)
         self.into.has_been_read()
         return data
 
@@ -150,11 +151,6 @@ class End:
 
     # ---- for the flows -----------------------------------------------------------------------------
 
-    @property
-    def unread_bytes(self) -> int:
-        """The number of bytes in the receive buffer."""
-        return self._unread_bytes
-
     def arrived(self, data: bytes | None) -> None:
         """Receive the next segment; None is a FIN."""
         if data is None:
@@ -164,7 +160,7 @@ class End:
             return
         else:
             self._unread.append(data)
-            self._unread_bytes += len(data)
+            self.unread_bytes += len(data)
         self.on_change()
 
     def reset_other(self) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, cast
 
 from .sockets import StreamSocket
@@ -123,10 +122,6 @@ class Transport(asyncio.Transport):
             self._is_writing_paused = True
             self._protocol.pause_writing()
 
-    def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview[Any]]) -> None:
-        """Send several buffers."""
-        self.write(b"".join(list_of_data))
-
     def _on_room(self) -> None:
         if self._unsent or self._end.error is not None:
             self._loop.call_soon(self._send_rest)
@@ -186,16 +181,13 @@ class Transport(asyncio.Transport):
 
     def abort(self) -> None:
         """Close at once."""
-        self._is_closing = True
-        self._sock.unwatch()
-        self._unsent.clear()
-        self._lose(None)
+        self._break(None)
 
     def is_closing(self) -> bool:
         """Return whether the transport is closing or closed."""
         return self._is_closing
 
-    def _break(self, error: OSError) -> None:
+    def _break(self, error: OSError | None) -> None:
         self._is_closing = True
         self._sock.unwatch()
         self._unsent.clear()

@@ -73,7 +73,7 @@ class World:
 
     # ---- scheduling ------------------------------------------------------------------------------
 
-    def later(self, delay: float, action: Callable[[], None]) -> None:
+    def later(self, delay: float, action: Callable[[], object]) -> None:
         """Schedule a network or kernel action, which runs outside any loop and cannot be cancelled."""
         self._sequence += 1
         heappush(self._due, (self.now + delay, self._sequence, None, action))
@@ -119,16 +119,7 @@ class World:
         hooks = sys.get_asyncgen_hooks()
         try:
             while not self._is_stopped:
-                now = self.now
-                while due and due[0][0] <= now:
-                    _, _, loop, work = heappop(due)
-                    if loop is None:
-                        work()
-                    elif work._cancelled:
-                        self._cancelled -= 1
-                    else:
-                        work._scheduled = False
-                        loop.enqueue(work)
+                self._release_due()
                 if ready:
                     count = len(ready)
                     loop = ready[0 if count == 1 else int(draw() * count)]
@@ -140,7 +131,7 @@ class World:
                         continue
                     if loop is not self.current:
                         self.enter(loop)
-                    called(now, loop.name, handle)
+                    called(self.now, loop.name, handle)
                     self.callbacks += 1
                     handle._run()
                     self.now += MOMENT
@@ -156,6 +147,18 @@ class World:
         finally:
             self.enter(None)
             sys.set_asyncgen_hooks(*hooks)
+
+    def _release_due(self) -> None:
+        """Run the network and kernel actions that are due, and queue the due timers on their loops."""
+        while self._due and self._due[0][0] <= self.now:
+            _, _, loop, work = heappop(self._due)
+            if loop is None:
+                work()
+            elif work._cancelled:
+                self._cancelled -= 1
+            else:
+                work._scheduled = False
+                loop.enqueue(work)
 
     def preempt(self) -> None:
         """Let other threads of the current process run in the middle of the current callback.
@@ -189,15 +192,7 @@ class World:
         running.pause()
         until = self.now + seconds
         while self.now < until and not self._is_stopped:
-            while self._due and self._due[0][0] <= self.now:
-                _, _, loop, work = heappop(self._due)
-                if loop is None:
-                    work()
-                elif work._cancelled:
-                    self._cancelled -= 1
-                else:
-                    work._scheduled = False
-                    loop.enqueue(work)
+            self._release_due()
             if self._ready:
                 self._step(self._ready[int(self._draw() * len(self._ready))])
                 self.now += MOMENT
