@@ -236,7 +236,7 @@ async def power_cuts(folder: Path, seed: int) -> Cuts:
     log = Path(f"{here}-wal")
     store, disk = SQLiteStore(here), _Powered(folder, random.Random(seed))
     await store.open()
-    await store._do(lambda found: found.execute("PRAGMA wal_autocheckpoint = 0").fetchall(), writes=False)
+    await store._do(lambda found: found.execute("PRAGMA wal_autocheckpoint = 0").fetchall())
     disk.vers = {f"row {number}": await _claimed(store, f"row {number}") for number in range(5)}
     number = 0
     for _ in range(6):
@@ -250,7 +250,7 @@ async def power_cuts(folder: Path, seed: int) -> Cuts:
             disk.acknowledged |= newest
             disk.cut(file, after, {})
         file, before = on_disk(here, log)
-        await store._do(lambda found: found.execute("PRAGMA wal_checkpoint(FULL)").fetchall(), writes=False)
+        await store._do(lambda found: found.execute("PRAGMA wal_checkpoint(FULL)").fetchall())
         (copied,) = on_disk(here)
         for _ in range(5):  # the pages are copied back, and not synced; the log is whole
             disk.cut(torn(file, copied, BLOCK, disk.chance), before, {})

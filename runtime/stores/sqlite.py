@@ -39,7 +39,7 @@ from .sqlite_jobs import (
     ids,
     items,
     prune,
-    replying,
+    reply,
     store_id,
     writing,
 )
@@ -126,9 +126,7 @@ class SQLiteStore:
 
     async def reply(self, id: str, key: str, now: float) -> bytes | None:
         """See `Store`."""
-        done: asyncio.Future[bytes | None] = self._future()
-        self._submit(replying(id, key, now, partial(settle, done)))
-        return await done
+        return await self._do(partial(reply, id, key, now))
 
     async def due(self, before: float, after: tuple[float, str] | None, limit: int) -> list[tuple[float, str]]:
         """See `Store`."""
@@ -158,9 +156,7 @@ class SQLiteStore:
         total, size = 0, PRUNE_SLICE
         while True:
             groups = self._file.groups
-            done: asyncio.Future[int] = self._future()
-            self._submit(Job(partial(prune, now, size), partial(settle, done), size // 2))
-            count = await done
+            count = await self._do(partial(prune, now, size), pages=size // 2)
             total += count
             if count < size:
                 return total
@@ -176,10 +172,10 @@ class SQLiteStore:
             await self._ended
             thread.join()  # the thread is already exiting, so this returns promptly
 
-    async def _do(self, work: Callable[[sqlite3.Connection], T], *, writes: bool = False) -> T:
-        """Run a function as a `Job`."""
+    async def _do(self, work: Callable[[sqlite3.Connection], T], *, pages: int = 0) -> T:
+        """Run a function as a `Job` that writes about `pages` pages."""
         done: asyncio.Future[T] = self._future()
-        self._submit(Job(work, partial(settle, done), int(writes)))
+        self._submit(Job(work, partial(settle, done), pages))
         return await done
 
     def _future(self) -> asyncio.Future[Any]:

@@ -266,7 +266,7 @@ class SQLiteFile:
             try:
                 return work()
             except sqlite3.OperationalError as error:
-                if not _is_busy(error) or monotonic() > end:
+                if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_BUSY or monotonic() > end:
                     raise
             time.sleep(pause * self._random.uniform(0.5, 1.5))  # jitter keeps processes from colliding again
             pause = min(pause * 1.5, 0.01)
@@ -291,7 +291,3 @@ def _log_is_short(path: Path) -> bool:
     except (OSError, struct.error):
         return False
     return bool(frame[8:16] != salt)
-
-
-def _is_busy(error: Exception) -> bool:
-    return isinstance(error, sqlite3.OperationalError) and error.sqlite_errorcode & 0xFF == sqlite3.SQLITE_BUSY

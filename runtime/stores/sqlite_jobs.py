@@ -30,7 +30,7 @@ __all__ = [
     "ids",
     "items",
     "prune",
-    "replying",
+    "reply",
     "store_id",
     "write_row",
     "writing",
@@ -142,15 +142,11 @@ def writing(write: Write, callback: Told[Written]) -> Job:
     return Job(_write_rows, callback, pages + 3 * len(write.replies), _is_unknown, write)
 
 
-def replying(id: str, key: str, now: float, callback: Told[bytes | None]) -> Job:
-    """Return a job that looks up a stored reply."""
-
-    def work(connection: sqlite3.Connection) -> bytes | None:
-        statement = "SELECT reply FROM ringcast_reply WHERE id = ? AND key = ? AND expires > ?"
-        found = connection.execute(statement, (id, key, now)).fetchone()
-        return None if found is None else cast("bytes", found[0])
-
-    return Job(work, callback)
+def reply(id: str, key: str, now: float, connection: sqlite3.Connection) -> bytes | None:
+    """Look up a stored reply."""
+    statement = "SELECT reply FROM ringcast_reply WHERE id = ? AND key = ? AND expires > ?"
+    found = connection.execute(statement, (id, key, now)).fetchone()
+    return None if found is None else cast("bytes", found[0])
 
 
 def due(

@@ -37,7 +37,6 @@ async def test_the_file_is_synced_at_each_commit(tmp_path: Path) -> None:
     await store.open()
     pragmas = await store._do(
         lambda found: [found.execute(f"PRAGMA {name}").fetchone()[0] for name in ("journal_mode", "synchronous")],
-        writes=False,
     )
     assert pragmas == ["wal", 2]
     await store.close()
@@ -179,7 +178,7 @@ async def test_a_row_that_is_gone_is_not_made_by_a_group(tmp_path: Path) -> None
     store = SQLiteStore(tmp_path / "state.db")
     await store.open()
     vers = [await claim(store, f"row {number}") for number in range(4)]
-    await store._do(lambda found: found.execute("DELETE FROM ringcast_state WHERE id = 'row 2'"), writes=True)
+    await store._do(lambda found: found.execute("DELETE FROM ringcast_state WHERE id = 'row 2'"), pages=1)
     written = await asyncio.gather(*(store.write(Write(f"row {n}", vers[n], b"%d" % n, 1, b"1 ")) for n in range(4)))
     assert [one.outcome for one in written] == [
         Outcome.COMMITTED,
@@ -221,9 +220,7 @@ async def test_in_a_group_each_write_has_its_own_outcome(tmp_path: Path) -> None
     assert [one.outcome for one in found] == [Outcome.COMMITTED, Outcome.FENCED] * 150
     again = await asyncio.gather(*map(store.write, writes))
     assert [one.outcome for one in again] == [Outcome.COMMITTED, Outcome.FENCED] * 150
-    rows = await store._do(
-        lambda found: found.execute("SELECT id, ver, payload FROM ringcast_state").fetchall(), writes=False
-    )
+    rows = await store._do(lambda found: found.execute("SELECT id, ver, payload FROM ringcast_state").fetchall())
     here = {id: (ver, payload) for id, ver, payload in rows}
     for n, ver in enumerate(vers):
         assert here[f"row {n}"] == ((ver, None) if n % 2 else (ver + 1, b"%d " % n))
@@ -285,12 +282,12 @@ async def test_a_full_disk_refuses_and_loses_nothing(tmp_path: Path) -> None:
     await store.open()
     ver = await claim(store, "row")
     assert (await store.write(write("row", ver, 1))).outcome is Outcome.COMMITTED
-    pages = await store._do(lambda found: found.execute("PRAGMA page_count").fetchone()[0], writes=False)
-    await store._do(lambda found: found.execute(f"PRAGMA max_page_count = {pages + 2}").fetchall(), writes=False)
+    pages = await store._do(lambda found: found.execute("PRAGMA page_count").fetchone()[0])
+    await store._do(lambda found: found.execute(f"PRAGMA max_page_count = {pages + 2}").fetchall())
     with pytest.raises(StoreError, match="full") as caught:
         await store.write(write("row", ver + 1, 2, 100_000))
     assert caught.value.certainty is NOT_SENT
-    await store._do(lambda found: found.execute("PRAGMA max_page_count = 1000000").fetchall(), writes=False)
+    await store._do(lambda found: found.execute("PRAGMA max_page_count = 1000000").fetchall())
     assert (await store.write(write("row", ver + 1, 3, 100_000))).outcome is Outcome.COMMITTED
     await store.close()
     assert numbers_in(tmp_path / "state.db") == {"row": 3}

@@ -71,7 +71,7 @@ def there(tmp_path: Path) -> Path:
 
 async def copied_back(store: SQLiteStore) -> None:
     """Run a checkpoint, as the store does when the WAL has grown."""
-    await store._do(lambda _: store._file.checkpoint(), writes=False)
+    await store._do(lambda _: store._file.checkpoint())
 
 
 # ---- copies --------------------------------------------------------------------------------------------
@@ -184,7 +184,7 @@ async def main(path, when):
         store._file._connection.set_trace_callback(lambda said: "checkpoint" in said and die())
     else:
         die()
-    await store._do(lambda _: store._file.checkpoint(), writes=False)
+    await store._do(lambda _: store._file.checkpoint())
 
 asyncio.run(main(Path(sys.argv[1]), sys.argv[2]))
 """
