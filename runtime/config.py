@@ -181,38 +181,28 @@ class NodeConfig:
         if not isinstance(self.root, Strategy) or isinstance(self.root, (OneForAll, RestForOne)):
             what = "the root restarts each child by itself; give OneForOne(…)"
             raise ConfigError(f"NodeConfig(root={self.root!r}): {what}")
-        if self.pickle not in (True, False, None):
-            raise ConfigError(f"NodeConfig(pickle={self.pickle!r}): it takes True, False or None")
-        if self.trust_refused not in (True, False):
-            raise ConfigError(f"NodeConfig(trust_refused={self.trust_refused!r}): it takes True or False")
-        if self.tracing not in (True, False, None):
-            raise ConfigError(f"NodeConfig(tracing={self.tracing!r}): it takes True, False or None")
-        if self.trace_keys not in (True, False):
-            raise ConfigError(f"NodeConfig(trace_keys={self.trace_keys!r}): it takes True or False")
-        if self.profile is not None and self.profile not in PROFILES:
-            takes = ", ".join(map(repr, PROFILES))
-            raise ConfigError(f"NodeConfig(profile={self.profile!r}): it takes {takes} or None")
+        for name in ("pickle", "tracing"):
+            self._require(name, getattr(self, name) in (True, False, None), "True, False or None")
+        for name in ("trust_refused", "trace_keys"):
+            self._require(name, getattr(self, name) in (True, False), "True or False")
+        self._require("profile", self.profile in {*PROFILES, None}, f"{', '.join(map(repr, PROFILES))} or None")
         for name in _DURATIONS:
             value = getattr(self, name)
-            if isinstance(value, bool) or not isinstance(value, (int, float)) or not value > 0:
-                raise ConfigError(f"NodeConfig({name}={value!r}): it takes seconds greater than 0")
-        start = self.store_start_timeout
-        if isinstance(start, bool) or not isinstance(start, (int, float)) or not start >= 0:
-            raise ConfigError(f"NodeConfig(store_start_timeout={start!r}): it takes seconds, at least 0")
-        if (
-            isinstance(self.client_share, bool)
-            or not isinstance(self.client_share, (int, float))
-            or not (0 < self.client_share <= 1)
-        ):
-            raise ConfigError(f"NodeConfig(client_share={self.client_share!r}): it takes a number above 0, at most 1")
+            self._require(name, _is_number(value) and value > 0, "seconds greater than 0")
+        start, share = self.store_start_timeout, self.client_share
+        self._require("store_start_timeout", _is_number(start) and start >= 0, "seconds, at least 0")
+        self._require("client_share", _is_number(share) and 0 < share <= 1, "a number above 0, at most 1")
         for name in ("task_slots", "task_memory"):
             value = getattr(self, name)
-            if value is not None and (type(value) is not int or value < 0):
-                raise ConfigError(f"NodeConfig({name}={value!r}): it takes a whole number, at least 0, or None")
+            is_valid = value is None or (type(value) is int and value >= 0)
+            self._require(name, is_valid, "a whole number, at least 0, or None")
         for name, least in _MINIMUMS.items():
             value = getattr(self, name)
-            if isinstance(value, bool) or not isinstance(value, int) or value < least:
-                raise ConfigError(f"NodeConfig({name}={value!r}): it takes a whole number, at least {least}")
+            self._require(name, _is_number(value, int) and value >= least, f"a whole number, at least {least}")
+
+    def _require(self, name: str, is_valid: bool, takes: str) -> None:
+        if not is_valid:
+            raise ConfigError(f"NodeConfig({name}={getattr(self, name)!r}): it takes {takes}")
 
     def allows_pickle(self, *, is_encrypted: bool) -> bool:
         """Return whether pickle is allowed, given whether the node's connections use TLS."""
@@ -221,3 +211,7 @@ class NodeConfig:
     def membership_profile(self, *, is_local: bool) -> Profile:
         """Return the membership profile, given whether the node listens only on loopback."""
         return PROFILES[self.profile or ("local" if is_local else "lan")]
+
+
+def _is_number(value: object, kinds: type | tuple[type, ...] = (int, float)) -> bool:
+    return isinstance(value, kinds) and not isinstance(value, bool)
