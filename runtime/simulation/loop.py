@@ -10,13 +10,14 @@ The loops of a killed process accept no more callbacks, and their tasks never re
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
 from asyncio import Handle, TimerHandle
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextvars import Context
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from .refusals import RefusingLoop
 from .sockets import StreamSocket, VirtualSocket
@@ -24,6 +25,8 @@ from .transport import Transport
 
 if TYPE_CHECKING:
     from .machine import Process
+
+T = TypeVar("T")
 
 
 class VirtualLoop(RefusingLoop):
@@ -266,29 +269,22 @@ class VirtualLoop(RefusingLoop):
 
     async def sock_recv(self, sock: Any, nbytes: int) -> bytes:
         """Receive up to `nbytes` bytes; return empty bytes at EOF."""
-        virtual = cast(VirtualSocket, sock)
-        while True:
-            try:
-                return virtual.recv(nbytes)
-            except BlockingIOError:
-                await self._readable(virtual)
+        return await self._when_readable(sock, partial(cast(VirtualSocket, sock).recv, nbytes))
 
     async def sock_accept(self, sock: Any) -> tuple[Any, Any]:
         """Accept a connection; return its socket and the peer's address."""
-        listener = cast(StreamSocket, sock)
-        while True:
-            try:
-                return listener.accept()
-            except BlockingIOError:
-                await self._readable(listener)
+        return await self._when_readable(sock, cast(StreamSocket, sock).accept)
 
-    async def _readable(self, sock: VirtualSocket) -> None:
-        future = self.create_future()
-        sock.watch(self, partial(_wake, future), ())
-        try:
-            await future
-        finally:
-            sock.unwatch()
+    async def _when_readable(self, sock: VirtualSocket, read: Callable[[], T]) -> T:
+        while True:
+            with contextlib.suppress(BlockingIOError):
+                return read()
+            future = self.create_future()
+            sock.watch(self, partial(_wake, future), ())
+            try:
+                await future
+            finally:
+                sock.unwatch()
 
     async def sock_connect(self, sock: Any, address: Any) -> None:
         """Connect."""

@@ -54,7 +54,8 @@ from .threads import ContestedShare, VirtualLoopThread, VirtualTickThread
 from .workers import CORES, MEMORY, VirtualPool
 
 if TYPE_CHECKING:
-    from .machine import Clock, Process
+    from .loop import VirtualLoop
+    from .machine import Process
     from .world import World
 
 PATCHED_PREFIX = "ringcast."
@@ -127,26 +128,22 @@ class Substitutes:
     def _made(self, log: Callable[..., None], profile: Profile) -> dict[int, tuple[Any, Any]]:
         world, entropy = self._world, self._entropy
 
-        def process() -> Process:
+        def loop() -> VirtualLoop:
             assert world.current is not None, "no simulated loop is running"
-            return world.current.process
+            return world.current
 
-        def clock() -> Clock:
-            return process().machine.clock
+        def process() -> Process:
+            return loop().process
 
         def monotonic() -> float:
-            loop = world.current
-            assert loop is not None
-            return loop.time()
+            return loop().time()
 
         def wall() -> float:
-            loop = world.current
-            assert loop is not None
-            return clock().wall + (world.now + loop.lead) * clock().rate
+            clock = process().machine.clock
+            return clock.wall + (world.now + loop().lead) * clock.rate
 
         def sleep(seconds: float) -> None:
-            assert world.current is not None
-            world.current.block(seconds)
+            loop().block(seconds)
 
         def unpredictable(seed: object = None) -> random.Random:
             return random.Random(entropy.getrandbits(64) if seed is None else seed)  # type: ignore[arg-type]
