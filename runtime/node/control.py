@@ -193,16 +193,12 @@ class Control:
             writer.close()
 
     async def _respond(self, data: bytes, asker: str, who: Identity | None) -> bytes:
-        """Answer a request. Reports are made in slices, and all other answers at once."""
+        """Answer a request, or report its failure to the requester. A failure must not affect the node."""
         try:
-            request = opened(data)
-            if request.get("what") in REQUESTS and not _is_limited(who):
-                return framed(dict(await self._reports.answer(request["what"], request)))
-            if request.get("what") in AUDITED and not _is_limited(who):
-                return framed(await self._act(request, asker, who))
+            return framed(await self._answer(opened(data), asker, who))
         except Exception as error:
-            return _refusal(error)
-        return self._answer(data, asker, who)
+            why = str(error) if isinstance(error, RingcastError) else f"the request is wrong: {error}"
+            return framed({"error": why})
 
     async def _act(self, request: dict[str, Any], asker: str, who: Identity | None) -> dict[str, Any]:
         def record(**fields: object) -> None:
@@ -237,14 +233,8 @@ class Control:
 
         return Restarts(self._reports)
 
-    def _answer(self, data: bytes, asker: str, who: Identity | None = None) -> bytes:
-        try:
-            return framed(self._answered(data, asker, who))
-        except Exception as error:
-            return _refusal(error)
-
-    def _answered(self, data: bytes, asker: str, who: Identity | None) -> dict[str, Any]:
-        request = opened(data)
+    async def _answer(self, request: dict[str, Any], asker: str, who: Identity | None) -> dict[str, Any]:
+        """Carry out a request. Reports are made in slices, and all other answers at once."""
         match request.get("what"):
             case what if _is_limited(who) and what in (
                 *REQUESTS,
@@ -256,6 +246,10 @@ class Control:
             ):
                 self._audit_refusal(asker, who, f"a limited node may not request {what}")
                 raise NotAllowed("a limited node may not ask for actors, nor steer nodes; use the cluster's secret")
+            case what if what in REQUESTS:
+                return dict(await self._reports.answer(what, request))
+            case what if what in AUDITED:
+                return await self._act(request, asker, who)
             case "leave" | "dissolve" if request.get("node") != self._node.id:
                 raise ValueError(f"the request is for node {request.get('node')!r:.100}, and this is {self._node.id}")
             case "leave":
@@ -326,8 +320,3 @@ class Control:
 
 def _is_limited(who: Identity | None) -> bool:
     return who is not None and who.allow is not None
-
-
-def _refusal(error: Exception) -> bytes:
-    """Report any failure to the requester. It must not affect the node."""
-    return framed({"error": str(error) if isinstance(error, RingcastError) else f"the request is wrong: {error}"})

@@ -115,7 +115,8 @@ def hello(data: bytes) -> None:
 
 def request(data: bytes) -> None:
     """A request on the control channel; each is answered."""
-    answer = _node().node._control._answer(data, "127.0.0.1")
+    bench = _node()
+    answer = bench.loop.run_until_complete(bench.node._control._respond(data, "127.0.0.1", None))
     control.opened(answer[HEAD.size :])
 
 

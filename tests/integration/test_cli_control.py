@@ -246,10 +246,10 @@ async def test_an_answer_that_nobody_takes_is_not_kept(node: Node, monkeypatch: 
     size = 32 << 20
     monkeypatch.setattr(control, "LIMIT", 0.5)
 
-    def answer(data: bytes, asker: str, who: object) -> bytes:
+    async def respond(data: bytes, asker: str, who: object) -> bytes:
         return bytes(size)
 
-    monkeypatch.setattr(node._control, "_answer", answer)
+    monkeypatch.setattr(node._control, "_respond", respond)
     reader, writer = await dialled(*split_address(node.address), asker(node).dialling(CONTROL), preamble(CONTROL))
     transport = cast("asyncio.Transport", writer.transport)
     transport.pause_reading()
