@@ -299,11 +299,6 @@ def _handler_of(cls: type, name: str, value: Any) -> Method | None:
     return method
 
 
-def unknown_message(class_name: str, name: str) -> Message:
-    """Return a `Message` without a handler, for a class that this process has not imported."""
-    return Message(class_name, name, None, False, HandlerOptions())
-
-
 def forget_class(cls: type[Actor]) -> None:
     """Stop tracking a base class, so that nodes do not host it."""
     _defined.discard(cls)

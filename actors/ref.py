@@ -17,9 +17,9 @@ from typing import Annotated, Any, ClassVar, NoReturn, Protocol, TypeGuard, Type
 
 from ringcast.errors import ConfigError, NotAMessage
 
-from .actor import Actor, ActorType, imported_types, unknown_message
+from .actor import Actor, ActorType, imported_types
 from .keys import plain_key
-from .messages import TIMEOUT_MAX, Message, is_timeout
+from .messages import TIMEOUT_MAX, HandlerOptions, Message, is_timeout
 from .props import unsubscripted
 from .spawned import SPAWNED as SPAWNED
 from .spawned import is_spawned as is_spawned
@@ -262,38 +262,27 @@ class UnknownRef(ActorRef):
     Every public attribute is treated as a message. The hosting node rejects names that the class lacks.
     """
 
-    __slots__ = ("_messages",)
-
-    _messages: dict[str, Any]
-
-    def __init__(
-        self, caller: Caller, type_name: str, key: Any, node: str | None, options: CallOptions | None = None
-    ) -> None:
-        """See `ActorRef`."""
-        super().__init__(caller, type_name, key, node, options)
-        self._messages = {}
+    __slots__ = ()
 
     def __getattr__(self, name: str) -> Any:
         """Return a bound method that asks the message `name`."""
         if name.startswith("_"):
             raise NotAMessage(f"{name!r} is private, and not a message of {self._type_name}")
-        method = self._messages.get(name)
-        if method is None:
-            method = _ask(unknown_messages(self._type_name, name))
-            method.__ringcast_message__ = unknown_messages(self._type_name, name)  # type: ignore[attr-defined]
-            self._messages[name] = method
-        return method.__get__(self)
+        return _unknown_method(self._type_name, name).__get__(self)
 
 
-_unknown: dict[tuple[str, str], Message] = {}
+@functools.cache
+def _unknown_method(type_name: str, name: str, /) -> Any:
+    message = unknown_messages(type_name, name)
+    method = _ask(message)
+    method.__ringcast_message__ = message  # type: ignore[attr-defined]
+    return method
 
 
-def unknown_messages(type_name: str, name: str) -> Message:
-    """Return the cached `Message` for a method of a class that is known only by name."""
-    found = _unknown.get((type_name, name))
-    if found is None:
-        found = _unknown[type_name, name] = unknown_message(type_name, name)
-    return found
+@functools.cache
+def unknown_messages(type_name: str, name: str, /) -> Message:
+    """Return the cached `Message`, without a handler, for a method of a class that is known only by name."""
+    return Message(type_name, name, None, False, HandlerOptions())
 
 
 _classes: dict[ActorType, type[ActorRef]] = {}
