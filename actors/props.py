@@ -5,11 +5,10 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import lru_cache
 from typing import Any, Generic, ParamSpec, TypeVar, cast, get_origin
 
 from .actor import Actor, actor_type
-from .signatures import signature
+from .signatures import why_not_bound
 
 P = ParamSpec("P")
 A = TypeVar("A")
@@ -41,12 +40,6 @@ def require_concrete(cls: type) -> None:
         raise TypeError(f"{cls.__qualname__} is abstract: implement {missing} in a subclass")
 
 
-@lru_cache(maxsize=256)
-def _check_call(constructor: Callable[..., Any], positional: int, *keywords: str) -> None:
-    """Raise `TypeError` unless a constructor takes such arguments. Cached, because signatures are slow to build."""
-    signature(constructor).bind(None, *range(positional), **dict.fromkeys(keywords))
-
-
 def props(cls: Callable[P, ActorT], /, *args: P.args, **kwargs: P.kwargs) -> Props[ActorT]:
     """Describe an actor to spawn: ``props(Worker, "queue", retries=3)``.
 
@@ -59,9 +52,6 @@ def props(cls: Callable[P, ActorT], /, *args: P.args, **kwargs: P.kwargs) -> Pro
     if actor_class.__init__ is object.__init__:
         if args or kwargs:
             raise TypeError(f"{actor_class.__qualname__} has no constructor of its own; it takes no arguments")
-    else:
-        try:
-            _check_call(actor_class.__init__, len(args), *kwargs.keys())
-        except TypeError as error:
-            raise TypeError(f"props({actor_class.__qualname__}, …): {error}") from None
+    elif (why := why_not_bound(actor_class.__init__, len(args), *kwargs.keys())) is not None:
+        raise TypeError(f"props({actor_class.__qualname__}, …): {why}")
     return Props(cast("type[ActorT]", actor_class), args, dict(kwargs))

@@ -6,12 +6,11 @@ that names a type which is imported for type checkers only, or defined further d
 
 from __future__ import annotations
 
+import functools
 import inspect
 import sys
 from collections.abc import Callable
 from typing import Any
-
-__all__ = ["signature"]
 
 
 def signature(function: Callable[..., Any]) -> inspect.Signature:
@@ -26,3 +25,13 @@ def signature(function: Callable[..., Any]) -> inspect.Signature:
     import annotationlib  # type: ignore[import-not-found,unused-ignore]  # new in 3.14
 
     return inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
+
+
+@functools.lru_cache(1024)
+def why_not_bound(method: Callable[..., Any], count: int, /, *keywords: str) -> str | None:
+    """Return why a method cannot take `count` arguments and these keywords, or None. Signatures are slow to build."""
+    try:
+        signature(method).bind(None, *range(count), **dict.fromkeys(keywords))
+    except TypeError as error:
+        return str(error)
+    return None

@@ -16,7 +16,6 @@ References:
 from __future__ import annotations
 
 import asyncio
-import functools
 import hashlib
 import os
 from collections import OrderedDict
@@ -30,7 +29,7 @@ from ...actors.keys import plain_key
 from ...actors.messages import Message
 from ...actors.method_names import own_message
 from ...actors.ref import POOL, ActorRef, display
-from ...actors.signatures import signature
+from ...actors.signatures import why_not_bound
 from ...actors.verbs import message_parts
 from .post import Outcome, Report, Target
 from .row_items import OUTBOX, Extent, RowItems
@@ -398,13 +397,4 @@ def _why_unfit(ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: d
         return "a pool is not one target; send to a queue that its workers serve"
     if ref._options is not None and ref._options.idempotency_key is not None:
         return "a sent message needs no idempotency key; its handler has context.message_id"
-    return None if message.function is None else _why_not_bound(message.function, len(args), *kwargs)
-
-
-@functools.lru_cache(1024)
-def _why_not_bound(function: Callable[..., Any], count: int, /, *keywords: str) -> str | None:
-    try:
-        signature(function).bind(None, *range(count), **dict.fromkeys(keywords))
-    except TypeError as error:
-        return str(error)
-    return None
+    return None if message.function is None else why_not_bound(message.function, len(args), *kwargs)
