@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, TypedDict, Unpack
 
 from ringcast.errors import CodecError
 
-from .messages import HOOKS, HandlerOptions, Message
+from .messages import HOOKS, HandlerOptions, Message, is_timeout
 from .methods import Method, is_sync_descriptor, method_of, refusal, stand_in
 from .naming import NAME_MAX, NAME_RESERVE, find_class, travels_by_value, wire_name
 from .placement import Placement, Ring
@@ -137,11 +137,7 @@ def _checked_options(cls: type[Actor], keywords: dict[str, Any]) -> ClassOptions
 
     if isinstance(options.mailbox, bool) or not isinstance(options.mailbox, int) or options.mailbox < 1:
         raise refuse("mailbox", "the option takes a whole number of messages, at least 1")
-    if options.idle_after is not None and not (
-        isinstance(options.idle_after, (int, float))
-        and not isinstance(options.idle_after, bool)
-        and options.idle_after > 0
-    ):
+    if options.idle_after is not None and not is_timeout(options.idle_after):
         raise refuse("idle_after", "the option takes seconds greater than 0, or None for never")
     if not isinstance(options.supervision, Strategy):
         raise refuse("supervision", "the option takes OneForOne(...), OneForAll(...) or RestForOne(...)")

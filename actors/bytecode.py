@@ -168,9 +168,7 @@ def is_native(code: bytes, stack: int, flags: int, name: str) -> bool:
         flags: Its ``co_flags``.
         name: Its ``co_name``.
     """
-    if not _passes_self_test():
-        return False
-    return _is_consistent(code, stack, flags, name)
+    return _passes_self_test() and _is_consistent(code, stack, flags, name)
 
 
 @functools.cache

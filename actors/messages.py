@@ -148,9 +148,3 @@ def handler(
 def is_timeout(value: object) -> bool:
     """Return whether `value` is a positive number of seconds."""
     return isinstance(value, (int, float)) and not isinstance(value, bool) and value > 0
-
-
-def options_of(function: Callable[..., Any]) -> HandlerOptions:
-    """Return a function's `handler` options, or the defaults."""
-    found: HandlerOptions = getattr(function, "__handler_options__", HandlerOptions())
-    return found

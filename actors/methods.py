@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from types import FunctionType, MethodType
 from typing import Any
 
-from .messages import HandlerOptions, options_of
+from .messages import HandlerOptions
 from .signatures import signature
 
 _HAVE_FUNC: tuple[type, ...] = (functools.partial, functools.partialmethod, functools.singledispatchmethod)
@@ -50,10 +50,10 @@ def method_of(name: str, value: Any) -> Method | None:
     if inner is None or _unfit_decorator(layers):
         return None
     streams = inspect.isasyncgenfunction(inner)
-    marked = next((layer for layer in layers if hasattr(layer, "__handler_options__")), inner)
+    marks = (layer.__handler_options__ for layer in layers if hasattr(layer, "__handler_options__"))
     is_static = _is_static(layers)
     function = inner if inner is value else _adapter(value, inner, streams=streams, is_static=is_static)
-    return Method(function, streams, options_of(marked), is_static)
+    return Method(function, streams, next(marks, HandlerOptions()), is_static)
 
 
 def refusal(name: str, value: object) -> str | None:

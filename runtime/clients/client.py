@@ -23,7 +23,7 @@ from ringcast.errors import NOT_SENT, ConfigError, HandshakeRefused, NodeStopped
 
 from ...actors.actor import Actor
 from ...actors.keys import ActorKey, plain_key
-from ...actors.messages import Message
+from ...actors.messages import Message, is_timeout
 from ...actors.props import ActorT
 from ...actors.queues import QueueWriterAccess
 from ...actors.ref import ActorRef
@@ -101,7 +101,7 @@ class Client(TopicAccess, QueueWriterAccess, TaskMethods):
             ConfigError: If an option is invalid, or the credential or secret cannot be used.
         """
         for name, value in (("ask_timeout", ask_timeout), ("connect_timeout", connect_timeout)):
-            if isinstance(value, bool) or not isinstance(value, (int, float)) or not value > 0:
+            if not is_timeout(value):
                 raise ConfigError(f"Client({name}={value!r}): it takes seconds greater than 0")
         where = [nodes] if isinstance(nodes, str) or callable(getattr(nodes, "start", None)) else list(_many(nodes))
         for place in where:
