@@ -16,7 +16,6 @@ import ssl
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Protocol
 
 from ringcast.clock import unix_time
 from ringcast.errors import ConfigError, HandshakeRefused
@@ -35,12 +34,6 @@ OWN_NAME = "local"
 """The name of a client that issues itself a credential."""
 OWN_TTL = 3600.0
 """Lifetime of a self-issued credential in seconds. It is renewed at half this age."""
-
-
-class _Origin(Protocol):
-    def credential(self, now: float) -> Credential:
-        """Return the current credential, as the same object until it changes. May raise `ConfigError`."""
-        ...
 
 
 class _Given:
@@ -99,6 +92,10 @@ class _Issued:
         if self.secret().verbatim is not None:
             return _Issued(self._path or self._data, self._cluster, is_verbatim=True)
         return None
+
+
+_Origin = _Given | _File | _Issued
+"""Each returns the current credential, as the same object until it changes, and may raise `ConfigError`."""
 
 
 class ClientCredentials:

@@ -8,46 +8,15 @@ becomes a dead letter at the client.
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import CallError, CodecError, StoreError
 
 from ..links.calls import Call, Reader
-from ..links.sealed_calls import Seals
 from ..transport import frames as wire
 
-
-class Requester(Protocol):
-    """The link to the client that requested a relayed call."""
-
-    seals: Seals
-
-    def reply(self, number: int, value: Any, /) -> None:
-        """Send a reply."""
-
-    def refuse(self, number: int, error: list[Any], /) -> None:
-        """Send a packed error."""
-
-    def item(self, number: int, value: Any, /) -> object:
-        """Send a stream item."""
-
-    def end(self, number: int, /) -> None:
-        """Send the end of a stream."""
-
-    def send_frame(self, frame: list[Any], /) -> None:
-        """Pack and send a frame."""
-
-    def grant_one(self, class_name: str, key: Any, node: str | None) -> None:
-        """Return the credit for one message."""
-
-    def spend_on(self, sealed: Any) -> None:
-        """Charge the estimated time for sealing a reply."""
-
-    def over(self, call: RelayedCall) -> None:
-        """Release the resources of a call that has ended."""
-
-    def abandon(self, call: RelayedCall) -> None:
-        """Cancel a call without notifying the client."""
+if TYPE_CHECKING:
+    from .client_link import ClientLink
 
 
 class Receipt(asyncio.Future[None]):
@@ -77,7 +46,7 @@ class RelayedCall(Call):
 
     __slots__ = ("asked", "client", "has_answer", "receipt", "size")
 
-    client: Requester
+    client: ClientLink
     asked: int
     """The client's number for the call; 0 for a tell."""
     receipt: Receipt
