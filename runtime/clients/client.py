@@ -256,7 +256,7 @@ class Client(TopicAccess, QueueWriterAccess, TaskMethods):
         from .topics import ClientTopic
 
         if what == "queue":
-            return ClientQueue[Any](lambda: self._router, *args)
+            return ClientQueue[Any](self._router, *args)
         return ClientTopic[Any](self._router, lambda: self.node, *args)
 
     @overload

@@ -11,8 +11,6 @@ from ...actors.queues import QueueWriter
 from ...actors.topics import TOPIC_ENDPOINT, classes_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from ...actors.keys import ActorKey
     from ..routing.router import Router
 
@@ -25,8 +23,8 @@ ENDPOINTS = 32
 class ClientQueue(QueueWriter[T]):
     """The result of `Client.queue`."""
 
-    def __init__(self, router: Callable[[], Router], name: str, of: Any) -> None:
-        """Describe the queue; this sends nothing. `router` returns the client's router."""
+    def __init__(self, router: Router, name: str, of: Any) -> None:
+        """Describe the queue; this sends nothing."""
         self.name, self._router, self._classes = name, router, classes_of(of)
         self._node: str | None = None
         self._finding = asyncio.Lock()
@@ -54,7 +52,7 @@ class ClientQueue(QueueWriter[T]):
             self._loads[slot] -= 1
 
     async def _endpoint(self, slot: int) -> Any:
-        router = self._router()
+        router = self._router
         ref = router.host.kinds.ref_by_name
         async with self._finding:
             if self._node is None:

@@ -156,13 +156,11 @@ class GatewayLink(Link):
 
     def receive(self, frames: Iterable[list[Any]]) -> None:
         """Handle frames from the node."""
-        count = 0
         for frame in frames:
-            count += 1
+            self.received += 1
             if (failure := self.codec.take_failure()) is not None:
                 raise failure
             self._take(frame)
-        self.received += count
 
     def _take(self, frame: list[Any]) -> None:
         calls, routes = self.router.calls, self.router.routes
@@ -171,10 +169,6 @@ class GatewayLink(Link):
                 call = calls.pop(number, None)
                 if call is not None and not call.done() and (answer := self._opened(call, sealed)) is not None:
                     call.set_result(answer[0])
-            case [wire.ERROR, number, error]:
-                call = calls.pop(number, None)
-                if call is not None:
-                    call.refuse(error, self)
             case [wire.ITEM, number, sealed]:
                 call = calls.get(number)
                 if call is None:
@@ -183,27 +177,17 @@ class GatewayLink(Link):
                     self._streamed(call)
                 elif (reader := call.reader()) is not None and (item := self._opened(call, sealed)) is not None:
                     reader.feed(item[0])
-            case [wire.END, number]:
-                call = calls.pop(number, None)
-                if call is not None and type(call) is Call:
-                    self._streamed(call)
-                elif call is not None and (reader := call.reader()) is not None:
-                    reader.end()
             case [wire.GRANT, class_name, key, node, int() as count]:
                 routes.granted(class_name, key, node, self, count)
             case [wire.LOST, class_name, method, key, reason]:
                 self.router.host.dead.add(display(class_name, key), method, reason)
-            case [wire.BULK, number, lengths] if self.connection is not None:
-                self.connection.expect(number, lengths)
-            case [wire.ACK, count] if self.connection is not None:
-                self.connection.acknowledged(count)
             case [wire.AUTHORITIES, bytes() as nodes]:
                 if self.identity is not None and self.identity.allow is None:  # only from unrestricted nodes
                     self._uplink.credentials.learn(nodes)
-            case [wire.RECEIPT, False]:
-                self.receipt(False)
-            case [wire.HOLD, bool() as held]:
-                self.hold_back("peer", held)
+            case [wire.ERROR, _, _] | [wire.END, _] | [wire.RECEIPT, False] | [wire.HOLD, bool()]:
+                self._receive_other(frame[0], frame)
+            case [wire.BULK, _, _] | [wire.ACK, _] if self.connection is not None:
+                self._receive_other(frame[0], frame)
             case [wire.BYE, *reason]:
                 self._uplink.dismissed(self, str(reason[0]) if reason else "the node has left the cluster")
             case _:
