@@ -28,6 +28,7 @@ from ...discovery.transport.sockets import fail_fast
 from ...security.audit import audit, audit_refusal
 from ...security.channels import CLIENTS
 from ...security.identity import Identity
+from ..links.hello import check_protocol
 from ..links.revocation import Review, refusal, withdraw
 from ..transport import frames as wire
 from ..transport.connection import Connection
@@ -39,7 +40,6 @@ from .client_link import ClientLink
 from .handshakes import HandshakeWorker
 from .pace import Pace, PacedTunnel, TimeQuota
 from .relayed_call import RelayedCall
-from .uplink import check_protocol
 
 if TYPE_CHECKING:
     from ...security.trust import Trust

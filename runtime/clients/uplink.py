@@ -33,6 +33,7 @@ from ...security.channels import ALPN, CLIENTS
 from ...security.identity import NODE, Identity, identity_of
 from ..activation.carry import MARK
 from ..links.calls import Call, Parcel, cannot_travel, unencodable
+from ..links.hello import check_protocol
 from ..links.link import Link
 from ..routing.deadlines import GATEWAY
 from ..transport import frames as wire
@@ -454,22 +455,6 @@ class Uplink:
         if self._dialling is not None:
             self._dialling.cancel()
             await asyncio.gather(self._dialling, return_exceptions=True)
-
-
-def check_protocol(hello: dict[str, Any], peer: str, me: str) -> None:
-    """Check that the peer's hello offers a protocol version that this code supports.
-
-    Raises:
-        HandshakeRefused: If it does not. The message gives both sides' versions.
-    """
-    match hello.get("protocol"):
-        case [int() as lowest, int() as highest] if lowest <= wire.PROTOCOL[1] and highest >= wire.PROTOCOL[0]:
-            return
-        case versions:
-            raise HandshakeRefused(
-                f"{peer} speaks protocol versions {versions!r:.100}, {me} speaks {list(wire.PROTOCOL)}: upgrade the "
-                f"older one"
-            )
 
 
 def _checked(hello: dict[str, Any], identity: Identity | None) -> tuple[str, int, int]:

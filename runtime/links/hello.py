@@ -98,18 +98,7 @@ class Handshake:
         node = hello.get("node")
         if not isinstance(node, str):
             raise HandshakeRefused(f"the peer claims to be node {node!r}, which is not a valid node id")
-        protocol = hello.get("protocol")
-        if not (
-            isinstance(protocol, list)
-            and len(protocol) == 2  # pyright: ignore[reportUnknownArgumentType]
-            and all(isinstance(version, int) for version in protocol)  # pyright: ignore[reportUnknownVariableType]
-            and protocol[0] <= PROTOCOL[1]
-            and protocol[1] >= PROTOCOL[0]
-        ):
-            raise HandshakeRefused(
-                f"node {node} speaks protocol versions {protocol}, node {self._node_id} speaks {list(PROTOCOL)}: "
-                f"upgrade the older one"
-            )
+        check_protocol(hello, f"node {node}", f"node {self._node_id}")
         if hello.get("cluster") != self._cluster:
             raise HandshakeRefused(
                 f"node {node} belongs to cluster {hello.get('cluster')!r}, node {self._node_id} to {self._cluster!r}: "
@@ -168,6 +157,22 @@ class Handshake:
 
     def _pickles_with(self, identity: Identity | None) -> bool:
         return self._allows_pickle and (identity is None or identity.allow is None)
+
+
+def check_protocol(hello: dict[str, Any], peer: str, me: str) -> None:
+    """Check that the peer's hello offers a protocol version that this code supports.
+
+    Raises:
+        HandshakeRefused: If it does not. The message gives both sides' versions.
+    """
+    match hello.get("protocol"):
+        case [int() as lowest, int() as highest] if lowest <= PROTOCOL[1] and highest >= PROTOCOL[0]:
+            return
+        case versions:
+            raise HandshakeRefused(
+                f"{peer} speaks protocol versions {versions!r:.100}, {me} speaks {list(PROTOCOL)}: upgrade the "
+                f"older one"
+            )
 
 
 def int_field(hello: dict[str, Any], name: str, default: int = 0) -> int:
