@@ -286,12 +286,6 @@ class Link(Outbound):
         """Return how many bytes of new messages the peer accepts while it applies backpressure."""
         return 0 if self.connection is None else self.connection.room // 4
 
-    def _bulk_sent(self, route: Route) -> None:
-        self.router.routes.bulk_sent(route, self)
-
-    def _renew_credit(self) -> None:
-        self.router.routes.renew_credit(self)
-
     def _ask_to_hold(self, held: bool) -> None:
         if self.connection is not None:
             self.send_frame([wire.HOLD, held])

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.errors import NOT_SENT, CallError, CodecError
 
@@ -31,6 +31,7 @@ from .receipts import Receipts, may_be_tell
 if TYPE_CHECKING:
     from ..transport.connection import Connection
     from .interfaces import Incoming, Router
+    from .link import Link
     from .route import Route
 
 FLUSH_AT = 128
@@ -140,14 +141,6 @@ class Outbound:
         """Start connecting in the background. Implemented by `Link`."""
         raise AssertionError("implemented by Link")
 
-    def _bulk_sent(self, route: Route) -> None:
-        """Send the messages that were queued behind a large message. Implemented by `Link`."""
-        raise AssertionError("implemented by Link")
-
-    def _renew_credit(self) -> None:
-        """Replace the credit of dropped messages. Implemented by `Link`."""
-        raise AssertionError("implemented by Link")
-
     # ---- sending -------------------------------------------------------------------------------
 
     def pack_call(
@@ -253,12 +246,10 @@ class Outbound:
         The lease is checked here, because the loop may have been blocked since the turn that produced the frames.
         """
         if self._out:
-            if (
-                boot_time() >= self.gate.until
-                and self.connection is not None
-                and not self._drop_effects_unless_waiting()
-            ):
-                return
+            if boot_time() >= self.gate.until and self.connection is not None:
+                if self.lease_watch.hold(self):
+                    return  # `resume` or `give_up` follows
+                self._drop_effects()
             self._writes_at_once = False
             out, self._out = self._out, []
             controls, self._controls = self._controls, 0
@@ -278,13 +269,6 @@ class Outbound:
             return False
         if self.connection is not None:
             self.connection.drop_effects()
-        return True
-
-    def _drop_effects_unless_waiting(self) -> bool:
-        """Handle an expired lease: return False to wait for it, or drop the effects of turns and return True."""
-        if self.lease_watch.hold(self):
-            return False
-        self._drop_effects()
         return True
 
     def resume(self) -> None:
@@ -315,7 +299,7 @@ class Outbound:
         told: set[int] = set()
         effects = [effect_in(frame) for frame in out]
         if any(isinstance(effect, Request | Told) for effect in effects):
-            self.loop.call_soon(self._renew_credit)
+            self.loop.call_soon(self.router.routes.renew_credit, cast("Link", self))
         for frame, effect in zip(out, effects, strict=True):
             match effect:
                 case Answer(number):
@@ -401,7 +385,7 @@ class Outbound:
             if receipts is not None:
                 receipts.written([receipts.sending.pop(number)])
             if route is not None:
-                self.loop.call_soon(self._bulk_sent, route)
+                self.loop.call_soon(self.router.routes.bulk_sent, route, cast("Link", self))
             if then is not None:
                 self.loop.call_soon(then)
 
@@ -419,7 +403,7 @@ class Outbound:
     def dropped(self, effect: Effect) -> None:
         """Report that a turn's large message was dropped before its transfer started."""
         if not isinstance(effect, Answer):
-            self.loop.call_soon(self._renew_credit)
+            self.loop.call_soon(self.router.routes.renew_credit, cast("Link", self))
         match effect:
             case Answer(number):
                 self._behind.pop(number, None)
