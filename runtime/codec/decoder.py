@@ -52,7 +52,6 @@ from .records import (
     unknown_in,
 )
 from .registered import put_together_registered
-from .segments import Buffer
 from .unknown_fields import Undecoded, check_not_renamed, keeps_them_in_dict, undecoded_in
 from .unpacker import FrameUnpacker, may_declare_long_list
 
@@ -69,6 +68,9 @@ _READ_SIZE = 1 << 14
 """Initial buffer size of an unpacker in bytes; msgpack's default is 1 MiB."""
 
 _NO_EXTRAS: Mapping[str, Any] = MappingProxyType({})
+
+Buffer = bytes | bytearray | memoryview
+"""An out-of-band buffer, as it is received."""
 
 Substitute = Callable[[int, Any, CodecError], object]
 """Takes the code, the parts and the error of an extension that cannot be rebuilt; returns a replacement or raises."""
@@ -101,13 +103,14 @@ class Decoder:
         self._is_stored = False
         self._constructs = bounds.is_for_own_classes  # whether records pass through their constructors
         self._hook: Callable[[int, bytes], object] = self._decode  # msgpack's `ext_hook`; see `_sparing`
+        self._pairs_hook = None if bounds.hashed is None else self._dict
         self._undecoded: list[Undecoded] | None = None  # during a sparing pass, those of the open extensions
         self._decoded: dict[int, dict[bytes, Callable[[], object]]] = {code: {} for code in constants.CODES}
         self._received: Sequence[Buffer] = ()
         self._put_together: dict[int, Callable[[Any], object]] = {
             **extensions.PUT_TOGETHER,
             **{code: self._record_reader(code) for code in RECORD_CODES},
-            **{code: _buffer_reader(code) for code in BUFFER_CODES},
+            **{code: partial(put_together_buffer, code) for code in BUFFER_CODES},
             Code.RECORDS: self._records,
             Code.CONTAINER: put_together_container,
             Code.REGISTERED: put_together_registered,
@@ -133,7 +136,7 @@ class Decoder:
         self.failure = None
         try:
             self.admit(data)
-            value = self._unpack_at(0, data, is_admitted=True)
+            value = self._unpack_at(0, data)
         except CodecError:
             self.failure = None
             raise
@@ -219,7 +222,7 @@ class Decoder:
                 max_buffer_size=max_frame_bytes,
                 read_size=min(max_frame_bytes, _READ_SIZE),
                 max_array_len=max_frame_bytes if max_list is None else max_list,
-                object_pairs_hook=None if self._bounds.hashed is None else self._dict,
+                object_pairs_hook=self._pairs_hook,
             ),
         )
 
@@ -257,19 +260,10 @@ class Decoder:
             raise CodecError(f"{cls!r} was sent as an actor class, but is not one on this node")
         return cls
 
-    def _unpack_at(self, depth: int, data: bytes | memoryview, is_admitted: bool = False) -> Any:
-        if not is_admitted:
-            self.admit(data)
+    def _unpack_at(self, depth: int, data: bytes | memoryview) -> Any:
+        """Decode bytes that have passed `admit`."""
         if depth < _STACK_LEVELS:
-            if self._bounds.hashed is None:
-                return _unpackb(data, ext_hook=self._hook, strict_map_key=False, use_list=True)
-            return _unpackb(
-                data,
-                ext_hook=self._hook,
-                strict_map_key=False,
-                use_list=True,
-                object_pairs_hook=self._dict,
-            )
+            return _unpackb(data, ext_hook=self._hook, strict_map_key=False, object_pairs_hook=self._pairs_hook)
         unpacker = self.unpacker(len(data) or 1)
         unpacker.feed(data)
         value = unpacker.unpack()
@@ -294,6 +288,7 @@ class Decoder:
             elif depth >= min(MAX_DEPTH, self._bounds.levels) or size > allowed:
                 raise CodecError(TOO_DEEP)
             else:
+                self.admit(data)
                 parts = self._unpack_at(depth, data)
             if self.failure is not None:
                 return None if depth else self._decode_again(code, data)
@@ -468,10 +463,6 @@ def _extras(parts: list[Any]) -> dict[str, Any]:
     if type(extras) is not dict:
         raise CodecError("a received record is malformed: its extras have no names")
     return extras
-
-
-def _buffer_reader(code: int) -> Callable[[Any], object]:
-    return lambda parts: put_together_buffer(code, parts)
 
 
 def _code_name(code: int) -> str:

@@ -20,7 +20,6 @@ from ..codec.buffers import OUT_OF_BAND
 from ..codec.codec import Codec
 from ..codec.exceptions import error_to_wire
 from ..codec.record_lists import CompactFrame
-from ..codec.segments import lengths_of
 from ..flow.in_flight import Account
 from ..transport import frames as wire
 from ..transport.frames import REPLY, REQUEST  # a module global is faster to look up, and each call needs them
@@ -389,7 +388,7 @@ class Outbound:
             if then is not None:
                 self.loop.call_soon(then)
 
-        announce = self.pack([wire.BULK, number, lengths_of(parts)])
+        announce = self.pack([wire.BULK, number, [len(part) for part in parts]])
         connection.send_parts(
             number,
             announce,

@@ -38,7 +38,6 @@ from ringcast.runtime.codec.buffers import OUT_OF_BAND
 from ringcast.runtime.codec.codec import Codec
 from ringcast.runtime.codec.extensions import Code
 from ringcast.runtime.codec.nesting import MAX_DEPTH
-from ringcast.runtime.codec.segments import lengths_of
 
 ROOT = pathlib.Path(__file__).resolve().parents[4]
 
@@ -774,7 +773,7 @@ def test_unknown_types_are_pickled_where_that_is_allowed(pickling: Codec) -> Non
     assert pickling.unpack(pickling.pack(lambda: 41))() == 41
     big = collections.deque([b"x" * OUT_OF_BAND])
     head, apart = pickling.pack_parts([big])
-    assert len(lengths_of(apart)) == 1
+    assert len(apart) == 1
     assert pickling.unpack_parts(head, apart) == [big]
 
 

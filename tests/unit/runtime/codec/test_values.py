@@ -17,7 +17,6 @@ import pytest
 
 from ringcast import CodecError
 from ringcast.runtime.codec.extensions import Code
-from ringcast.runtime.codec.segments import lengths_of
 from tests.unit.runtime.codec.test_codec import ROOT, extension, make_codec
 
 T = TypeVar("T")
@@ -213,7 +212,7 @@ def test_a_packed_message_does_not_change_with_its_values() -> None:
         peak = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
-    assert peak < 1.1 * sum(lengths_of(parts)), "each buffer is copied once"
+    assert peak < 1.1 * sum(map(len, parts)), "each buffer is copied once"
     table.a[:] = table.b[:] = raw[0] = 2
     item, *arrays, raw_back, view_back = codec.unpack_parts(head, parts)
     assert all((array == 1).all() for array in (item.price.a, item.price.b, *arrays))
