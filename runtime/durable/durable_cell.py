@@ -255,7 +255,7 @@ class DurableCell(Cell):
         self._encode_reminders()
         self.reminders.saved()
         if self.outbox is not None:
-            self.outbox.open()
+            self.outbox.commit()  # begins to deliver what was loaded
         if self.items is not None and self.items.has_garbage:
             self.upkeep.soon()
 

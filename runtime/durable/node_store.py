@@ -100,7 +100,7 @@ class NodeStore:
         """The id of the store, once it has been opened."""
         self.begin: Callable[[Write, Told[Written]], None] | None = None
         """Starts a write without a task, if the store is a `PromptStore`. The caller reports the outcome."""
-        self.on_opened: Callable[[str], None] = _ignore
+        self.on_opened: Callable[[str], None] = lambda store_id: None
         """Called with the id of the opened store, or with "" if it is not the cluster's store."""
         self.failures = StoreFailures()
         self.alarms = Alarms(host)
@@ -144,7 +144,7 @@ class NodeStore:
         """
         self._hosted = hosted
         if not self._is_named:
-            if _has_durable(hosted):
+            if _durable(hosted):
                 await self._open_quietly()
             return
         end = monotonic() + self._start_patience
@@ -170,7 +170,7 @@ class NodeStore:
     def look(self, hosted: frozenset[str]) -> None:
         """Open the default store in the background, if a durable class is hosted: its actors may have reminders."""
         self._hosted = hosted
-        if self.store_id is None and _has_durable(hosted):
+        if self.store_id is None and _durable(hosted):
             self._host.background(self._open_quietly())
 
     async def _open_quietly(self) -> None:
@@ -510,14 +510,6 @@ class NodeStore:
             if actor is not None and actor.cls.__is_durable__ and _row_name(actor) == row_name:
                 return actor
         return None
-
-
-def _ignore(store_id: str) -> None:
-    """Do nothing; the default for `NodeStore.on_opened`."""
-
-
-def _has_durable(hosted: frozenset[str]) -> bool:
-    return bool(_durable(hosted))
 
 
 def _durable(hosted: frozenset[str]) -> list[ActorType]:

@@ -120,7 +120,7 @@ class Outbox:
     """
 
     def __init__(self, cell: DurableCell, items: RowItems) -> None:
-        """Start empty, and deliver nothing before `open`."""
+        """Start empty, and deliver nothing before `commit`."""
         self.aside: dict[int, Sent] = {}
         self._cell, self._items, self._post = cell, items, cell.store.post
         self._stored: dict[int, Sent] = {}
@@ -165,7 +165,7 @@ class Outbox:
     # ---- the activation ----------------------------------------------------------------------------
 
     async def load(self) -> None:
-        """Read the stored messages."""
+        """Read the stored messages, as a plan for `commit`."""
         extent, codec = self._items.committed[OUTBOX], self._cell.store.codec
         async for item in self._items.between(extent.prefix, extent.bound, extent.largest, lambda: False):
             sent = Sent.from_item(item, codec)
@@ -175,10 +175,6 @@ class Outbox:
                 f"its row has {extent.size} unsent messages, but its items hold {len(self._planned)}. Unless another "
                 f"activation was changing them, restore the store"
             )
-
-    def open(self) -> None:
-        """Begin to deliver what was loaded."""
-        self.commit()
 
     def close(self) -> None:
         """End with the activation. Each line still delivers what it can without waiting."""

@@ -82,13 +82,10 @@ async def begin_use(store: Store, user: Callable[[], StoreUser]) -> Use | None:
             _warn_of(use.stranger, store)
             return use
     except InUseError as error:
-        taken = error
+        raise StoreError(f"{store.name} {user().refusal(error.other)}", certainty=NOT_SENT) from error
     except OSError as error:
         get_logger("ringcast").warning("cannot check for other users of the store", store=store.name, reason=str(error))
-        return None
-    else:
-        return None
-    raise StoreError(f"{store.name} {user().refusal(taken.other)}", certainty=NOT_SENT) from taken
+    return None
 
 
 def _warn_of(stranger: StoreUser | None, store: Store) -> None:
