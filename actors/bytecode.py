@@ -34,8 +34,6 @@ from typing import Any, NoReturn, cast
 
 from ringcast.errors import CodecError
 
-__all__ = ["is_native", "stamped", "unstamped"]
-
 HERE = "{}.{}".format(*sys.version_info)
 """This interpreter's major and minor version, which determine its bytecode."""
 

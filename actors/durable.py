@@ -14,8 +14,6 @@ from .methods import Method, method_of
 from .signatures import signature
 from .stored import declared_in
 
-__all__ = ["DurableActor"]
-
 S = TypeVar("S")
 _STATE: Any = S
 _PLAIN = ("initial_state", "migrate")

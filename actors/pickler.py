@@ -21,8 +21,6 @@ import cloudpickle
 
 from .naming import import_class, released_name
 
-__all__ = ["ByValuePickler", "dumps"]
-
 if sys.version_info >= (3, 14):
     from annotationlib import Format, ForwardRef, get_annotations
 

@@ -15,8 +15,6 @@ from functools import partial
 from typing import Literal, get_args
 from zoneinfo import ZoneInfo
 
-__all__ = ["At", "Cron", "Every", "Misfire", "Schedule"]
-
 Misfire = Literal["once", "skip", "all"]
 
 _BETWEEN_CHANGES = 7 * 86_400

@@ -8,8 +8,6 @@ from typing import Any, Generic, NoReturn, Self, TypeVar, cast, overload
 
 from .actor import Actor
 
-__all__ = ["Stored", "StoredDict", "StoredList", "declared_in", "stored_dict", "stored_list"]
-
 C = TypeVar("C")
 K = TypeVar("K")
 R = TypeVar("R")

@@ -28,8 +28,6 @@ from ...security.redaction import shown
 from ...security.secret import Secret, Where, find_secret, take_secret, usual_secret
 from ...security.variables import variable
 
-__all__ = ["OWN_NAME", "ClientCredentials"]
-
 OWN_NAME = "local"
 """The name of a client that issues itself a credential."""
 OWN_TTL = 3600.0

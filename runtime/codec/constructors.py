@@ -42,8 +42,6 @@ from .records import (
 )
 from .unknown_fields import is_attribute
 
-__all__ = ["construct_error", "construct_record", "guarded", "trust_clients"]
-
 C = TypeVar("C", bound=type)
 Values = dict[str, Any]
 

@@ -76,8 +76,6 @@ if TYPE_CHECKING:
     from ..activation.runner import Runner
     from .node_store import NodeStore
 
-__all__ = ["DurableCell"]
-
 RETRY = 0.25
 """Seconds before a failed claim is retried."""
 

@@ -25,8 +25,6 @@ from ringcast.clock import monotonic
 
 from .store_user import StoreUser
 
-__all__ = ["InUseError", "Slot", "is_used", "take_slot"]
-
 SIZE = 2048
 """Bytes of a slot, which hold a description."""
 

@@ -17,8 +17,6 @@ from ..stores.interfaces import settle
 if TYPE_CHECKING:
     from .durable_cell import DurableCell
 
-__all__ = ["InlineSave"]
-
 _COMMITTED = Outcome.COMMITTED  # looking up a member of an enum is slow
 
 

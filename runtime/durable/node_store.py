@@ -46,8 +46,6 @@ if TYPE_CHECKING:
     from .store_use import Use
     from .store_user import StoreUser
 
-__all__ = ["KEEP_ROUND", "NodeStore"]
-
 KEEP_ROUND = 256
 """The number of replies that an actor stores between two prunings of its oldest replies."""
 

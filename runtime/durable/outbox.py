@@ -39,8 +39,6 @@ if TYPE_CHECKING:
     from ..codec.codec import Codec
     from .durable_cell import DurableCell
 
-__all__ = ["Outbox", "Sent"]
-
 LINE_MAX = 10_000
 """The most messages that wait for one target."""
 

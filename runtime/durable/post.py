@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from .node_store import NodeStore
     from .outbox import Outbox
 
-__all__ = ["Outcome", "Post", "Report", "Target"]
-
 Target = tuple[str, Any, "str | None"]
 """The parts of a ref: the class's name, the plain key, and for a spawned actor the node where it started."""
 

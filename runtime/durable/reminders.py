@@ -35,8 +35,6 @@ if TYPE_CHECKING:
     from .node_store import NodeStore
     from .transaction import ItemChanges
 
-__all__ = ["Reminders"]
-
 SUBSCRIPTION = "ringcast:subscription"
 """The method of a reminder that records a subscription to a topic. It stays due, which keeps its actor active."""
 

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from ..codec.codec import Codec
     from .state_format import Migrates, StateForm
 
-__all__ = ["RowFormat", "is_only_head", "pages_of", "split_head", "with_head", "with_pages", "with_reminders"]
-
 FORMAT = 1
 """The version of the payload's layout, independent of the schema of the state in it."""
 

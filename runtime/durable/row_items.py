@@ -20,8 +20,6 @@ from .row_format import with_head
 if TYPE_CHECKING:
     from .node_store import NodeStore
 
-__all__ = ["AT_ONCE", "OUTBOX", "PAGE", "Extent", "Item", "RowItems"]
-
 Item = tuple[str, bytes]
 
 encode: Callable[[Any], bytes] = cast("Any", msgpack).packb

@@ -13,8 +13,6 @@ from uuid import UUID
 
 from ...actors.keys import plain_key
 
-__all__ = ["actor_of_row", "reply_key", "row_id", "row_prefix", "tuple_key"]
-
 ROW_BYTES_MAX = 1500
 """Maximum bytes of a row name. PostgreSQL indexes at most 2,700 for the name and a reply key together."""
 

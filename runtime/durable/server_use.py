@@ -28,8 +28,6 @@ from .file_locks import InUseError, Slot, is_used, take_slot
 from .row_names import row_id
 from .store_user import NOBODY, StoreUser
 
-__all__ = ["ServerUse"]
-
 LOOK = 0.5
 """Seconds between polls for a probe. Raising it makes new nodes wait longer."""
 

@@ -33,8 +33,6 @@ from ..codec.unknown_fields import carry, check_not_renamed, unknown_fields
 if TYPE_CHECKING:
     from ..codec.codec import Codec
 
-__all__ = ["StateForm"]
-
 _RECORDS = frozenset({Code.DATACLASS, Code.MODEL, Code.STRUCT})
 _ATTRIBUTES = "__attributes__"
 """The key for what a record holds outside its fields and its ``__dict__``, such as the slots of a base class."""

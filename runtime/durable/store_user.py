@@ -31,8 +31,6 @@ from ...discovery.sources.source import Seeds, Source
 from ...security.trust import Trust
 from ...security.variables import variable
 
-__all__ = ["AROUND", "BY_NAME", "NOBODY", "StoreUser", "describe_user"]
-
 NOBODY, AROUND, BY_NAME = "nobody", "around", "by name"
 """Discovery modes: none, multicast only, or with explicitly configured sources."""
 

@@ -21,8 +21,6 @@ from .row_items import PAGE, Extent, Item, RowItems
 if TYPE_CHECKING:
     from .durable_cell import DurableCell
 
-__all__ = ["open_collection", "position_of"]
-
 K = TypeVar("K")
 V = TypeVar("V")
 

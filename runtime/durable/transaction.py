@@ -21,8 +21,6 @@ from ..activation.timers import start_timer, timer_message
 if TYPE_CHECKING:
     from ..activation.cell import Cell
 
-__all__ = ["Transaction"]
-
 Effect = Callable[[], Awaitable[None] | None]
 ItemChanges = tuple[tuple[str, bytes | None], ...]
 """See `Write.items`."""
