@@ -215,10 +215,7 @@ class Codec(Decoder):
         except _LargeBuffer:
             raise
         except Exception:
-            try:
-                return self._pack_slowly(frame)
-            except CodecError:
-                raise self._explain_frame(frame) from None
+            return self._pack_or_explain(frame)
 
     def _checked(self, frame: object, data: bytes) -> bytes:
         """Finish a frame that is long or may contain bytes, as does every frame with a script's definition."""
@@ -274,10 +271,7 @@ class Codec(Decoder):
             return self._pack_plain(self._plain(frame)), apart
         except Exception:
             apart.clear()
-            try:
-                return self._pack_slowly(frame), apart
-            except CodecError:
-                raise self._explain_frame(frame) from None
+            return self._pack_or_explain(frame), apart
         finally:
             self._out_of_band = None
 
@@ -470,9 +464,13 @@ class Codec(Decoder):
             return CodecError(f"{root} cannot travel: {TOO_DEEP}", root)
         return explain(values[root], root, self._refusal, self._written_fields)
 
-    def _explain_frame(self, frame: object) -> CodecError:
-        self._out_of_band, self._stops_at_large = None, False
-        return explain(frame, "frame", self._refusal, self._written_fields)
+    def _pack_or_explain(self, frame: object) -> bytes:
+        """Make the slow pass over a frame that has failed. If that fails too, raise an error with a path."""
+        try:
+            return self._pack_slowly(frame)
+        except CodecError:
+            self._out_of_band, self._stops_at_large = None, False
+            raise explain(frame, "frame", self._refusal, self._written_fields) from None
 
     def _written_fields(self, value: object) -> list[str]:
         """Return the steps to the fields of a record that its library writes."""
