@@ -12,7 +12,7 @@ from ringcast.actors.naming import named_classes, wire_name
 from ringcast.runtime.durable.reminder_table import ReminderTable
 from ringcast.runtime.durable.row_format import RowFormat
 from ringcast.runtime.durable.state_format import StateForm
-from tests.unit.runtime.codec.test_codec import make_codec
+from tests.unit.runtime.codec.samples import make_codec
 
 IMPORTS = "import enum, msgspec, pydantic, typing\nfrom dataclasses import dataclass\nfrom ringcast import named\n"
 CLOSED = ["@dataclass(slots=True)\nclass Item:", "class Item(msgspec.Struct):", "class Item(typing.NamedTuple):"]

@@ -4,6 +4,8 @@ import asyncio
 import contextvars
 import datetime as dt
 import sys
+import threading
+import uuid
 from decimal import Decimal
 from pathlib import Path
 from types import SimpleNamespace
@@ -14,7 +16,9 @@ import pydantic
 import pytest
 
 from ringcast import Actor, CodecError, props, tell
-from tests.unit.runtime.codec.test_codec import make_codec
+from ringcast.runtime.codec.buffers import OUT_OF_BAND
+from ringcast.runtime.codec.codec import Codec
+from tests.unit.runtime.codec.samples import FakeRef, make_codec
 from tests.unit.runtime.outside import outside
 
 
@@ -121,3 +125,32 @@ def test_a_decimal_leaves_no_context_variable_behind() -> None:
     codec, context, price = make_codec(), contextvars.Context(), Decimal("1.50E+40")
     assert repr(context.run(lambda: codec.unpack(codec.pack(price)))) == repr(price)
     assert not context
+
+
+def test_copy_shares_what_is_immutable_and_nothing_else(codec: Codec) -> None:
+    ref, data = FakeRef("r"), b"b" * OUT_OF_BAND
+    for value in (1, "a", b"b", None, uuid.UUID(int=1), ref, (1, "a")):
+        assert codec.copy(value) is value
+    inner: list[Any] = [1]
+    copied: Any = codec.copy((inner, ref, {"a": data}, {"b": inner}, bytearray(OUT_OF_BAND)))
+    assert copied[0] == inner
+    assert copied[0] is not inner
+    assert copied[1] is ref
+    assert copied[2]["a"] is data
+    assert copied[3]["b"] is not inner
+    array = np.zeros(OUT_OF_BAND)
+    own: Any = codec.copy([array, [data]])
+    own[0][0] = 1
+    assert array[0] == 0
+    assert own[1][0] is data
+
+
+def test_unserializable_values_are_not_copied(codec: Codec) -> None:
+    with pytest.raises(CodecError) as caught:
+        codec.copy((1, {"file": threading.Lock()}))
+    assert caught.value.path == "value[1]['file']"
+    deep: Any = 1
+    for _ in range(20_000):
+        deep = (deep, [])
+    with pytest.raises(CodecError, match="nested"):
+        codec.copy(deep)

@@ -23,7 +23,7 @@ import pytest
 from ringcast import CallError, DurableActor, using
 from ringcast.runtime.codec.buffers import _memoryview
 from ringcast.runtime.codec.digests import digest_of
-from tests.unit.runtime.codec.test_codec import ROOT, make_codec
+from tests.unit.runtime.codec.samples import ROOT, make_codec
 from tests.unit.runtime.outside import outside
 
 _msgpack: Any = msgpack

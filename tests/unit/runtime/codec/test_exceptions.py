@@ -16,7 +16,7 @@ from ringcast.errors import CallError, CallTimeout, Certainty, CodecError, Remot
 from ringcast.runtime.codec.codec import Codec
 from ringcast.runtime.codec.error_parts import put_together_error
 from ringcast.runtime.codec.exceptions import CAUSES_MAX, error_from_wire, error_to_wire
-from tests.unit.runtime.codec.test_codec import make_codec
+from tests.unit.runtime.codec.samples import make_codec
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ import pytest_asyncio
 
 from ringcast import CodecError, DurableActor, handler, register, trust_clients
 from ringcast.runtime.codec.extensions import Code
-from tests.unit.runtime.codec.test_codec import extension, make_codec
+from tests.unit.runtime.codec.samples import extension, make_codec
 from tests.unit.runtime.outside import Outside, outside
 
 schemas: Any = sys.modules.setdefault("beside_the_actors", ModuleType("beside_the_actors"))

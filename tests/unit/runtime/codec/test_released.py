@@ -14,7 +14,7 @@ from ringcast.actors.naming import import_class, wire_name
 from ringcast.actors.released import CURRENT_NAMES
 from ringcast.runtime.codec.error_parts import put_together_error
 from ringcast.runtime.stores import Reply, Store
-from tests.unit.runtime.codec.test_codec import ROOT, make_codec
+from tests.unit.runtime.codec.samples import ROOT, make_codec
 
 RELEASE = "02c5fa4"
 PACKED = {

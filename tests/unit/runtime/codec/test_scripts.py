@@ -8,7 +8,7 @@ import pytest
 
 from ringcast import CodecError
 from ringcast.runtime.codec.scripts import script_class
-from tests.unit.runtime.codec.test_codec import ROOT, make_codec
+from tests.unit.runtime.codec.samples import ROOT, make_codec
 
 SCRIPT = """
 import dataclasses, enum, msgspec

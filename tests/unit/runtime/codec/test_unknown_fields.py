@@ -14,7 +14,7 @@ from ringcast import CodecError, DurableActor, NodeConfig, StoreError, testing
 from ringcast.runtime.codec.unknown_fields import carried
 from ringcast.runtime.durable.state_format import StateForm
 from ringcast.runtime.stores import MemoryStore
-from tests.unit.runtime.codec.test_codec import make_codec
+from tests.unit.runtime.codec.samples import make_codec
 
 IMPORTS = """
 import dataclasses, enum, functools, msgspec, pydantic, typing

@@ -17,7 +17,7 @@ import pytest
 
 from ringcast import CodecError
 from ringcast.runtime.codec.extensions import Code
-from tests.unit.runtime.codec.test_codec import ROOT, extension, make_codec
+from tests.unit.runtime.codec.samples import ROOT, extension, make_codec
 
 T = TypeVar("T")
 

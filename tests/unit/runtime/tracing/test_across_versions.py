@@ -12,7 +12,7 @@ from fastapi import FastAPI
 from opentelemetry.sdk.trace import ReadableSpan
 
 from ringcast import Node, NodeConfig, Seeds
-from tests.unit.runtime.codec.test_codec import ROOT
+from tests.unit.runtime.codec.samples import ROOT
 from tests.unit.runtime.codec.test_released import RELEASE
 from tests.unit.runtime.places import new_cluster
 from tests.unit.runtime.recorded_spans import Recording
