@@ -34,8 +34,6 @@ from typing import Any, NoReturn, cast
 
 from ringcast.errors import CodecError
 
-__all__ = ["is_native", "stamped", "unstamped"]
-
 HERE = "{}.{}".format(*sys.version_info)
 """This interpreter's major and minor version, which determine its bytecode."""
 
@@ -168,9 +166,7 @@ def is_native(code: bytes, stack: int, flags: int, name: str) -> bool:
         flags: Its ``co_flags``.
         name: Its ``co_name``.
     """
-    if not _passes_self_test():
-        return False
-    return _is_consistent(code, stack, flags, name)
+    return _passes_self_test() and _is_consistent(code, stack, flags, name)
 
 
 @functools.cache

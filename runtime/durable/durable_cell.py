@@ -76,8 +76,6 @@ if TYPE_CHECKING:
     from ..activation.runner import Runner
     from .node_store import NodeStore
 
-__all__ = ["DurableCell"]
-
 RETRY = 0.25
 """Seconds before a failed claim is retried."""
 
@@ -255,7 +253,7 @@ class DurableCell(Cell):
         self._encode_reminders()
         self.reminders.saved()
         if self.outbox is not None:
-            self.outbox.open()
+            self.outbox.commit()  # begins to deliver what was loaded
         if self.items is not None and self.items.has_garbage:
             self.upkeep.soon()
 

@@ -16,7 +16,6 @@ References:
 from __future__ import annotations
 
 import asyncio
-import functools
 import hashlib
 import os
 from collections import OrderedDict
@@ -30,7 +29,7 @@ from ...actors.keys import plain_key
 from ...actors.messages import Message
 from ...actors.method_names import own_message
 from ...actors.ref import POOL, ActorRef, display
-from ...actors.signatures import signature
+from ...actors.signatures import why_not_bound
 from ...actors.verbs import message_parts
 from .post import Outcome, Report, Target
 from .row_items import OUTBOX, Extent, RowItems
@@ -39,8 +38,6 @@ from .row_names import row_id
 if TYPE_CHECKING:
     from ..codec.codec import Codec
     from .durable_cell import DurableCell
-
-__all__ = ["Outbox", "Sent"]
 
 LINE_MAX = 10_000
 """The most messages that wait for one target."""
@@ -121,7 +118,7 @@ class Outbox:
     """
 
     def __init__(self, cell: DurableCell, items: RowItems) -> None:
-        """Start empty, and deliver nothing before `open`."""
+        """Start empty, and deliver nothing before `commit`."""
         self.aside: dict[int, Sent] = {}
         self._cell, self._items, self._post = cell, items, cell.store.post
         self._stored: dict[int, Sent] = {}
@@ -166,7 +163,7 @@ class Outbox:
     # ---- the activation ----------------------------------------------------------------------------
 
     async def load(self) -> None:
-        """Read the stored messages."""
+        """Read the stored messages, as a plan for `commit`."""
         extent, codec = self._items.committed[OUTBOX], self._cell.store.codec
         async for item in self._items.between(extent.prefix, extent.bound, extent.largest, lambda: False):
             sent = Sent.from_item(item, codec)
@@ -176,10 +173,6 @@ class Outbox:
                 f"its row has {extent.size} unsent messages, but its items hold {len(self._planned)}. Unless another "
                 f"activation was changing them, restore the store"
             )
-
-    def open(self) -> None:
-        """Begin to deliver what was loaded."""
-        self.commit()
 
     def close(self) -> None:
         """End with the activation. Each line still delivers what it can without waiting."""
@@ -398,13 +391,4 @@ def _why_unfit(ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: d
         return "a pool is not one target; send to a queue that its workers serve"
     if ref._options is not None and ref._options.idempotency_key is not None:
         return "a sent message needs no idempotency key; its handler has context.message_id"
-    return None if message.function is None else _why_not_bound(message.function, len(args), *kwargs)
-
-
-@functools.lru_cache(1024)
-def _why_not_bound(function: Callable[..., Any], count: int, /, *keywords: str) -> str | None:
-    try:
-        signature(function).bind(None, *range(count), **dict.fromkeys(keywords))
-    except TypeError as error:
-        return str(error)
-    return None
+    return None if message.function is None else why_not_bound(message.function, len(args), *kwargs)
