@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from dataclasses import asdict
 
 import click
 
@@ -54,7 +53,7 @@ def doctor(options: QueryOptions, nodes: tuple[str, ...], seconds: float, only: 
     found = asyncio.run(findings(trust, nodes, on, environment, seconds=seconds, limit=options.timeout))
     counts = {level: sum(finding.level is level for finding in found) for level in Level}
     if options.as_json:
-        print_json({"counts": counts, "findings": [asdict(finding) for finding in found]})
+        print_json({"counts": counts, "findings": [finding.shown() for finding in found]})
     else:
         _show(found, counts[Level.PROBLEM], counts[Level.WARNING])
     if counts[Level.PROBLEM]:

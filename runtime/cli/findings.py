@@ -12,7 +12,7 @@ import enum
 import math
 import platform
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 
 import ringcast
 from ringcast.errors import ConfigError
@@ -95,6 +95,10 @@ class Finding:
     about: str
     found: str
     todo: str = ""
+
+    def shown(self) -> dict[str, str]:
+        """Return the finding as a dict for JSON output."""
+        return {name: str(value) for name, value in asdict(self).items()}
 
 
 async def findings(
