@@ -51,6 +51,7 @@ TEXT_MAX = 1024
 CHAIN_ENTRY = ("class name", "key", "epoch", "turn")
 
 _NAMES = frozenset({str})
+_ASKS = frozenset({wire.REQUEST, wire.REQUEST_X})
 
 Verb = Callable[..., Awaitable[Any]]
 
@@ -77,33 +78,32 @@ class Incoming:
     def message(self, link: Link | None, kind: Kind, message: Message, frame: list[Any]) -> None:
         """Deliver or forward an ask or a tell. `link` is None if this node reroutes the message itself."""
         code = frame[0]
-        if code == wire.FOR_CLIENT:
-            self.for_client(link, frame)
-            return
         args: list[Any]
-        kwargs: dict[str, Any] = {}
+        kwargs: dict[str, Any]
         chain: tuple[Any, ...] = ()
-        number, ttl, trace, origin, hops, once = 0, None, None, None, 0, None
-        if code == wire.REQUEST:
+        if code == wire.REQUEST_X:
+            _, number, _, key, ttl, version, (args, kwargs, links, trace, origin, hops, once) = frame
+            chain = _chain_of(links) if links else ()
+        elif code == wire.REQUEST:
             _, number, _, key, ttl, version, *args = frame
+            kwargs, trace, origin, hops, once = {}, None, None, 0, None
+        elif code == wire.TELL_X:
+            _, _, key, version, (args, kwargs, ttl, trace, hops) = frame
+            number, origin, once = 0, None, None
         elif code == wire.TELL:
             _, _, key, version, *args = frame
-        elif code == wire.REQUEST_X:
-            _, number, _, key, ttl, version, (args, kwargs, links, trace, origin, hops, once) = frame
-            chain = tuple(map(tuple, links)) if links else ()
+            number, kwargs, ttl, trace, origin, hops, once = 0, {}, None, None, None, 0, None
         else:
-            _, _, key, version, (args, kwargs, ttl, trace, hops) = frame
+            self.for_client(link, frame)
+            return
         if type(args) is not list or type(kwargs) is not dict or not _NAMES.issuperset(map(type, kwargs)):
             raise CodecError("a message with malformed arguments")
-        for entry in chain:
-            if len(entry) != len(CHAIN_ENTRY) or not isinstance(entry[0], str):
-                raise CodecError("a message with a malformed call chain")
         self._check(number, ttl, trace, origin, hops, once)
         if key not in kind.cells and not is_spawned(key):
             check_key(key)
         if message.function is None and (known := kind.message(message.name)) is not None:
             message = known
-        sink = self._sink(link, origin, number) if code in (wire.REQUEST, wire.REQUEST_X) else None
+        sink = self._sink(link, origin, number) if code in _ASKS else None
         deadline = math.inf if ttl is None else monotonic() + ttl * 0.001
         if message.streams and ttl is not None:
             deadline = StreamDeadline(ttl * 0.001)
@@ -127,17 +127,17 @@ class Incoming:
             and (once is None or (type(once) is str and len(once) <= TEXT_MAX))
         ):
             raise CodecError("a message with an invalid number, timeout, trace, origin, hop count or idempotency key")
-        is_stranger = origin not in (None, self.node_id) and origin not in self.peers.links
+        is_stranger = origin is not None and origin != self.node_id and origin not in self.peers.links
         if is_stranger and len(self.peers.links) > len(self._kinds.members) + STRANGERS_MAX:
             # A few unknown origins may be members of a newer view. This many must be forged.
             raise CodecError(f"a message of node {origin!r:.100}, which is not a member")
 
     def _sink(self, link: Link | None, origin: str | None, number: int) -> ErrorSink:
         """Return the sink for a request's reply. `origin` is the caller's node if the request was forwarded."""
+        if origin is None and link is not None:
+            return link
         if origin not in (None, self.node_id):
             return self.peers.link(origin)
-        if link is not None and origin is None:
-            return link
         call = self.router.calls.get(number)
         if call is not None:
             call.link = None  # this node's own call came back, so the reply no longer depends on a peer
@@ -374,3 +374,11 @@ class Incoming:
                 link.reply(number, value)
 
         self.host.background(answer())
+
+
+def _chain_of(entries: Any) -> tuple[Any, ...]:
+    """Return a received call chain, or raise `CodecError`."""
+    chain = tuple(map(tuple, entries))
+    if any(len(entry) != len(CHAIN_ENTRY) or not isinstance(entry[0], str) for entry in chain):
+        raise CodecError("a message with a malformed call chain")
+    return chain
