@@ -216,6 +216,10 @@ class Link(Outbound):
         if self._forwarding.get(actor) is waiting:
             del self._forwarding[actor]
 
+    def is_forwarding(self, kind: Kind, key: Any) -> bool:
+        """Return whether a large message that is passed on to an actor is still being sent."""
+        return (kind, key) in self._forwarding
+
     def take_backlog(self) -> list[Forwarded]:
         """Remove and return the forwarded messages of which nothing has been sent."""
         unsent = [*itertools.chain.from_iterable(self._forwarding.values()), *self.backlog]

@@ -49,7 +49,7 @@ class Route:
         self.kept = 0
         """Credit hidden from the fast path since the link was down or held back, or the actor is overloaded."""
         self.held = 0
-        """The number of large messages in transfer. Later messages wait, to preserve order."""
+        """The number of large messages in transfer, plus 1 while a former node drains. Later messages wait for them."""
         self.waiting: deque[Parcel] = NOTHING
         """Queued messages. Add to it only with `wait`."""
         self.has_nested = False

@@ -2,15 +2,19 @@
 
 A message that reaches a node without its actor waits there while the row's leader is queried. If the actor is
 restarting, the query lasts until it has a host. The message is then forwarded, and its sender learns the location.
-Outgoing messages wait in their routes, on a placeholder link. Messages to one actor keep their order.
+Outgoing messages wait in their routes, on a placeholder link.
+
+Messages to one actor keep their order. So a sender that has learned the location first lets the former node *drain*:
+it sends nothing until that node confirms that all earlier messages have arrived where it passed them on.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Any
 
-from ringcast.errors import NOT_SENT, ActorStopped, CallError, Unreachable
+from ringcast.errors import NOT_SENT, ActorStopped, CallError, RingcastError, Unreachable
 
 from ...actors.ref import display
 from ..activation.envelope import Envelope
@@ -22,11 +26,15 @@ if TYPE_CHECKING:
     from ..activation.background import Background
     from ..activation.kinds import Kind
     from ..links.route import Route
+    from ..routing.node_calls import NodeCalls
     from ..routing.router import Router
     from .registry import Registry
 
 RETRY_DELAY = 0.005
 """Seconds between queries to the leader about an actor that has just left this node."""
+
+DRAIN_TIMEOUT = 1.0
+"""Seconds that a sender waits for a former node. One that has fallen silent must not hold up a healthy actor."""
 
 HeldMessage = tuple["Link | None", Envelope, int, "str | None"]
 """A held message: its incoming link, envelope, hop count and idempotency key."""
@@ -35,15 +43,19 @@ HeldMessage = tuple["Link | None", Envelope, int, "str | None"]
 class Locator:
     """Looks up spawned actors for the messages of one node."""
 
-    def __init__(self, host: Background, router: Router, registry: Registry) -> None:
+    def __init__(self, host: Background, router: Router, system: NodeCalls, registry: Registry) -> None:
         """Start with no held messages."""
         self._host = host
         self._router = router
         self._routes = router.routes
+        self._system = system
         self._registry = registry
         self._held: dict[tuple[str, Any], list[HeldMessage]] = {}
         self._looked_up: set[tuple[str, Any]] = set()
         self._nowhere: Link | None = None
+        self._draining: dict[Route, bool] = {}
+        """The routes that are leaving a former node, and whether they still wait for it."""
+        system.verbs["drain_actor"] = self._on_drain
 
     @property
     def is_clear(self) -> bool:
@@ -92,6 +104,40 @@ class Locator:
                 self._routes.forward(kind, key, envelope, hops, once, to)
             except CallError as error:
                 incoming.refuse(None, key, envelope, error)
+
+    async def _on_drain(self, name: str, key: Any) -> None:
+        """Return once the messages that have come here for an actor have reached its node."""
+        host, kind = self._host, self._host.kinds.named(name)
+        while (name, key) in self._held:
+            await host.wait_for_view(RETRY_DELAY)
+        node = self._registry.locations.of(name, key, "")
+        if node is not None and node != host.node_id:
+            while self._routes.peers.link(node).is_forwarding(kind, key):
+                await host.wait_for_view(RETRY_DELAY)
+            await self._system.call(node, "has", name, key)  # any call would do: it follows them on the connection
+
+    # ---- routes that leave a former node ---------------------------------------------------------
+
+    def keeps(self, route: Route, link: Link) -> bool:
+        """Return whether a route stays on its former link for now, sending nothing, until `Routes.drained`."""
+        member = self._host.kinds.members.get(link.peer)
+        if not link.is_up or member is None or member.leaving:
+            return False
+        if route not in self._draining:
+            self._draining[route] = True
+            route.held += 1
+            self._host.background(self._drain(route, link))
+        return self._draining[route]
+
+    async def _drain(self, route: Route, link: Link) -> None:
+        with contextlib.suppress(RingcastError, TimeoutError):  # a node of an earlier release refuses the call
+            async with asyncio.timeout(DRAIN_TIMEOUT):
+                while route.link is link and route.held > 1:  # the call would overtake a large message
+                    await self._host.wait_for_view(RETRY_DELAY)
+                await self._system.call(link.peer, "drain_actor", route.kind.name, route.key)
+        self._draining[route] = False
+        self._routes.drained(route, link)
+        del self._draining[route]
 
     # ---- routes with an unknown destination ------------------------------------------------------
 

@@ -73,6 +73,10 @@ class Locator(Protocol):
         """Hold a message until its actor is found."""
         ...
 
+    def keeps(self, route: Route, link: Link) -> bool:
+        """Return whether a route stays on its former link for now, sending nothing, until `Routes.drained`."""
+        ...
+
 
 def _is_counted(call: Call) -> bool:
     """Return whether a call counts towards an actor's load: it is neither a stream nor read-only."""
@@ -182,6 +186,10 @@ class Routes:
                 self.locator.look_up(route)
         else:
             link = None if owner == self._node_id else self.peers.link(owner)
+            former = route.link
+            is_looked_up = self.has_registry and is_spawned(route.key)
+            if is_looked_up and former is not None and former is not link and self.locator.keeps(route, former):
+                link = former
         if link is not None:
             route.key = self.host.kinds.wire_key(route.key)
         route.used = monotonic()
@@ -220,6 +228,12 @@ class Routes:
             route.version = -1
             if route.waiting:
                 self._resolve_or_fail(route)
+
+    def drained(self, route: Route, former: Link) -> None:
+        """Let a route leave the link on which `Locator.keeps` has kept it."""
+        if route.link is former:
+            route.held, route.version = max(route.held - 1, 0), -1
+            self._resolve_or_fail(route)
 
     def lost(self, type_name: str, key: Any) -> list[Route]:
         """Return the unresolved routes to a spawned actor."""

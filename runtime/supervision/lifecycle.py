@@ -42,7 +42,7 @@ class Lifecycle:
         self._host = host
         self.patience = patience
         self.registry = Registry(host, system)
-        self.locator = Locator(host, router, self.registry)
+        self.locator = Locator(host, router, system, self.registry)
         self.lost_trees = LostTrees(host, self.registry)
         self.notes = RowNotes(host, self.registry)
         self.supervisors = SupervisorSide(host, system, self, root, host.rng)

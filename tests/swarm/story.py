@@ -62,6 +62,7 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
 def _options() -> dict[str, Any]:
     return {
         "provide": {actors.Tool: actors.open_tool} if "provided" in record.on else {},
+        "data_dir": "/data" if "folders" in record.on else None,
         "carry": [actors.call_id] if "carry" in record.on else [],
         "middleware": [actors.count_runs] if "middleware" in record.on else [],
     }

@@ -28,6 +28,7 @@ FEATURES = {
     "tiny": 0.5,  # mailboxes
     "idle": 0.5,  # activations end soon
     "limits": 0.5,  # few bytes may be in flight
+    "folders": 0.3,  # nodes keep their data folders, and return under the same id
     "latency": 0.5,
     "clients": 0.2,
     "durable": 0.5,
