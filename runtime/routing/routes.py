@@ -752,6 +752,7 @@ class Routes:
                 route = call.route
                 self.locations.learn(route.kind.name, route.key, member.identity)
                 self.found(route.kind.name, route.key)
+                self._resolve_or_fail(route)  # now, so that the former node has drained before the next message
 
     def stop(self, why: str) -> None:
         """Fail all queued messages with `NodeStopped`."""
