@@ -85,7 +85,7 @@ class Account:
         self._total = total
         self._hold = hold
         self.light = self.chain((), LIGHT)
-        total.accounts.add(self)
+        total.accounts[self] = None
         self.reset()
 
     def chain(self, chain: tuple[ChainEntry, ...], weight: int) -> Weighed:
@@ -176,7 +176,7 @@ class InFlight:
             limit: Bytes above which every peer with a non-empty account is held.
         """
         self.limit = limit
-        self.accounts: weakref.WeakSet[Account] = weakref.WeakSet()
+        self.accounts = weakref.WeakKeyDictionary[Account, None]()  # ordered, so that simulations replay
         self.held = 0
         """How many times a peer was asked to hold back."""
         self.is_flooded = False

@@ -139,7 +139,7 @@ class WatchHandover:
             made = self._made.get(record.id)
             return made is None or made.run != record.run or node not in dict(made.backups)
 
-        for node, _ in backups:
+        for node, _ in sorted(backups):
             self._system.post(node, "unwitness", *record.id, [*record.run], repeat_while=partial(is_due, node))
 
     async def _send(self, backup: Identity, records: list[WatchRecord]) -> None:

@@ -12,11 +12,12 @@ from __future__ import annotations
 import argparse
 import functools
 import gc
+import itertools
+import multiprocessing
 import sys
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ProcessPoolExecutor
 from unittest import mock
 
 from .checks.promises import PROMISES
@@ -51,11 +52,13 @@ def _play(seed: int, on: frozenset[str], shows_log: bool) -> Verdict:
 
 def _verdicts(runs: dict[int, frozenset[str]], jobs: int, shows_log: bool) -> Iterator[Verdict]:
     one = functools.partial(_play, shows_log=shows_log)
-    if jobs == 1:
-        yield from map(one, runs, runs.values())
+    if len(runs) == 1:
+        yield from itertools.starmap(one, runs.items())
     else:
-        with ProcessPoolExecutor(jobs) as pool:
-            yield from pool.map(one, runs, runs.values())
+        # A process for each seed, as in its replay: earlier runs would change message numbers, and so the timing.
+        with multiprocessing.get_context("fork").Pool(jobs, maxtasksperchild=1) as pool:
+            for result in [pool.apply_async(one, run) for run in runs.items()]:
+                yield result.get()
 
 
 def _switches(text: str) -> frozenset[str]:
