@@ -415,6 +415,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         await self._parts.tasks.leave(patience, drained)
         await self._parts.lifecycle.watchers.handed_over(patience)
         await self._spawner.handed_over(patience)
+        self._parts.lifecycle.locator.hand_over()
         await self._shared.leave(patience)
         await self._parts.system.posted(STOP_NOTICE_TIMEOUT)
         await self._parts.peers.wait_until_sent()

@@ -21,6 +21,7 @@ from ..activation.envelope import Envelope
 from ..activation.mailbox import charge, uncharge
 from ..links.link import Link
 from ..routing.deadlines import NO_NODE
+from .rows import partition_of_path
 
 if TYPE_CHECKING:
     from ..activation.background import Background
@@ -52,6 +53,7 @@ class Locator:
         self._registry = registry
         self._held: dict[tuple[str, Any], list[HeldMessage]] = {}
         self._looked_up: set[tuple[str, Any]] = set()
+        self._has_handed_over = False
         self._nowhere: Link | None = None
         self._draining: dict[Route, bool] = {}
         """The routes that are leaving a former node, and whether they still wait for it."""
@@ -72,7 +74,9 @@ class Locator:
         charge(envelope)
         held = self._held.setdefault((kind.name, key), [])
         held.append((link, envelope, hops, once))
-        if len(held) == 1:
+        if self._has_handed_over:
+            self._pass_on(kind, key)
+        elif len(held) == 1:
             self._host.background(self._seek(kind, key, held))
 
     async def _seek(self, kind: Kind, key: Any, held: list[HeldMessage]) -> None:
@@ -84,6 +88,17 @@ class Locator:
                 host, _ = await self._registry.find(kind.name, key)
         if self._held.get((kind.name, key)) is held:
             self._release(kind, key, None if host is None else host[0])
+
+    def hand_over(self) -> None:
+        """Stop looking actors up, because this node is about to leave the view, and no leader would answer it then."""
+        self._has_handed_over = True
+        for name, key in list(self._held):
+            self._pass_on(self._host.kinds.named(name), key)
+
+    def _pass_on(self, kind: Kind, key: Any) -> None:
+        """Send the held messages to where the actor was last seen, or else to its row's leader, which looks it up."""
+        leaders = self._registry.holders(partition_of_path(key[1]))
+        self._release(kind, key, self._registry.locations.of(kind.name, key, leaders[0] if leaders else ""))
 
     def started_here(self, kind: Kind, key: Any) -> None:
         """Deliver the held messages of an actor that has just got its cell, before later ones can overtake them."""

@@ -11,6 +11,9 @@ from ringcast import PERMANENT, Actor, Node, props, submit, tell, testing
 
 COUNT = 300
 
+handled: list[int] = []
+"""The numbers that any activation has got."""
+
 
 class Diary(Actor, name="test.OutdatedDiary"):
     def __init__(self) -> None:
@@ -18,6 +21,7 @@ class Diary(Actor, name="test.OutdatedDiary"):
 
     async def add(self, number: int, padding: bytes = b"") -> None:
         self.numbers.append(number)
+        handled.append(number)
 
     async def take(self) -> list[int]:
         numbers, self.numbers = self.numbers, []
@@ -81,3 +85,27 @@ async def test_a_former_node_that_is_frozen_holds_up_no_call_for_long() -> None:
             return cluster.now - began
 
         assert await caller.run(call) < 1.5
+
+
+@pytest.mark.parametrize("has_hosted", [True, False])
+@testing.simulated
+async def test_a_former_node_passes_messages_on_until_it_has_left(has_hosted: bool) -> None:
+    async with testing.cluster(4) as cluster:
+        diary: Any = await cluster.node(0).spawn(props(Diary), name="diary", restart=PERMANENT)
+        home = cluster.owner(diary)
+        caller, other, *_ = (node for node in cluster.nodes if node is not home)
+        former = home if has_hosted else other
+        hint, sent = former.id, list[int]()
+        cluster.sim.network.quality = testing.Quality(0.02, 0.0)
+
+        async def write(node: Node) -> None:
+            ref: Any = node._host.kinds.ref_by_name(diary._type_name, diary._key, hint)
+            while any(member.id == hint for member in node.members):
+                await tell(ref.add, len(sent))
+                sent.append(len(sent))
+                await asyncio.sleep(0.002)
+
+        handled.clear()
+        await asyncio.gather(cluster.leave(former), caller.run(write))
+        await asyncio.sleep(1)
+        assert sorted(handled) == sent != []
