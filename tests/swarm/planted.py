@@ -485,7 +485,7 @@ def lock_is_not_released(real: Method, node: Node, name: str, **options: Any) ->
 
 
 @bug("task-result", "tasks", around(Node, "map"))
-async def results_are_reversed(real: Method, *args: Any) -> list[int]:
+async def results_are_reversed(real: Method, *args: Any) -> Any:
     return (await real(*args))[::-1]
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from random import Random
+from typing import Any
 
 from ringcast import Node, task
 
@@ -26,16 +27,19 @@ async def wait(id: int) -> int:
     return id
 
 
+FUNCTIONS: list[Any] = [compute, wait]
+
+
 async def submit(node: Node, rng: Random) -> None:
     one = _planned(rng, retries=rng.choice([0, 3]))
     with attempt(one):
-        one.result = await node.tasks(retries=one.retries).submit(rng.choice([compute, wait]), one.id)
+        one.result = await node.tasks(retries=one.retries).submit(rng.choice(FUNCTIONS), one.id)
 
 
 async def spread(node: Node, rng: Random) -> None:
     many = [_planned(rng, retries=3) for _ in range(rng.choice([3, 30]))]
     with attempt(many[0]):
-        results = await node.map(rng.choice([compute, wait]), [one.id for one in many])
+        results = await node.map(rng.choice(FUNCTIONS), [one.id for one in many])
         for one, result in zip(many, results, strict=True):
             one.outcome, one.result = "ok", result
 

@@ -43,7 +43,7 @@ async def outdated(cluster: testing.Cluster) -> tuple[Any, testing.ClusterNode]:
 
 
 def writer(diary: Any, padding: bytes = b"") -> Any:
-    async def write(node: Node) -> list[int]:
+    async def write(node: Node) -> Any:
         ref: Any = node._host.kinds.ref_by_name(diary._type_name, diary._key, diary._node)  # as a message brings it
         asks: list[asyncio.Task[None]] = []
         for number in range(COUNT):
