@@ -378,7 +378,7 @@ class Incoming:
 
 def _chain_of(entries: Any) -> tuple[Any, ...]:
     """Return a received call chain, or raise `CodecError`."""
-    chain = tuple(map(tuple, entries))
+    chain: tuple[tuple[Any, ...], ...] = tuple(map(tuple, entries))
     if any(len(entry) != len(CHAIN_ENTRY) or not isinstance(entry[0], str) for entry in chain):
         raise CodecError("a message with a malformed call chain")
     return chain

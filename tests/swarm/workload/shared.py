@@ -102,7 +102,7 @@ async def tick(node: Node, rng: Random) -> None:
         with contextlib.suppress(*ERRORS):
             for _ in range(rng.choice([1, 1, 20])):
                 began = record.now
-                await node.topic("ticker", tuple).publish((record.here(), len(times)))
+                await node.topic("ticker", tuple[str, int]).publish((record.here(), len(times)))
                 times.append(began)
         await asyncio.sleep(rng.expovariate(3))
 
@@ -110,7 +110,7 @@ async def tick(node: Node, rng: Random) -> None:
 async def listen(node: Node, rng: Random) -> None:
     """Read the topic that keeps nothing, until the node leaves."""
     with contextlib.suppress(*ERRORS):
-        async with node.topic("ticker", tuple).subscribe() as inbox:
+        async with node.topic("ticker", tuple[str, int]).subscribe() as inbox:
             record.listeners.append(listener := Listener(record.here(), record.now, inbox))
             async for publisher, number in inbox:
                 listener.heard[publisher].append(number)
