@@ -170,7 +170,7 @@ def check_protocol(hello: dict[str, Any], peer: str, me: str) -> None:
             return
         case versions:
             raise HandshakeRefused(
-                f"{peer} speaks protocol versions {versions!r:.100}, {me} speaks {list(PROTOCOL)}: upgrade the "
+                f"{peer} speaks protocol versions {versions!s:.100}, {me} speaks {list(PROTOCOL)}: upgrade the "
                 f"older one"
             )
 
