@@ -53,7 +53,7 @@ class Lifecycle:
         self.watched = WatchedSide(host, system, self)
         self.handover = WatchHandover(host, system, self)
 
-        # What the host asks of a single part goes straight to that part; see `activation.interfaces.Lifecycle`.
+        # These methods of `activation.interfaces.Lifecycle` are those of the spawner, the supervisors and the watchers.
         self.spawn = self.spawner.spawn
         self.supervise = self.spawner.supervise
         self.declare = self.spawner.declare
