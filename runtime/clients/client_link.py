@@ -23,7 +23,7 @@ from ringcast.errors import NOT_SENT, CallError, CodecError, MailboxFull, NotAll
 from ...actors.actor import imported_type
 from ...actors.messages import Message
 from ...actors.provided import lack, needs_of
-from ...actors.ref import display
+from ...actors.ref import display, is_spawned
 from ...security.identity import Identity
 from ..activation.carry import MARK
 from ..activation.kinds import Kind
@@ -437,10 +437,9 @@ class ClientLink(Link):
             actor = imported_type(frame.class_name)
             why = actor and lack(needs_of(actor.cls), kinds.provided)
             raise self._unreachable(frame, "no member of the cluster hosts its class" + (f": {why}" if why else ""))
-        if frame.node is not None and frame.node not in kinds.members:
-            raise self._unreachable(
-                frame, f"the actor ran on node {frame.node}, which has left the cluster or was lost"
-            )
+        # A spawned actor may have outlived the node that its ref names, and is looked up.
+        if frame.node is not None and frame.node not in kinds.members and not is_spawned(frame.key):
+            raise self._unreachable(frame, f"node {frame.node} has left the cluster or was lost")
         kind = kinds.named(frame.class_name)
         message = kind.message(frame.method)
         if message is not None:

@@ -103,6 +103,8 @@ async def _load(c: Cluster, seconds: float) -> None:
     if "clients" in record.on:
         with mock.patch("ringcast.runtime.clients.client.DEAD_LETTERS_KEPT", LETTERS):  # a client has no such option
             client = await c.client(ask_timeout=TIMEOUT, carry=_options()["carry"])
+        if "trees" in record.on:
+            await client.run(supervision.ask_for_tree)
         await client.run(start_load)
     await Faults(c, seconds).run()
     record.is_loading = False

@@ -8,7 +8,7 @@ from collections.abc import Coroutine
 from random import Random
 from typing import Any
 
-from ringcast import Client, Context, Node, tell, using
+from ringcast import Client, Context, Node, handler, tell, using
 
 from ..record import Call, How, Name, record
 from . import actors
@@ -28,6 +28,11 @@ class Relay(Plain):
         target, sender = rng.choice(record.targets), f"{self._life.process}/relay-{self._life.born}"
         for _ in range(rng.choice([1, 3, 10])):
             await send(self.context, rng, target, sender=sender)
+
+    @handler(expose=True)
+    async def tree(self) -> dict[str, Any]:
+        """Return the tree's refs that this node has found."""
+        return {name: ref for (process, name), ref in record.tree.items() if process == record.here()}
 
 
 def choose_targets() -> None:

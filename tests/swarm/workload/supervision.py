@@ -7,11 +7,11 @@ import contextlib
 from random import Random
 from typing import Any
 
-from ringcast import ChildSpec, Node, props, watching
+from ringcast import ChildSpec, Client, Node, props, watching
 
 from ..record import Name, Victim, record
 from .actors import Child, Top, Watched
-from .calls import ref_of
+from .calls import Relay, ref_of
 
 NOTICE_WAIT = 30.0
 
@@ -26,6 +26,12 @@ async def find_tree(node: Node) -> None:
             found[name] = await found[branch].child(name)
     for name, ref in found.items():
         record.tree.setdefault((record.here(), name), ref)
+
+
+async def ask_for_tree(client: Client) -> None:
+    """Keep the tree's refs for a client, which cannot look for them itself."""
+    for name, ref in (await client.ref(Relay, 0).tree()).items():
+        record.tree[record.here(), name] = ref
 
 
 async def change_tree(node: Node, rng: Random) -> None:

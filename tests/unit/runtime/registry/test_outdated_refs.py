@@ -7,7 +7,20 @@ from typing import Any
 
 import pytest
 
-from ringcast import PERMANENT, Actor, Node, props, submit, tell, testing
+from ringcast import (
+    NOT_SENT,
+    PERMANENT,
+    TEMPORARY,
+    Actor,
+    ActorStopped,
+    Client,
+    Node,
+    Unreachable,
+    props,
+    submit,
+    tell,
+    testing,
+)
 
 COUNT = 300
 
@@ -15,7 +28,7 @@ handled: list[int] = []
 """The numbers that any activation has got."""
 
 
-class Diary(Actor, name="test.OutdatedDiary"):
+class Diary(Actor, name="test.OutdatedDiary", expose=True):
     def __init__(self) -> None:
         self.numbers: list[int] = []
 
@@ -42,9 +55,14 @@ async def outdated(cluster: testing.Cluster) -> tuple[Any, testing.ClusterNode]:
     return diary, home
 
 
+def naming(caller: Node | Client, diary: Any, node_id: str) -> Any:
+    """Return a caller's ref that names a node, as a message brings it."""
+    return caller._host.kinds.ref_by_name(diary._type_name, diary._key, node_id)
+
+
 def writer(diary: Any, padding: bytes = b"") -> Any:
-    async def write(node: Node) -> Any:
-        ref: Any = node._host.kinds.ref_by_name(diary._type_name, diary._key, diary._node)  # as a message brings it
+    async def write(caller: Node | Client) -> Any:
+        ref = naming(caller, diary, diary._node)
         asks: list[asyncio.Task[None]] = []
         for number in range(COUNT):
             if number % 2:
@@ -67,6 +85,16 @@ async def test_direct_messages_do_not_overtake_those_that_the_former_node_passes
             assert await node.run(writer(diary, bytes(size))) == list(range(COUNT))
 
 
+@pytest.mark.parametrize("size", [0, 200_000])
+@testing.simulated(tls=True)
+async def test_a_clients_messages_keep_their_order_through_any_gateway(size: int) -> None:
+    async with testing.cluster(4, data_dir="/data") as cluster:
+        diary, _ = await outdated(cluster)
+        for gateway in cluster.nodes:
+            client = await cluster.client(gateway)
+            assert await client.run(writer(diary, bytes(size))) == list(range(COUNT))
+
+
 @testing.simulated
 async def test_a_former_node_that_is_frozen_holds_up_no_call_for_long() -> None:
     async with testing.cluster(4, data_dir="/data") as cluster:
@@ -77,7 +105,7 @@ async def test_a_former_node_that_is_frozen_holds_up_no_call_for_long() -> None:
         )  # the caller learns the place first
 
         async def call(node: Node) -> float:
-            ref: Any = node._host.kinds.ref_by_name(diary._type_name, diary._key, diary._node)
+            ref = naming(node, diary, diary._node)
             await ref.add(1)
             await cluster.block(home, 8.0)
             began = cluster.now
@@ -99,7 +127,7 @@ async def test_a_former_node_passes_messages_on_until_it_has_left(has_hosted: bo
         cluster.sim.network.quality = testing.Quality(0.02, 0.0)
 
         async def write(node: Node) -> None:
-            ref: Any = node._host.kinds.ref_by_name(diary._type_name, diary._key, hint)
+            ref = naming(node, diary, hint)
             while any(member.id == hint for member in node.members):
                 await tell(ref.add, len(sent))
                 sent.append(len(sent))
@@ -109,3 +137,65 @@ async def test_a_former_node_passes_messages_on_until_it_has_left(has_hosted: bo
         await asyncio.gather(cluster.leave(former), caller.run(write))
         await asyncio.sleep(1)
         assert sorted(handled) == sent != []
+
+
+@pytest.mark.parametrize("has_hosted", [True, False])
+@testing.simulated(tls=True)
+async def test_a_former_node_passes_a_clients_messages_on_until_it_has_left(has_hosted: bool) -> None:
+    async with testing.cluster(4) as cluster:
+        diary: Any = await cluster.node(0).spawn(props(Diary), name="diary", restart=PERMANENT)
+        home = cluster.owner(diary)
+        gateway, other, *_ = (node for node in cluster.nodes if node is not home)
+        former = home if has_hosted else other
+        hint, sent, client = former.id, list[int](), await cluster.client(gateway)
+        cluster.sim.network.quality = testing.Quality(0.02, 0.0)
+
+        async def write(client: Client) -> None:
+            ref = naming(client, diary, hint)
+            while former.is_running:
+                await tell(ref.add, len(sent))
+                sent.append(len(sent))
+                await asyncio.sleep(0.002)
+
+        handled.clear()
+        await asyncio.gather(cluster.leave(former), client.run(write))
+        await asyncio.sleep(1)
+        assert sorted(handled) == sent != []
+
+
+@pytest.mark.parametrize("fault", ["kill", "leave"])
+@testing.simulated(tls=True)
+async def test_a_clients_ref_follows_an_actor_whose_node_is_gone(fault: str) -> None:
+    async with testing.cluster(4) as cluster:
+        diary: Any = await cluster.node(0).spawn(props(Diary), name="diary", restart=PERMANENT)
+        await getattr(cluster, fault)(cluster.owner(diary))
+        await cluster.settled()
+        for gateway in [*cluster.running, await cluster.add()]:
+            client = await cluster.client(gateway)
+            assert await client.run(writer(diary)) == list(range(COUNT))
+
+
+@pytest.mark.parametrize("ending", ["lost", "stopped"])
+@testing.simulated(tls=True)
+async def test_a_client_learns_that_an_actor_has_not_outlived_its_node(ending: str) -> None:
+    async with testing.cluster(4) as cluster:
+        diary: Any = await cluster.node(0).spawn(props(Diary), name="diary", restart=TEMPORARY)
+        home = cluster.owner(diary)
+        gateway = next(node for node in cluster.nodes if node is not home)
+        if ending == "stopped":
+            await gateway.stop(diary)
+        await cluster.kill(home)
+        await cluster.settled()
+
+        async def call(client: Client) -> None:
+            ref = naming(client, diary, diary._node)
+            for number in range(COUNT):  # more than the credit, which each refusal must return
+                await tell(ref.add, number)
+            with pytest.raises((Unreachable, ActorStopped), match="spawn it again") as caught:
+                await ref.take()
+            assert caught.value.certainty is NOT_SENT
+
+        client = await cluster.client(gateway)
+        await client.run(call)
+        assert {letter.method for letter in client.dead_letters} == {"add"}
+        assert gateway.stats()["calls_pending"] == 0
