@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 import re
 import time
+import timeit
 from asyncio import sleep
 from dataclasses import dataclass
 
@@ -107,7 +108,5 @@ class Worker(Actor, name="chaos.Worker", idle_after=None):
 def runaway(seconds: float) -> None:
     """Match a regular expression that backtracks for about the given duration, in one C call."""
     pattern, piece = re.compile(r"(?:a+)+b"), "a" * 16 + "c"
-    began = time.perf_counter()
-    pattern.findall(piece * 4)
-    each = (time.perf_counter() - began) / 4
+    each = min(timeit.repeat(lambda: pattern.findall(piece), number=1, repeat=20))  # a disturbed try would shorten it
     pattern.findall(piece * max(1, round(seconds / each)))
