@@ -2,7 +2,7 @@
 
 The call uses the node's own routes and credit, and its replies go back to the client still sealed. A tell is relayed
 as a call too, so that the gateway can count all of a client's pending work. Its reply is discarded, and its failure
-becomes a dead letter at the client.
+becomes a dead letter at the client, or on this node if the client's connection has ended.
 """
 
 from __future__ import annotations
@@ -87,8 +87,10 @@ class RelayedCall(Call):
         if self._finish():
             if self.asked:
                 client.refuse(self.asked, error)
-            else:
+            elif client.connection is not None:
                 client.send_frame([wire.LOST, message.class_name, message.name, self.route.key, str(error[1])])
+            elif client.gateway.router.stopped is None or self.is_waiting:  # else the actor's node still handles it
+                client.gateway.host.dead.add(self.route.name, message.name, str(error[1]))
 
     def _finish(self) -> bool:
         """Mark the call as finished. Return False if it already was."""

@@ -15,6 +15,7 @@ letter and does not fail the actor. Otherwise a client could crash any activatio
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, cast
 
@@ -171,7 +172,7 @@ def check_exposed(message: Message, key: Any) -> None:
 class SealedReplies(ClientSink):
     """The sink of a call that a gateway makes for a client."""
 
-    __slots__ = ("is_told", "message", "packed", "peer", "request")
+    __slots__ = ("is_told", "message", "on_failure", "packed", "peer", "request")
 
     seals: Seals
 
@@ -195,6 +196,7 @@ class SealedReplies(ClientSink):
         if caller.signed_by == HTTP_SIGNER and caller.key:
             self.caller, self.request = replace(caller, key=b""), caller.key
         self.is_told = is_told
+        self.on_failure: Callable[[BaseException], None] | None = None
         self.seals = seals  # pyright: ignore[reportIncompatibleVariableOverride]
         self.arguments: bytes | None = None
         """A digest of the sealed arguments, if the call has an idempotency key.
@@ -221,6 +223,8 @@ class SealedReplies(ClientSink):
 
     def fail(self, number: int, error: BaseException) -> None:
         """Send an error reply."""
+        if self.on_failure is not None:
+            self.on_failure(error)
         self.inner.refuse(number, self.seals.failure(error, self.message, self.caller, is_told=self.is_told))
 
     def item(self, number: int, value: Any) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import math
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
@@ -164,12 +165,19 @@ class Incoming:
         sink = SealedReplies(self._sink(link, origin, number), message, packed, is_told, self.seals)
         if once is not None:
             sink.arguments = hashlib.sha256(sealed).digest()
+        if is_told and sink.peer != self.node_id:
+            sink.on_failure = partial(self._tell_failed, sink.peer, message, key)
         deadline = math.inf if ttl is None else monotonic() + ttl * 0.001
         if message.streams and ttl is not None:
             deadline = StreamDeadline(ttl * 0.001)
         chain = () if link is None else link.weigh(())
         envelope: Envelope = (message, sealed, None, sink, number, deadline, chain, trace)
         self._place(link, kind, key, envelope, version, hops, once)
+
+    def _tell_failed(self, gateway: str, message: Message, key: Any, error: BaseException) -> None:
+        """Record a client's failed tell as a dead letter here, if its gateway has gone and cannot report it."""
+        if gateway not in self._kinds.members:
+            self.host.dead.add(display(message.class_name, key), message.name, str(error))
 
     def _unseal(self, envelope: Envelope, key: Any) -> Envelope:
         """Check a client's call, and return it with its arguments decoded.

@@ -82,3 +82,22 @@ async def test_a_gateway_does_not_repeat_a_tell_to_a_read_only_handler() -> None
         await c.reset(c.node(0), c.node(1))
         await c.until(lambda: not c.node(0).stats()["client_calls_pending"], 10, "its end")
         assert STARTED == ["read"]
+
+
+@pytest.mark.parametrize("goes", ["client", "gateway"])
+@simulated(tls=True)
+async def test_a_tell_that_expires_after_its_way_back_has_gone_is_one_dead_letter(goes: str) -> None:
+    async with cluster(3) as c:
+        gateway, owner = c.node(0), c.node(1)
+        client, key = await c.client(gateway), key_on(c, Reader, owner)
+
+        async def send(client: Client) -> None:
+            await tell(client.ref(Reader, key).block)
+            await tell(using(client.ref(Reader, key), timeout=2).block)
+
+        await client.run(send)
+        await asyncio.sleep(0.1)
+        await (client.close() if goes == "client" else c.leave(gateway))
+        await asyncio.sleep(4)
+        letters = [(party, letter.method) for party in (client, *c.running) for letter in party.dead_letters]
+        assert letters == [(gateway if goes == "client" else owner, "block")]
