@@ -176,6 +176,7 @@ class Substitutes:
             real_clock.unix_time: wall,
             time.monotonic: monotonic,
             time.perf_counter: monotonic,
+            time.thread_time: lambda: 0.0,  # computing takes no virtual time, so the real processor must not show
             time.time: wall,
             time.time_ns: lambda: int(wall() * 1e9),
             time.monotonic_ns: lambda: int(monotonic() * 1e9),
