@@ -89,7 +89,7 @@ class RelayedCall(Call):
                 client.refuse(self.asked, error)
             elif client.connection is not None:
                 client.send_frame([wire.LOST, message.class_name, message.name, self.route.key, str(error[1])])
-            elif client.gateway.router.stopped is None or self.is_waiting:  # else the actor's node still handles it
+            elif client.gateway.router.stopped is None or self.may_be_unsent:  # else the actor's node handles it
                 client.gateway.host.dead.add(self.route.name, message.name, str(error[1]))
 
     def _finish(self) -> bool:

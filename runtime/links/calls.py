@@ -115,6 +115,12 @@ class Call(asyncio.Future[Any]):
         return type(self.parcel) is Parcel and not self.parcel.is_sent
 
     @property
+    def may_be_unsent(self) -> bool:
+        """Whether the message is still queued, or is a large one whose transfer may not have ended."""
+        parcel = self.parcel
+        return type(parcel) is Parcel and (not parcel.is_sent or (parcel.is_large and self.route.held > 0))
+
+    @property
     def is_answered(self) -> bool:
         """Whether the call completed with a value or an exception from the handler."""
         return self.done() and not self.cancelled() and not isinstance(self.exception(), CallError)

@@ -171,10 +171,14 @@ class Link(Outbound):
         self.incoming.host.close_streams(self)
 
     def _report_unconfirmed(self, why: str) -> None:
-        """Record the tells that a closed connection may have lost as dead letters. A peer that says BYE reads on."""
+        """Record the tells that a closed connection may have lost as dead letters.
+
+        When either node leaves, the peer reads on, so only tells that were not written in full are lost.
+        """
         receipts, self.receipts = self.receipts, None
-        frames = [*(receipts.close() if receipts else ()), *filter(may_be_tell, self._out)]
-        if not frames or self.has_sent_bye or self.router.host.ended is not None:
+        is_read = self.has_sent_bye or self.router.host.ended is not None
+        frames = [*(receipts.close(is_read=is_read) if receipts else ()), *filter(may_be_tell, self._out)]
+        if not frames:
             return
         reason = f"it may have been lost: the connection to node {self.peer} ended before it was confirmed ({why})"
         defined = dict(self._defined)

@@ -61,8 +61,9 @@ class Receipts:
         if self._asked:
             self._asked.popleft()
 
-    def close(self) -> Iterator[bytes]:
-        """Stop asking, and return the unconfirmed frames."""
+    def close(self, *, is_read: bool) -> Iterator[bytes]:
+        """Stop asking, and return the unconfirmed frames. If all that was written `is_read`, only the unfinished."""
         if self._timer is not None:
             self._timer.cancel()
-        return (frame for frames in (*self._asked, self._written, self.sending.values()) for frame in frames)
+        written = () if is_read else (*self._asked, self._written)
+        return (frame for frames in (*written, self.sending.values()) for frame in frames)

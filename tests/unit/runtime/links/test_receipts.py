@@ -73,3 +73,23 @@ async def test_a_read_that_was_sent_once_never_fails_as_not_sent() -> None:
         assert caught.value.certainty is MAYBE_EXECUTED
         await c.heal()
         await c.settled()
+
+
+@pytest.mark.parametrize("is_client", [False, True])
+@simulated(tls=True)
+async def test_a_large_tell_that_its_leaving_node_cannot_finish_is_a_dead_letter(is_client: bool) -> None:
+    async with cluster(3) as c:
+        key, letters = far_key(c), c.node(0).dead_letters
+        caller: Any = await c.client(0) if is_client else c.node(0)
+        await caller.ref(Far, key).note()
+        await c.degrade(0, 1, Quality(delay=0.1, jitter=0))
+
+        async def send(sender: Any) -> None:
+            await tell(sender.ref(Far, key).note, bytes(15 << 20))
+
+        ran.clear()
+        await caller.run(send)
+        await c.until(lambda: c.node(0).stats()["client_calls"] == 2 * is_client, 10, "the node has the tell")
+        await c.leave(0)
+        await asyncio.sleep(10)
+        assert (ran, [letter.method for letter in letters]) == ([], ["note"])
