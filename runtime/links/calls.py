@@ -93,6 +93,11 @@ class Forwarded(Parcel):
     kind: Kind
     key: Any
 
+    @property
+    def is_relayed_tell(self) -> bool:
+        """Whether it is a client's tell, for whose end a gateway waits without a deadline."""
+        return False
+
 
 class Call(asyncio.Future[Any]):
     """The future that the caller of an ask awaits. Also tracks an open stream."""

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Any, Protocol
 if TYPE_CHECKING:
     import asyncio
 
+    from ringcast.errors import Certainty
+
     from ...actors.messages import Message
     from ...discovery.lease_gate import Gate
     from ..activation.background import Background
@@ -112,6 +114,6 @@ class Incoming(Protocol):
         """Reroute a message that was waiting to be forwarded to a node that is no longer a member."""
         ...
 
-    def undeliverable(self, parcel: Parcel, reason: str) -> None:
+    def undeliverable(self, parcel: Parcel, reason: str, certainty: Certainty = ...) -> None:
         """Fail a message that cannot be forwarded."""
         ...

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, cast
 import msgpack
 
 from ringcast.clock import monotonic
-from ringcast.errors import NOT_SENT, CallError, CodecError
+from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallError, CodecError
 from ringcast.logger import get_logger
 
 from ...actors.messages import Message
@@ -185,7 +185,9 @@ class Link(Outbound):
 
         def report() -> Job:
             for frame in frames:
-                if (told := _told(outline(frame), defined, self.codec)) is not None:
+                if isinstance(frame, Forwarded):
+                    self.incoming.undeliverable(frame, reason, MAYBE_EXECUTED)
+                elif (told := _told(outline(frame), defined, self.codec)) is not None:
                     self.router.host.dead.add(*told, reason)
                 yield TASK
 
@@ -217,6 +219,8 @@ class Link(Outbound):
                 self.send_bulk(parcel, None, then=partial(self._send_forwarded, actor, waiting))
                 return
             self.send(parcel.message, parcel.frame)
+            if parcel.is_relayed_tell and self.receipts is not None:
+                self.receipts.add(parcel)
         if self._forwarding.get(actor) is waiting:
             del self._forwarding[actor]
 

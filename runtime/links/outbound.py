@@ -24,7 +24,7 @@ from ..flow.in_flight import Account
 from ..transport import frames as wire
 from ..transport.frames import REPLY, REQUEST  # a module global is faster to look up, and each call needs them
 from ..transport.turn_effects import Answer, Effect, Request, Told, effect_in
-from .calls import PLAIN, Parcel, cannot_travel, size_of, unencodable
+from .calls import PLAIN, Forwarded, Parcel, cannot_travel, size_of, unencodable
 from .receipts import Receipts, may_be_tell
 
 if TYPE_CHECKING:
@@ -358,7 +358,8 @@ class Outbound:
         effect: Effect | None = None
         if parcel.is_nested:
             effect = Request(parcel.number) if parcel.number else Told(parcel.message.number)
-        self._send_parts(parcel.frame, parcel.buffers or [], route, then, may_be_held, effect=effect)
+        tell = parcel if isinstance(parcel, Forwarded) and parcel.is_relayed_tell else None
+        self._send_parts(parcel.frame, parcel.buffers or [], route, then, may_be_held, effect=effect, relayed=tell)
 
     def _send_parts(
         self,
@@ -368,6 +369,7 @@ class Outbound:
         then: Callable[[], None] | None = None,
         may_be_held: bool = False,
         effect: Effect | None = None,
+        relayed: Forwarded | None = None,
     ) -> None:
         connection = self.connection
         if connection is None:
@@ -376,13 +378,13 @@ class Outbound:
         number = connection.next_bulk()
         self.flush()  # earlier frames, such as the message's definition, must arrive first
 
-        receipts = self.receipts if may_be_tell(frame) else None
+        receipts = self.receipts if relayed or may_be_tell(frame) else None
         if receipts is not None:
-            receipts.sending[number] = frame
+            receipts.sending[number] = relayed or frame
 
         def sent() -> None:
             if receipts is not None:
-                receipts.written([receipts.sending.pop(number)])
+                receipts.add(receipts.sending.pop(number))
             if route is not None:
                 self.loop.call_soon(self.router.routes.bulk_sent, route, cast("Link", self))
             if then is not None:

@@ -10,8 +10,13 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import Context
+from typing import TypeAlias
 
 from ..transport.frames import CALL, TELL, TELL_X
+from .calls import Forwarded
+
+Tell: TypeAlias = bytes | Forwarded
+"""A tell's frame, or a client's tell that this node passes on."""
 
 DELAY = 0.02
 """Seconds from writing a tell to asking for its receipt. One receipt covers all tells of that time."""
@@ -33,11 +38,11 @@ class Receipts:
     def __init__(self, loop: asyncio.AbstractEventLoop, ask: Callable[[], None]) -> None:
         """Start with none. `ask` writes a request for a receipt, behind all that was written."""
         self._loop, self._ask = loop, ask
-        self._written: list[bytes] = []
-        self._asked: deque[list[bytes]] = deque()
+        self._written: list[Tell] = []
+        self._asked: deque[list[Tell]] = deque()
         """The tells that each outstanding receipt covers."""
         self._timer: asyncio.TimerHandle | None = None
-        self.sending: dict[int, bytes] = {}
+        self.sending: dict[int, Tell] = {}
         """Large tells that are still being sent in pieces, which a request would overtake, by transfer number."""
 
     def written(self, frames: Iterable[bytes]) -> None:
@@ -47,6 +52,11 @@ class Receipts:
                 self._written.append(frame)
         if self._written and self._timer is None:
             self._timer = self._loop.call_later(DELAY, self.request, context=Context())
+
+    def add(self, tell: Tell) -> None:
+        """Remember one tell that is being written."""
+        self._written.append(tell)
+        self.written(())
 
     def request(self) -> None:
         """Ask for a receipt now, if tells were written since the last request."""
@@ -61,9 +71,9 @@ class Receipts:
         if self._asked:
             self._asked.popleft()
 
-    def close(self, *, is_read: bool) -> Iterator[bytes]:
-        """Stop asking, and return the unconfirmed frames. If all that was written `is_read`, only the unfinished."""
+    def close(self, *, is_read: bool) -> Iterator[Tell]:
+        """Stop asking, and return the unconfirmed tells. If all that was written `is_read`, only the unfinished."""
         if self._timer is not None:
             self._timer.cancel()
         written = () if is_read else (*self._asked, self._written)
-        return (frame for frames in (*written, self.sending.values()) for frame in frames)
+        return (tell for tells in (*written, self.sending.values()) for tell in tells)

@@ -68,6 +68,11 @@ class ForwardedParcel(Forwarded):
             self.frame, self.buffers = self._link.pack([wire.GRANT, self.message.number, self.key, 0]), None
         return getattr(self, name)
 
+    @property
+    def is_relayed_tell(self) -> bool:
+        """See `Forwarded`."""
+        return isinstance(sink := self.envelope[3], SealedReplies) and sink.is_told
+
     def pack(self) -> bool:
         """Pack the frame for this peer. If that is impossible, fail the message and return False."""
         link = self._link

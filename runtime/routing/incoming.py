@@ -14,7 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
-from ringcast.errors import NOT_SENT, CallError, CodecError, NotAllowed, RingcastError, Unreachable
+from ringcast.errors import NOT_SENT, CallError, Certainty, CodecError, NotAllowed, RingcastError, Unreachable
 
 from ...actors.messages import Message
 from ...actors.ref import display, is_spawned
@@ -312,12 +312,12 @@ class Incoming:
         assert isinstance(parcel, ForwardedParcel), "a link's backlog holds only forwarded messages"
         self._place(None, parcel.kind, parcel.key, parcel.envelope, 0, parcel.hops, parcel.once)
 
-    def undeliverable(self, parcel: Parcel, reason: str) -> None:
+    def undeliverable(self, parcel: Parcel, reason: str, certainty: Certainty = NOT_SENT) -> None:
         """Fail a message that cannot be forwarded."""
         assert isinstance(parcel, ForwardedParcel), "a link's backlog holds only forwarded messages"
         message, *_ = parcel.envelope
         name = display(parcel.kind.name, parcel.key)
-        parcel.fail(Unreachable(f"{name}: {reason}", certainty=NOT_SENT, actor=name, method=message.name))
+        parcel.fail(Unreachable(f"{name}: {reason}", certainty=certainty, actor=name, method=message.name))
 
     # ---- cancels -------------------------------------------------------------------------------------
 

@@ -1,6 +1,7 @@
 """What a gateway does for a client keeps the promises of order and certainty. In virtual time."""
 
 import asyncio
+from typing import Any
 
 import pytest
 
@@ -99,5 +100,6 @@ async def test_a_tell_that_expires_after_its_way_back_has_gone_is_one_dead_lette
         await asyncio.sleep(0.1)
         await (client.close() if goes == "client" else c.leave(gateway))
         await asyncio.sleep(4)
-        letters = [(party, letter.method) for party in (client, *c.running) for letter in party.dead_letters]
+        parties: list[Any] = [client, *c.running]
+        letters = [(party, letter.method) for party in parties for letter in party.dead_letters]
         assert letters == [(gateway if goes == "client" else owner, "block")]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -199,3 +200,27 @@ async def test_a_client_learns_that_an_actor_has_not_outlived_its_node(ending: s
         await client.run(call)
         assert {letter.method for letter in client.dead_letters} == {"add"}
         assert gateway.stats()["calls_pending"] == 0
+
+
+@pytest.mark.parametrize("size", [0, 2_000_000])
+@testing.simulated(tls=True)
+async def test_a_clients_tell_that_is_lost_while_it_is_passed_on_is_a_dead_letter(size: int) -> None:
+    async with testing.cluster(3) as cluster:
+        diary: Any = await cluster.node(0).spawn(props(Diary), name="diary", restart=PERMANENT)
+        home = cluster.owner(diary)
+        former = next(node for node in cluster.nodes if node is not home)
+        gateway, hint = await cluster.add(), former.id
+        client = await cluster.client(gateway)
+        await former.run(lambda node: naming(node, diary, diary._node).take())  # connects
+        await cluster.degrade(former, home, testing.Quality(0.1, 0.0))
+        link = former.node._parts.peers.link(home.id)
+        handled.clear()
+
+        with mock.patch.object(link, "forward", wraps=link.forward) as forward:
+            await client.run(lambda client: tell(naming(client, diary, hint).add, 1, bytes(size)))
+            await cluster.until(lambda: forward.called, 2, "the tell is passed on")
+        await cluster.reset(former, home)
+        await asyncio.sleep(5)
+        [letter] = client.dead_letters
+        assert (handled, "may have been lost" in letter.reason) == ([], True)
+        assert gateway.stats()["client_calls_pending"] == 0
