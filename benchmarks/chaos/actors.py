@@ -9,10 +9,9 @@ stays on the node that started it.
 
 from __future__ import annotations
 
+import ctypes
 import os
-import re
 import time
-import timeit
 from asyncio import sleep
 from dataclasses import dataclass
 
@@ -98,15 +97,8 @@ class Worker(Actor, name="chaos.Worker", idle_after=None):
     async def hold(self, seconds: float) -> Turn:
         """Hold the GIL, so that no other thread runs."""
         began = time.monotonic()
-        runaway(seconds)
+        ctypes.PyDLL(None).usleep(round(seconds * 1e6))  # unlike `CDLL`, it keeps the GIL during the call
         return self._turn(began)
 
     def _turn(self, began: float) -> Turn:
         return Turn(os.getpid(), self.context.epoch, began, time.monotonic())
-
-
-def runaway(seconds: float) -> None:
-    """Match a regular expression that backtracks for about the given duration, in one C call."""
-    pattern, piece = re.compile(r"(?:a+)+b"), "a" * 16 + "c"
-    each = min(timeit.repeat(lambda: pattern.findall(piece), number=1, repeat=20))  # a disturbed try would shorten it
-    pattern.findall(piece * max(1, round(seconds / each)))
