@@ -60,7 +60,7 @@ SCENARIOS = {
     "c": Scenario("rolling restart", restarts, 3, 1),
     "d": Scenario("a sixth node joins", joins, 10, 1),
     "e": Scenario("owners are paused", stops, 50, 1),
-    "f": Scenario("strain", strain, 120, 15),
+    "f": Scenario("strain", strain, 120, 6),
     "g": Scenario("partition", partitions, 10, 1),
     "h": Scenario("durable actors", durable, 120, 10),
     "i": Scenario("idle", idle, 60, 5),

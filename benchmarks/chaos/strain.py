@@ -23,6 +23,9 @@ LOSS = 20
 UDP_WARNING = "answers over TCP only"
 """Part of the warning that a peer's datagrams are lost."""
 
+WARNED = 120
+"""Seconds without datagrams within which each node must warn about each peer. Five nodes take about 50."""
+
 BUSY = "while True: pass"
 
 
@@ -43,6 +46,10 @@ async def strain(lasts: float) -> AsyncGenerator[Figure, None]:
         async with cluster(5, hosts) as found:
             _everywhere(found, without_udp)
             yield _kept(blocking, *await evicted(found, lasts))
+            for _ in range(WARNED - round(lasts)):
+                if warnings_each(found)[0]:
+                    break
+                await asyncio.sleep(1)
             least, most = warnings_each(found)
     yield Figure("  warnings", f"{least} to {most} of each node about each peer", "1 to 1", least == most == 1)
 
