@@ -116,27 +116,34 @@ async def test_a_former_node_that_is_frozen_holds_up_no_call_for_long() -> None:
         assert await caller.run(call) < 1.5
 
 
+async def tell_during_a_leave(cluster: testing.Cluster, *, has_hosted: bool, is_client: bool) -> list[int]:
+    """Send tells through a ref that names a node while that node leaves, and return their numbers."""
+    diary: Any = await cluster.node(0).spawn(props(Diary), name="diary", restart=PERMANENT)
+    home = cluster.owner(diary)
+    node, other, *_ = (node for node in cluster.nodes if node is not home)
+    former = home if has_hosted else other
+    hint, sent = former.id, list[int]()
+    sender: Any = await cluster.client(node) if is_client else node
+    cluster.sim.network.quality = testing.Quality(0.02, 0.0)
+
+    async def write(caller: Any) -> None:
+        ref = naming(caller, diary, hint)
+        while former.is_running if is_client else any(member.id == hint for member in caller.members):
+            await tell(ref.add, len(sent))
+            sent.append(len(sent))
+            await asyncio.sleep(0.002)
+
+    handled.clear()
+    await asyncio.gather(cluster.leave(former), sender.run(write))
+    await asyncio.sleep(1)
+    return sent
+
+
 @pytest.mark.parametrize("has_hosted", [True, False])
 @testing.simulated
 async def test_a_former_node_passes_messages_on_until_it_has_left(has_hosted: bool) -> None:
     async with testing.cluster(4) as cluster:
-        diary: Any = await cluster.node(0).spawn(props(Diary), name="diary", restart=PERMANENT)
-        home = cluster.owner(diary)
-        caller, other, *_ = (node for node in cluster.nodes if node is not home)
-        former = home if has_hosted else other
-        hint, sent = former.id, list[int]()
-        cluster.sim.network.quality = testing.Quality(0.02, 0.0)
-
-        async def write(node: Node) -> None:
-            ref = naming(node, diary, hint)
-            while any(member.id == hint for member in node.members):
-                await tell(ref.add, len(sent))
-                sent.append(len(sent))
-                await asyncio.sleep(0.002)
-
-        handled.clear()
-        await asyncio.gather(cluster.leave(former), caller.run(write))
-        await asyncio.sleep(1)
+        sent = await tell_during_a_leave(cluster, has_hosted=has_hosted, is_client=False)
         assert sorted(handled) == sent != []
 
 
@@ -144,23 +151,7 @@ async def test_a_former_node_passes_messages_on_until_it_has_left(has_hosted: bo
 @testing.simulated(tls=True)
 async def test_a_former_node_passes_a_clients_messages_on_until_it_has_left(has_hosted: bool) -> None:
     async with testing.cluster(4) as cluster:
-        diary: Any = await cluster.node(0).spawn(props(Diary), name="diary", restart=PERMANENT)
-        home = cluster.owner(diary)
-        gateway, other, *_ = (node for node in cluster.nodes if node is not home)
-        former = home if has_hosted else other
-        hint, sent, client = former.id, list[int](), await cluster.client(gateway)
-        cluster.sim.network.quality = testing.Quality(0.02, 0.0)
-
-        async def write(client: Client) -> None:
-            ref = naming(client, diary, hint)
-            while former.is_running:
-                await tell(ref.add, len(sent))
-                sent.append(len(sent))
-                await asyncio.sleep(0.002)
-
-        handled.clear()
-        await asyncio.gather(cluster.leave(former), client.run(write))
-        await asyncio.sleep(1)
+        sent = await tell_during_a_leave(cluster, has_hosted=has_hosted, is_client=True)
         assert sorted(handled) == sent != []
 
 
