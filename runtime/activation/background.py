@@ -12,6 +12,7 @@ import contextvars
 from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any
 
+from ringcast.cancellation import wait_for_cancelled
 from ringcast.errors import NOT_SENT, NodeStopped
 from ringcast.logger import get_logger
 
@@ -112,14 +113,17 @@ class Background:
         self.ended = why
         self._view_changed.set()
 
-    async def stop_background(self) -> None:
-        """Cancel and await the background tasks and those of `_close_tasks`, except the running task."""
+    async def stop_background(self, patience: float = 0.0) -> None:
+        """Cancel and await the background tasks and those of `_close_tasks`, except the running task.
+
+        Those that still run after `patience` seconds are cancelled again.
+        """
         await asyncio.sleep(0)  # a new task must start before it is cancelled: it may own a socket to close
         others = self._close_tasks()
         tasks = [task for task in (*self._background, *others) if task is not asyncio.current_task()]
         for task in tasks:
             task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await wait_for_cancelled(tasks, patience)
 
     def _close_tasks(self) -> Iterable[asyncio.Task[Any]]:
         """Start no more tasks of other kinds, and return those that run."""

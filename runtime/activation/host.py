@@ -594,9 +594,9 @@ class Host(Background):
             **self.ownership.stats(),
         }
 
-    async def stop_background(self) -> None:
+    async def stop_background(self, patience: float = 0.0) -> None:
         """End the node's own tasks, and the runners."""
-        await super().stop_background()
+        await super().stop_background(patience)
         self.runners.handler_tasks.close()
 
     def _close_tasks(self) -> list[asyncio.Task[Any]]:

@@ -433,7 +433,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
         self._parts.gateway.stop()
         await self._parts.tasks.stop(why)
         await self._parts.peers.stop()
-        await self._host.stop_background()
+        await self._host.stop_background(self._config.drain_timeout)
         await self._parts.store.stop()
         await self._membership.stop()
         await self._providers.close(self._config.drain_timeout)

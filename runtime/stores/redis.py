@@ -35,6 +35,7 @@ from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 from redis.exceptions import BusyLoadingError, ReadOnlyError, RedisError, ResponseError
 
+from ringcast.cancellation import heeding_cancellation
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 from ringcast.logger import get_logger
@@ -380,6 +381,10 @@ class RedisStore:
         """
         if not self._is_open:
             raise StoreError(f"{self.name} is not open", certainty=NOT_SENT)
+        with heeding_cancellation():
+            return await self._round_trip(command)
+
+    async def _round_trip(self, command: Sequence[str | bytes]) -> Any:
         try:
             connection = await self._pool.get_connection()
         except (RedisError, OSError) as error:

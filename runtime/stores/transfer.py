@@ -23,6 +23,7 @@ from typing import Any, NamedTuple, Protocol, cast
 
 import msgpack
 
+from ringcast.cancellation import heeding_cancellation
 from ringcast.errors import NOT_SENT, StoreError
 
 __all__ = [
@@ -165,19 +166,22 @@ async def transfer(source: Source, target: Target, progress: Progress) -> tuple[
     """
     copied, found = Tally(), Tally()
     async with aclosing(source), aclosing(target):
-        await source.open()
-        await target.begin()
-        async with aclosing(source.read()) as batches:
-            async for batch in batches:
-                await target.write(batch)
-                copied.add(batch)
-                progress("copying", copied)
-                await asyncio.sleep(0)  # files never yield to the loop, which delivers Ctrl-C
-        async with aclosing(target.read()) as batches:
-            async for batch in batches:
-                found.add(batch)
-                progress("verifying", found)
-                await asyncio.sleep(0)
+        with heeding_cancellation() as check_cancelled:
+            await source.open()
+            await target.begin()
+            async with aclosing(source.read()) as batches:
+                async for batch in batches:
+                    await target.write(batch)
+                    copied.add(batch)
+                    progress("copying", copied)
+                    await asyncio.sleep(0)  # files never yield to the loop, which delivers Ctrl-C
+                    check_cancelled()
+            async with aclosing(target.read()) as batches:
+                async for batch in batches:
+                    found.add(batch)
+                    progress("verifying", found)
+                    await asyncio.sleep(0)
+                    check_cancelled()
         if (found.counts, found.digest) != (copied.counts, copied.digest):
             raise refusal(
                 target.name,

@@ -9,6 +9,8 @@ from typing import Any
 
 from starlette.types import Receive, Send
 
+from ringcast.cancellation import wait_for_cancelled
+
 from ...routing.streams import StreamReader
 from .problems import Problem
 
@@ -16,6 +18,8 @@ RECHECK = 1.0
 """Seconds between two checks that the reader is still authorized."""
 KEEP_ALIVE = 15.0
 """Seconds between the comments that keep proxies from closing a quiet stream."""
+CLEAN_UP = 5.0
+"""Seconds for an authorization check to end, once its stream has ended."""
 
 _HEADERS = [(b"content-type", b"text/event-stream"), (b"cache-control", b"no-store"), (b"x-accel-buffering", b"no")]
 
@@ -59,7 +63,7 @@ async def send_events(
         for task in tasks:
             task.cancel()
         await items.aclose()
-        outcomes = await asyncio.gather(*tasks, return_exceptions=True)
+        outcomes = await wait_for_cancelled(tasks, CLEAN_UP)
     if tasks[0] not in done:
         error = next((outcome for outcome in outcomes if isinstance(outcome, Exception)), None)
         last = b"end\ndata: null" if error is None else b"error\ndata: " + explain(error).body()

@@ -362,3 +362,23 @@ async def test_each_of_many_concurrent_claims_gets_its_own_answer(store: Store) 
     found = await asyncio.gather(*(store.claim(Claim(id, "one", 2, "node")) for id in [*ids, "new"]))
     assert found == [None, *(Claimed(3, 1, id.encode()) for id in ids[1:]), Claimed(1, 0, None)]
     assert sorted(one.ver for one in await asyncio.gather(*(claimed(store) for _ in range(3)))) == [1, 2, 3]
+
+
+@pytest.mark.parametrize("operation", ["claim", "write", "reply", "due"])
+async def test_a_cancellation_is_raised_at_whichever_step_it_arrives(store: Store, operation: str) -> None:
+    """A node that leaves cancels the tasks that poll its store, and waits for them."""
+    ver = (await claimed(store)).ver
+    operations: dict[str, Callable[[], Any]] = {
+        "claim": lambda: claimed(store, "b"),
+        "write": lambda: store.write(write(ver)),
+        "reply": lambda: store.reply("a", "key", 0.0),
+        "due": lambda: store.due(0.0, None, 1),
+    }
+    for steps in range(20):
+        await operations[operation]()  # replaces a connection that the last cancellation closed
+        task = asyncio.ensure_future(operations[operation]())
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        is_running = task.cancel()
+        await asyncio.wait([task])
+        assert task.cancelled() == is_running, f"the cancellation after {steps} steps was lost"

@@ -416,3 +416,28 @@ async def test_large_values_travel_a_few_at_a_time(kind: str, new: New) -> None:
         sizes += [len(batch.records) async for batch in source.read()]
     assert sum(sizes) == 6
     assert max(sizes) <= 2
+
+
+@pytest.mark.parametrize("step", ["copying", "verifying"])
+async def test_a_copy_ends_although_the_driver_loses_its_cancellation(new: New, step: str) -> None:
+    """Ctrl-C cancels the copy. On Python 3.11, the Redis driver misses that while it sends a command."""
+    source, loop = await filled(await new("redis")), asyncio.get_running_loop()
+    target = await new("redis")
+
+    async def is_cancelled_after(ticks: int) -> bool:
+        def count_down(left: int) -> None:
+            if left:
+                loop.call_soon(count_down, left - 1)
+            elif not task.cancelling():
+                task.cancel()
+
+        def progress(now: str, _: Tally) -> None:
+            if now == step:
+                count_down(ticks)
+
+        task = asyncio.create_task(transfer(end(source), end(target), progress))
+        await asyncio.wait([task])
+        return task.cancelled()
+
+    for ticks in range(1, 6):
+        assert await is_cancelled_after(ticks), f"the cancellation after {ticks} ticks was lost"

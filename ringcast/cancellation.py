@@ -1,0 +1,57 @@
+"""Copes with code that loses a cancellation.
+
+On Python 3.11, `asyncio.wait_for` returns normally if it is cancelled just as its work ends. The Redis driver sends
+every command through it, and so may an application's store, handler or callback. A loop around such code goes on, and
+whoever has cancelled it would wait forever.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Generator, Sequence
+from typing import TypeVar
+
+T = TypeVar("T")
+
+REPEAT = 1.0
+"""Seconds between further cancellations of a task that does not end."""
+
+
+@contextlib.contextmanager
+def heeding_cancellation() -> Generator[Callable[[], None]]:
+    """Raise `CancelledError` at the end of the block if the task was cancelled in it. The value checks earlier.
+
+    Do not use it around an application's code, which can leave its task marked as cancelled when it is not.
+    """
+    task = asyncio.current_task()
+    before = 0 if task is None else task.cancelling()
+
+    def check() -> None:
+        if task is not None and task.cancelling() > before:
+            raise asyncio.CancelledError
+
+    try:
+        yield check
+    except Exception:
+        check()
+        raise
+    check()
+
+
+async def wait_for_cancelled(tasks: Sequence[asyncio.Task[T]], patience: float) -> list[T | BaseException]:
+    """Return the outcomes of cancelled tasks. They get `patience` seconds to clean up, and are then cancelled again."""
+    loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
+
+    def cancel_again() -> None:
+        nonlocal timer
+        for task in tasks:
+            task.cancel()
+        timer = loop.call_later(REPEAT, cancel_again)
+
+    timer = loop.call_later(patience + REPEAT, cancel_again)
+    try:
+        return await asyncio.gather(*tasks, return_exceptions=True)
+    finally:
+        timer.cancel()
