@@ -372,6 +372,9 @@ class Session:
         for lane, parts in response.grants:
             taking = Taking(self, Grant(*parts))
             if taking.grant.key:
+                # The owner may have taken the key back since an earlier grant, whose result then no longer counts.
+                if (earlier := self.results.pop(taking.grant.key, None)) is not None:
+                    settle(earlier[1], None, None)
                 self.held[taking.grant.key] = taking
             takers = self._takers.get(lane, {})
             if (taker := next((taker for taker in takers if not taker.done()), None)) is None:

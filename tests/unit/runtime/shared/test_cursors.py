@@ -183,3 +183,32 @@ async def test_the_iteration_of_a_kept_topic_ends_when_the_node_leaves() -> None
         reading = asyncio.create_task(read(node))
         await subscribed.wait()
     assert await reading == []
+
+
+@simulated
+async def test_a_reader_goes_on_when_its_message_is_granted_again_while_it_finishes() -> None:
+    async def read_twice(node: Node, name: str, delay: float) -> None:
+        topic = node.topic(name, int, keep=60)
+        await topic.publish(1)
+        async with topic.subscribe(cursor="audit") as first:
+            assert await anext(first) == 1
+            await topic.cursor("audit").delete()  # the message is due again, though `first` still holds it
+
+            async def finish_later() -> int:
+                await asyncio.sleep(delay)
+                return await anext(first)
+
+            async with topic.subscribe(cursor="audit") as second:
+                finishing = asyncio.create_task(finish_later())
+                assert await anext(second) == 1
+                reading = asyncio.create_task(anext(second))
+                await asyncio.sleep(1)
+                reading.cancel()
+            await topic.publish(2)
+            async with asyncio.timeout(20):
+                assert await finishing == 2
+
+    async with cluster(2, hosts=[]) as c:
+        await c.degrade_store(delay=0.1)
+        for step in range(12):
+            await c.node(0).run(partial(read_twice, name=f"news {step}", delay=step * 0.02))
