@@ -27,6 +27,7 @@ import inspect
 import math
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine
 from contextlib import asynccontextmanager
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast, overload
 
 from .actors.durable import DurableActor
@@ -34,6 +35,7 @@ from .actors.keys import ActorKey
 from .actors.placement import Placement
 from .actors.props import ActorT, Props
 from .actors.ref import require_ref
+from .actors.reminders import in_seconds
 from .actors.signatures import signature
 from .actors.supervision import PERMANENT, Restart
 from .actors.supervisor import SupervisorT
@@ -45,6 +47,7 @@ from .runtime.simulation import Machine, Network, Observer, Process, ProcessGone
 from .runtime.simulation.checks.checkers import OneViewPerNumber
 from .runtime.simulation.checks.store import HEALTHY, Weather
 from .runtime.simulation.simulation import LIMIT, PORT
+from .runtime.simulation.skipping import Skip
 from .runtime.simulation.story_refs import ForwardedStream, ForwardingCaller
 from .security.variables import variable
 
@@ -78,6 +81,9 @@ SETTLED = 90.0
 
 CONNECT_GRACE = 1.0
 """Virtual seconds that `Cluster.settled` waits for connections between members, which a cut path may prevent."""
+
+SKIP_MAX = 36_525 * 86_400
+"""The longest `Cluster.skip` in seconds: a hundred years."""
 
 _running: list[Simulation] = []
 
@@ -396,6 +402,19 @@ class Cluster:
         if not math.isfinite(seconds):
             raise ValueError(f"step_date({seconds}): it takes a finite number of seconds")
         self.sim.step_date(seconds, dict.fromkeys(map(self._named, nodes)) or None)
+
+    async def skip(self, duration: float | timedelta) -> None:
+        """Move the date of all nodes and of the test on, and fire what falls due, in order, each at its own date.
+
+        Every tick of a repeating reminder fires, and so does every match of a `Cron` timer. Other timers, sleeps,
+        timeouts and ``idle_after`` go by `time.monotonic`, and see only the moments that the fired work takes.
+
+        Raises:
+            ValueError: If the duration is negative, or more than a hundred years.
+        """
+        if not 0 <= (seconds := in_seconds(duration)) <= SKIP_MAX:
+            raise ValueError(f"skip({duration!r}): it takes seconds or a timedelta, from 0 to a hundred years")
+        await Skip(self.sim).run(seconds)
 
     async def leave(self, node: ClusterNode | int) -> None:
         """Have a node leave, as SIGTERM does; return when its process has ended."""

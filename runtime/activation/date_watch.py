@@ -98,6 +98,11 @@ class DateWatch:
             for listener in list(self._listeners):
                 listener(fall if fall >= STEP_MIN else 0.0)
 
+    def announce(self) -> None:
+        """Call the listeners, because a test has moved `time.time`."""
+        self._has_news = True
+        self.check()
+
     def _read(self) -> None:
         now, date = boot_time(), unix_time()
         step = 0.0 if self._offset is None else date - now - self._offset

@@ -53,6 +53,11 @@ class Alarms:
         self._noted: deque[tuple[float, str, str]] = deque(maxlen=NOTED_MAX)
         host.dates.listen(self._on_step)
 
+    @property
+    def earliest(self) -> float:
+        """The Unix time of the first work, or infinity."""
+        return min(self._callbacks.earliest(), self._idle.earliest())
+
     def note_set(self, actor: str, reminder: str) -> None:
         """Remember that a reminder was given a fixed time, which may have been computed from a wrong date."""
         self._noted.append((self._host.dates.now(), actor, reminder))
@@ -70,7 +75,7 @@ class Alarms:
                 self._host.log.warning(what, actor=actor, reminder=reminder, by_seconds=round(fall))
         if self._armed_for != -math.inf:
             self._armed_for = math.inf
-            self._arm(min(self._callbacks.earliest(), self._idle.earliest()))
+            self._arm(self.earliest)
 
     def call_at(self, due: float, callback: Callable[[], None]) -> None:
         """Schedule a callback, or move it if it is scheduled."""
@@ -114,7 +119,7 @@ class Alarms:
                     self._activate(*actor)
         finally:
             self._timer, self._armed_for = None, math.inf
-            self._arm(min(self._callbacks.earliest(), self._idle.earliest()))
+            self._arm(self.earliest)
 
     def _activate(self, kind: Kind, key: Any) -> None:
         host = self._host

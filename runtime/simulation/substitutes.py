@@ -142,9 +142,12 @@ class Substitutes:
         def boot_time() -> float:
             return loop().boot_time()
 
-        def wall() -> float:
+        def unix_time() -> float:
             clock = process().machine.clock
             return clock.wall + (world.now + loop().lead) * clock.rate
+
+        def wall() -> float:
+            return unix_time() + world.skipped
 
         def sleep(seconds: float) -> None:
             loop().block(seconds)
@@ -178,7 +181,7 @@ class Substitutes:
         functions: dict[Any, Any] = {
             real_clock.monotonic: monotonic,
             real_clock.boot_time: boot_time,
-            real_clock.unix_time: wall,
+            real_clock.unix_time: unix_time,
             time.monotonic: monotonic,
             time.perf_counter: monotonic,
             time.thread_time: lambda: 0.0,  # computing takes no virtual time, so the real processor must not show

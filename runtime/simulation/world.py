@@ -45,6 +45,8 @@ class World:
 
     Attributes:
         now: Seconds since the simulation began.
+        skipped: Seconds that `Skip` has added to the date of all machines.
+        limit: The world time at which `run` gives up.
         seed: The source of all randomness.
         current: The loop whose callback is running.
         trace: The record of callbacks and packets.
@@ -55,7 +57,7 @@ class World:
 
     def __init__(self, seed: int | str, *, keeps_trace: bool = False) -> None:
         """Create a world at time 0."""
-        self.now = 0.0
+        self.now = self.skipped = self.limit = 0.0
         self.seed = seed
         self.current: VirtualLoop | None = None
         self.trace = Trace(keeps_trace)
@@ -129,7 +131,7 @@ class World:
         Raises:
             Stalled: If the deadline passes or nothing is left to run.
         """
-        self._is_stopped = False
+        self._is_stopped, self.limit = False, limit
         due, ready, draw, called = self._due, self._ready, self._draw, self.trace.called
         hooks = sys.get_asyncgen_hooks()
         try:
@@ -154,7 +156,7 @@ class World:
                         loop.rest()
                 elif due:
                     when = due[0][0]
-                    if when > limit:
+                    if when > self.limit:
                         raise Stalled(f"the simulation is still running after {limit} virtual seconds")
                     self.now = when
                 else:
