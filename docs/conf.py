@@ -9,9 +9,10 @@ import ringcast
 
 project = html_title = "ringcast"
 release = ringcast.__version__
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "sphinx_click"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "sphinx_click", "docs.diagrams"]
 
 default_role = "py:obj"
+myst_fence_as_directive = ["mermaid"]
 myst_heading_anchors = 3
 smartquotes = False  # they would turn --option into a dash
 add_module_names = False
