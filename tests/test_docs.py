@@ -12,7 +12,7 @@ import subprocess
 import sys
 import uuid
 from collections.abc import Generator, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -28,6 +28,7 @@ from ringcast.runtime.cli.commands import cli
 from ringcast.runtime.http.exposition import METRICS
 from ringcast.security.secret import Secret, new_key
 from tests import servers
+from tests.postgresql_pair import pgbouncer
 
 ROOT = Path(__file__).resolve().parent.parent
 DOCS = ROOT / "docs"
@@ -121,15 +122,37 @@ class Session:
         assert codes == [0] * len(codes), "a background command did not end well"
 
 
+@contextmanager
+def hosted_database(example: str, folder: Path) -> Generator[dict[str, str], None, None]:
+    """Run PostgreSQL behind a pooler that insists on TLS. Yield its variables, with the parameters of `example`."""
+    cert, key = folder / "host.pem", folder / "host.key"
+    request = shlex.split("req -x509 -newkey rsa:2048 -noenc -subj /CN=db -addext subjectAltName=IP:127.0.0.1")
+    openssl = servers.program("openssl")
+    subprocess.run([openssl, *request, "-out", cert, "-keyout", key], capture_output=True, check=True)
+    with servers.postgresql_server() as server, pgbouncer(server, "transaction", install=True) as pooler:
+        pooler.kill()
+        settings = Path(pooler.command[-1])
+        with settings.open("a") as lines:
+            lines.write("client_tls_sslmode = require\n")
+            for name, file in {"cert": cert, "key": key}.items():
+                readable = settings.with_name(file.name)  # the pooler may run as another user
+                readable.write_text(file.read_text())
+                lines.write(f"client_tls_{name}_file = {readable}\n")
+        pooler.start()
+        yield {"DATABASE_URL": f"{pooler.address}?{example.partition('?')[2]}", "PGSSLROOTCERT": str(cert)}
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("page", [str(page.relative_to(ROOT)) for page in PAGES[1:] if "```python" in page.read_text()])
 def test_programs_in_the_docs_print_the_output_shown(page: str, tmp_path: Path) -> None:
     """The README's program needs a shell: `integration/test_tutorial.py` runs it."""
     programs: dict[str, str] = {}
     commands: list[str] = []
-    with session(tmp_path) as reader:
+    with ExitStack() as hosts, session(tmp_path) as reader:
         for block in blocks(ROOT / page):
-            if block.language == "python":
+            if address := re.fullmatch(r"export DATABASE_URL='(.*)'\n", block.text):
+                reader.environment |= hosts.enter_context(hosted_database(address[1], tmp_path))
+            elif block.language == "python":
                 programs[reader.save(block)] = block.text
             elif block.language == "console":
                 for command, expected in steps(block):
