@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import weakref
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
@@ -15,6 +16,7 @@ from .keys import ActorKey
 from .locks import LockAccess
 from .placement import Placement
 from .props import ActorT, Props, unsubscripted
+from .provided import dependency_name
 from .queues import QueueAccess
 from .reminders import Cron, Schedule, in_seconds
 from .supervision import PERMANENT, Restart
@@ -24,6 +26,7 @@ from .topics import Topic, TopicAccess, WhenFull
 if TYPE_CHECKING:
     import structlog
     import typing_extensions
+    from typing_extensions import TypeForm
 
     from ..security.identity import Identity
 
@@ -91,6 +94,9 @@ class Activation(Protocol):
     def turn(self) -> AbstractAsyncContextManager[None, None]: ...  # noqa: D102
     def cancel(self, method: Callable[..., Any]) -> int: ...  # noqa: D102
     async def enter(self, manager: Any) -> Any: ...  # noqa: D102
+    def create_task(self, coroutine: Coroutine[Any, Any, Any], name: str | None) -> asyncio.Task[Any]: ...  # noqa: D102
+    async def keep_running(self, is_wanted: bool) -> None: ...  # noqa: D102
+    async def reopen(self, name: str, failed: object) -> object: ...  # noqa: D102
     async def save(self) -> None: ...  # noqa: D102
     async def delete_state(self) -> None: ...  # noqa: D102
     async def remind(self, name: str, when: Schedule, method: Callable[..., Any], args: tuple[Any, ...]) -> None: ...  # noqa: D102
@@ -282,6 +288,45 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, Generic[Me]):
         """
         return cast(A, await self._activation.enter(manager))
 
+    def create_task(self, coroutine: Coroutine[Any, Any, A], *, name: str | None = None) -> asyncio.Task[A]:
+        """Start a task whose exception fails this actor: ``self.context.create_task(self._pump())``.
+
+        The task holds no turn; see `turn`. It is cancelled when the activation ends, or if the turn that starts it is
+        rolled back. It does not keep the actor from going idle; see `keep_running`.
+
+        Args:
+            coroutine: The work.
+            name: Names the task in errors; by default the coroutine's function does.
+        """
+        return self._activation.create_task(coroutine, name)
+
+    @awaited
+    async def keep_running(self, is_wanted: bool = True, /) -> None:
+        """Keep this keyed actor active, until ``keep_running(False)`` or a `stop`.
+
+        It does not go idle, and starts again without a message after a failure, a move or the loss of its node. A
+        durable actor saves this with its turn, and also starts after a restart of all nodes; `delete_state` ends it.
+
+        Raises:
+            RuntimeError: If a durable actor calls this outside a turn or from a `read_only` handler.
+            TypeError: If the actor was spawned, which its supervisor keeps running.
+        """
+        await self._activation.keep_running(is_wanted)
+
+    async def reopen(self, key: TypeForm[A], failed: A | None = None, /) -> A:
+        """Have this node close a provider and open it again, and return the new value, which all its actors then get.
+
+        Calls at the same time share one attempt. If that raises, so do they, and the old value stays until the next.
+
+        Args:
+            key: The provider's type, as for `provided`.
+            failed: The value that has failed. If another actor has had it replaced already, nothing is opened.
+
+        Raises:
+            ConfigError: If the node has no such provider.
+        """
+        return cast(A, await self._activation.reopen(dependency_name(key) or repr(key), failed))
+
     def after(
         self, seconds: float | timedelta, method: Callable[P, object], *args: P.args, **kwargs: P.kwargs
     ) -> Timer:
@@ -305,7 +350,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, Generic[Me]):
 
     @property
     def message_id(self) -> str | None:
-        """The id of the current message if a durable actor sent it with `send`, otherwise None.
+        """The id of the current message if it is a reminder's tick or was sent with `send`, otherwise None.
 
         It is the same each time that the message is delivered, so it serves as an idempotency key for other services.
         """
@@ -372,7 +417,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, Generic[Me]):
         Args:
             name: Identifies the reminder, and replaces any other of that name. An unchanged repeating reminder keeps
                 its schedule, so it is safe to set it in `on_start`.
-            when: `At` for a single time, `Every` for a period, or `Cron` for times of day.
+            when: `After` or `At` for a single time, `Every` for a period, or `Cron` for times of day.
             method: One of this actor's messages, such as ``self.renew``.
             args: Positional arguments for the message.
             kwargs: Not supported; must be empty.

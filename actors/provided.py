@@ -7,7 +7,7 @@ in a script that imports itself, and by a class that was sent by value.
 from __future__ import annotations
 
 import typing
-from collections.abc import Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import TYPE_CHECKING, Any, NewType, NoReturn, TypeVar, cast
 
 from ringcast.errors import ConfigError
@@ -39,6 +39,14 @@ def provided(key: TypeForm[T], /) -> T:
             f"function that makes the value goes to Node(provide={{AsyncEngine: …}})"
         )
     return cast(T, _Dependency(name))
+
+
+class Provided(dict[str, object]):
+    """The values of a node's open providers, by the names of their types."""
+
+    def __init__(self, reopen: Callable[[str, object], Awaitable[object]]) -> None:
+        """Start empty. `reopen` takes a name and the value that has failed; see `Context.reopen`."""
+        self.reopen = reopen
 
 
 class _Dependency:

@@ -70,18 +70,42 @@ class At:
         return self.when.timestamp() if isinstance(self.when, datetime) else float(self.when)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, init=False)
+class After:
+    """A reminder schedule that fires once, that long after the reminder is set.
+
+    Attributes:
+        seconds: The delay. The constructor also takes a `timedelta`.
+    """
+
+    seconds: float
+
+    def __init__(self, seconds: float | timedelta) -> None:
+        """Raise `TypeError` unless the delay is 0 or more."""
+        delay = in_seconds(seconds)
+        if isinstance(delay, bool) or not isinstance(delay, (int, float)) or not 0 <= delay < 1e11:
+            raise TypeError(f"After({seconds!r}): it takes seconds or a timedelta, of at least 0")
+        object.__setattr__(self, "seconds", delay)
+
+
+@dataclass(frozen=True, slots=True, init=False)
 class Every:
     """A reminder schedule that fires periodically, starting after one period.
 
     Attributes:
-        seconds: The period.
+        seconds: The period. The constructor also takes a `timedelta`.
         misfire: How to catch up on missed ticks: ``"once"`` fires one tick for all of them, ``"skip"`` fires none, and
             ``"all"`` fires each.
     """
 
     seconds: float
     misfire: Misfire = "once"
+
+    def __init__(self, seconds: float | timedelta, misfire: Misfire = "once") -> None:
+        """Raise `TypeError` for an invalid period or misfire policy."""
+        object.__setattr__(self, "seconds", in_seconds(seconds))
+        object.__setattr__(self, "misfire", misfire)
+        self.__post_init__()
 
     def __post_init__(self) -> None:
         """Validate the period and the misfire policy."""
@@ -126,7 +150,7 @@ class Cron:
         return next_match(self.pattern, str(self.tz), seconds)
 
 
-Schedule = At | Every | Cron
+Schedule = At | After | Every | Cron
 
 
 def next_match(pattern: str, zone: str, after: float) -> float:

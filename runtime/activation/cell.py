@@ -43,7 +43,7 @@ from .outcomes import cancelled_by_actor, classify_error, timed_out, where
 from .ownership import NOT_ADMITTED
 from .runner import DONE, Runner, raising, resumed
 from .side_turns import SideTurn, SideTurns
-from .streams import stream_turn
+from .streams import end_quiet_feeds, stream_turn
 
 if TYPE_CHECKING:
     from .explicit_turn import ExplicitTurn
@@ -256,7 +256,8 @@ class Cell(Mailbox):
         step = life.drained(
             is_held=self.side is not None and self._ends_after_side_turns(),
             has_blocks=bool(self.requests),
-            has_work=bool(self.queue) or (life.is_spawned and self.actor is None and self.is_registered),
+            has_work=bool(self.queue)
+            or (self.actor is None and (life.is_spawned or self.is_kept) and self.is_registered),
         )
         if step is Step.REST:
             self.queue, self.backlog, self.last_used = None, None, monotonic()
@@ -780,6 +781,8 @@ class Cell(Mailbox):
             self.wake()
             if self.task is None and not (self.side if self.life.is_graceful else self._has_readers()):
                 self.start()
+            elif self.side and self.life.is_graceful:
+                end_quiet_feeds(self)
 
     def fail(self, error: BaseException) -> None:
         """Fail the actor from outside its turns, for example because its children failed too often."""
@@ -820,6 +823,11 @@ class Cell(Mailbox):
     def is_registered(self) -> bool:
         """Whether the host still has this cell."""
         return self.kind.cells.get(self.key) is self
+
+    @property
+    def is_kept(self) -> bool:
+        """Whether the actor keeps running: it does not go idle, and starts without a message."""
+        return self.host.lifecycle.keeper.keeps(self)
 
     @property
     def is_idle(self) -> bool:

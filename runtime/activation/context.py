@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, cast
@@ -19,9 +20,11 @@ from .envelope import ClientSink, Envelope
 from .explicit_turn import ExplicitTurn
 from .idempotency import Remembered
 from .ownership import check_not_fenced
+from .supervised_tasks import create_supervised
 from .timers import CellTimer
 
 if TYPE_CHECKING:
+    from ...actors.provided import Provided
     from ...security.identity import Identity
     from .cell import Cell
     from .interfaces import Transaction
@@ -176,6 +179,39 @@ class ActivationContext:
         if cell.actor is None:
             raise RuntimeError(f"context.enter came too late: this activation of {cell.name} has ended")
         return await cell.held().enter(cast("Manager", manager))
+
+    def create_task(self, coroutine: Coroutine[Any, Any, Any], name: str | None) -> asyncio.Task[Any]:
+        """Start a task whose exception fails the actor. A rollback of the running turn cancels it."""
+        task = create_supervised(self._cell, coroutine, name)
+        if (transaction := open_transaction()) is not None and transaction is self._cell.transaction:
+            transaction.keep(lambda: None, task.cancel)
+        return task
+
+    async def keep_running(self, is_wanted: bool) -> None:
+        """Begin or cease to keep a keyed actor running."""
+        cell = self._cell
+        if not isinstance(is_wanted, bool):
+            raise TypeError(f"context.keep_running takes True or False, not {is_wanted!r:.100}")
+        if cell.spawn_state is not None:
+            raise TypeError(
+                f"context.keep_running is for keyed actors. {cell.name} was spawned, so it never goes idle, and its "
+                f"supervisor starts it again: remove the call"
+            )
+        check_not_fenced(cell)
+        if not cell.is_registered:
+            raise RuntimeError(f"context.keep_running came too late: this activation of {cell.name} has ended")
+        await self._keep_running(is_wanted)
+
+    async def _keep_running(self, is_wanted: bool) -> None:
+        cell, keeper = self._cell, self._cell.host.lifecycle.keeper
+        if is_wanted:
+            await keeper.keep(cell)
+        else:
+            keeper.end((cell.kind.name, cell.key))
+
+    async def reopen(self, name: str, failed: object) -> object:
+        """Have the node open a provider again, and return the new value."""
+        return await cast("Provided", self.provided).reopen(name, failed)
 
     async def save(self) -> None:
         """Raise `TypeError`: the actor is not durable."""

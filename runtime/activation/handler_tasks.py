@@ -52,6 +52,8 @@ class HandlerTasks:
         self._delay = SWEEP_DELAY
         self.reported: set[tuple[str, str]] = set()
         """The actor classes and coroutines for which a cancelled task was logged."""
+        self.adopted: weakref.WeakSet[Task] = weakref.WeakSet()
+        """The tasks of `Context.create_task`, which are meant to end with their actors."""
 
     def install(self, loop: asyncio.AbstractEventLoop) -> None:
         """Make sure that the loop's factory tracks tasks, also after the application has set its own."""
@@ -101,6 +103,12 @@ class HandlerTasks:
                         task.cancel()
 
 
+def adopt(cell: Cell, task: Task) -> None:
+    """Have a task end with the activation in `cell`, whatever code has started it."""
+    cell.host.runners.handler_tasks.adopted.add(task)
+    _track(cell, task)
+
+
 def cancel_tasks(cell: Cell) -> list[Task]:
     """Cancel the tasks that an ending activation has started, and return them."""
     host = cell.host
@@ -127,6 +135,8 @@ def _is_actors_own(cell: Cell, task: Task) -> bool:
     """Return whether a task runs code of the actor or of the runtime, or the actor keeps it in an attribute."""
     coroutine: Any = task.get_coro()
     frame = getattr(coroutine, "cr_frame", None)
+    if task in cell.host.runners.handler_tasks.adopted:
+        return True
     if frame is None or frame.f_globals.get("__name__", "").startswith(("asyncio.", "ringcast.")):
         return True
     owner = coroutine.__qualname__.partition(".<locals>")[0]

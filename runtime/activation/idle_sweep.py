@@ -72,4 +72,5 @@ class IdleSweep:
 
 def _is_idle_since(time: float, cell: Cell) -> bool:
     is_idle = cell.last_used < time and cell.is_idle and cell.spawn_state is None and not cell.life.is_ending
+    is_idle = is_idle and not cell.is_kept
     return is_idle and not (cell.kind.name.startswith(BUILT_IN) and getattr(cell.actor, "__holds_data__", False))

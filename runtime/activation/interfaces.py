@@ -77,6 +77,7 @@ class SpawnState(Protocol):
     """The data that a spawned actor keeps across its restarts."""
 
     subscriptions: tuple[str, ...]
+    has_failed_task: bool
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
     parent: ActorRef | None
@@ -106,11 +107,26 @@ class Children(Protocol):
         ...
 
 
+class Keeper(Protocol):
+    """Starts the keyed actors that keep running again; `supervision.keeper` documents the methods."""
+
+    def keeps(self, cell: Cell) -> bool: ...  # noqa: D102
+    async def keep(self, cell: Cell) -> None: ...  # noqa: D102
+    def end(self, actor: tuple[str, Any]) -> None: ...  # noqa: D102
+    def has_ended(self, cell: Cell) -> bool: ...  # noqa: D102
+    def leave_to_row(self, cell: Cell) -> None: ...  # noqa: D102
+
+
 class Lifecycle(Protocol):
     """Spawns, supervises and watches actors; the host reports the start and the end of activations to it."""
 
     patience: float
     """Seconds that `on_stop` may take."""
+
+    @property
+    def keeper(self) -> Keeper:
+        """Starts the keyed actors that keep running again."""
+        ...
 
     async def spawn(
         self, props: Props[Any], name: str | None, restart: Restart, on: Placement | None, parent: Cell | None

@@ -25,6 +25,9 @@ FENCED: Final = "lost"
 RESTARTABLE_REASONS: Final = frozenset({"ended", "failed", "restarting"})
 """Stop reasons after which the supervisor may restart a spawned actor."""
 
+STOPPED_REASONS: Final = frozenset({"stopped", "ended"})
+"""Stop reasons with which a keyed actor has ended, rather than moved or gone idle."""
+
 _GRACEFUL_REASONS: Final = frozenset({"idle", "moved", "leaving"})
 """Stop reasons that let running streams and background calls finish first."""
 
@@ -110,7 +113,7 @@ class Life:
 
         A final reason replaces one that allows a restart.
         """
-        if not self.is_spawned and self.is_graceful and reason in ("stopped", "ended"):
+        if not self.is_spawned and self.is_graceful and reason in STOPPED_REASONS:
             self.reason = reason  # a keyed actor that stops while it moves or goes idle has ended, for its watchers
         if self.is_going or (self.reason is not None and reason in RESTARTABLE_REASONS):
             return False
@@ -152,7 +155,7 @@ class Life:
         Args:
             is_held: Whether side turns run that the end must wait for.
             has_blocks: Whether `Context.turn` blocks wait. They are served even while the activation ends.
-            has_work: Whether messages wait, or a spawned actor waits for its start.
+            has_work: Whether messages wait, or an actor waits for a start that needs no message.
         """
         if self.reason is not None and not is_held:
             return Step.STOP

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from ...actors.actor import Actor
 from ...actors.turn import Turn, current_turn, running_turn, set_turn
+from .supervised_tasks import fail_by_task
 
 if TYPE_CHECKING:
     from .cell import Cell
@@ -147,7 +148,7 @@ class Lifespan:
         if cell.life.is_serving and not (self._is_closed or cell.host.is_leaving or cell.host.ended):
             cell.host.log.error("actor failed", actor=cell.name, exc_info=(error := self._cancelled()))
             is_busy = cell.current is not None or bool(cell.side)
-            cell.fail(error)
+            fail_by_task(cell, error)
             if is_busy:
                 cell.cancel_turns()
 

@@ -249,7 +249,7 @@ class Ownership:
 
     def _resume(self, cells: Iterable[Cell]) -> Job:
         for cell in cells:
-            is_woken = cell.actor is None and cell.kind.is_durable  # by a reminder, which queues nothing yet
+            is_woken = cell.actor is None and (cell.kind.is_durable or cell.is_kept)  # without a message
             if cell.task is None and (cell.queue or cell.spawn_state is not None or is_woken) and cell.is_registered:
                 cell.start()
             yield CHECK if cell.task is None else TASK

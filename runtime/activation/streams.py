@@ -11,11 +11,13 @@ import asyncio
 import math
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
+from contextvars import Context
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, CallTimeout
 
+from ...actors.messages import TIMEOUT_MAX
 from .envelope import Envelope
 
 if TYPE_CHECKING:
@@ -24,16 +26,20 @@ if TYPE_CHECKING:
 WINDOW = 32
 """Maximum number of items in flight to one reader."""
 
+QUIET = 2.0
+"""Seconds without an item after which feeds no longer hold an actor that is to move."""
+
 
 class Outflow:
     """The sender's flow control window for one stream."""
 
-    __slots__ = ("_room", "_waiter", "cell", "has_gap", "has_timed_out", "limit")
+    __slots__ = ("_room", "_waiter", "cell", "has_gap", "has_timed_out", "items", "limit")
 
     def __init__(self, cell: Cell, limit: float) -> None:
         """Start with a full window. `cell` is the streaming activation, and `limit` the seconds for each item."""
         self.cell = cell
         self.limit = limit
+        self.items = 0
         self.has_timed_out = False
         self.has_gap = False
         """Whether an item was dropped, so that the reader must get an error and no further items."""
@@ -59,7 +65,25 @@ class Outflow:
             finally:
                 self._waiter = None
         self._room -= 1
+        self.items += 1
         return True
+
+
+def end_quiet_feeds(cell: Cell, items: int | None = None) -> None:
+    """Let a retiring activation end once only quiet feeds hold it: it answers nobody, and they may never end.
+
+    A feed is a stream that may be quiet for ever. The streams of an actor that keeps running get no time at all.
+    """
+    calls = [envelope for envelope, *_ in cell.side_turns]
+    if not calls or not cell.is_registered or not cell.life.is_graceful:
+        return
+    flows = [cell.host.outflows.get(call.sink, {}).get(call.number) for call in calls if call.sink is not None]
+    sent = sum(flow.items for flow in flows if flow is not None)
+    are_feeds = all(call.message.streams and (call.message.options.timeout or 0) >= TIMEOUT_MAX for call in calls)
+    if cell.task is None and (cell.is_kept or (are_feeds and sent == items)):
+        cell.start()
+    else:
+        cell.host.loop.call_later(QUIET, end_quiet_feeds, cell, sent, context=Context())
 
 
 async def stream_turn(cell: Cell, envelope: Envelope, run: Callable[[Envelope], Awaitable[Any]]) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import math
 from collections.abc import Callable
 from contextvars import Context
 from functools import partial
@@ -91,6 +92,13 @@ class CellTimer(Timer):
         cell.timers.add(self)
         if isinstance(self._every, Cron):
             cell.host.dates.listen(self._on_step)
+        else:
+            self._due = cell.host.loop.time() + seconds
+
+    @property
+    def date(self) -> float:
+        """The Unix time of a cron timer's next tick; infinity for any other timer."""
+        return self._due if isinstance(self._every, Cron) else math.inf
 
     def _on_step(self, fall: float) -> None:
         """Look at a date that was put right now, because the present sleep may outlast a match."""
@@ -120,7 +128,8 @@ class CellTimer(Timer):
             if not is_due:
                 return
         else:
-            self._arm(every)
+            late = cell.host.loop.time() - self._due
+            self._arm(every - (late % every if late > 0 else late))  # from the due time, or delays would add up
         if self._sent is None or not cell.holds(self._sent):  # a tick never piles up behind its predecessor
             self._sent = cell.post(self._message, self._args, cause=self._cause)
 

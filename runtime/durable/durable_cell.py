@@ -8,12 +8,13 @@ A failed claim fails the waiting calls and is retried with the next call, so a s
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.clock import monotonic
-from ringcast.errors import NOT_SENT, Certainty, ConfigError, RingcastError, StoreError
+from ringcast.errors import NOT_SENT, Certainty, CodecError, ConfigError, RingcastError, StoreError
 
 from ...actors.actor import Actor
 from ...actors.durable import DurableActor
@@ -26,13 +27,14 @@ from ..activation.delivery import Delivery
 from ..activation.envelope import Envelope
 from ..activation.handler_tasks import GuardedCoroutine
 from ..activation.idempotency import Remembered
+from ..activation.life import STOPPED_REASONS
 from ..stores import Claimed
 from .durable_context import DurableContext
 from .kept_state import KeptState
 from .outbox import Outbox
 from .read_guard import ReadGuard
 from .recorded_turns import run_keyed, run_sent, run_tick
-from .reminders import Reminders
+from .reminders import KEEP_RUNNING, Reminders
 from .row_claim import RowClaim
 from .row_items import RowItems
 from .stored_collections import open_collection
@@ -125,8 +127,26 @@ class DurableCell(Cell):
         claimed, self._claimed = self._claimed, None
         assert claimed is not None, "an actor is made after its row was claimed"
         load(self, cast("DurableActor[Any]", actor), claimed)
+        if self.host.lifecycle.keeper.has_ended(self):
+            self._stay_stopped()
+        else:
+            self.host.lifecycle.keeper.leave_to_row(self)
+
+    def _stay_stopped(self) -> None:
+        """Keep a stop in force that the row has missed, or that a poll has crossed: `on_start` might undo it."""
+        is_unsaved = self.reminders.forget(KEEP_RUNNING)
+        due = self.reminders.due()
+        has_work = (due is not None and due <= self.host.dates.now()) or (self.items and self.items.has_work)
+        if not self.queue and (is_unsaved or not has_work):
+            self.is_dormant = True
+            self.retire("idle")
+        elif not is_unsaved:
+            self.host.lifecycle.keeper.leave_to_row(self)
 
     def _stays_dormant(self) -> bool:
+        if self.life.is_ending or self.is_kept:
+            self.is_dormant = self.life.is_ending
+            return self.is_dormant
         has_hook = self.kind.actor.cls.on_stop is not Actor.on_stop and not self.kind.name.startswith(BUILT_IN)
         is_plain = self.children is None and not self.kind.supervises
         self.is_dormant = has_hook and is_plain and not self.queue and self.items is not None and self.items.has_work
@@ -251,6 +271,11 @@ class DurableCell(Cell):
         return super().is_sound and not self.row.is_stale
 
     @property
+    def is_kept(self) -> bool:
+        """Whether the actor keeps running; see `Cell.is_kept`."""
+        return KEEP_RUNNING in self.reminders.known or super().is_kept
+
+    @property
     def is_idle(self) -> bool:
         """Whether the cell has no work; see `Cell.is_idle`. Unsent messages are work."""
         return super().is_idle and not (self.items is not None and self.items.has_work)
@@ -308,9 +333,24 @@ class DurableCell(Cell):
         if self.outbox is not None:
             self.outbox.withdraw_marks()
         try:
+            await self._save_end_of_keeping()
             await self.upkeep.finish()
         finally:
             self._leave_work()  # `on_stop` may have added some
+
+    async def _save_end_of_keeping(self) -> None:
+        """Have the row of a stopped actor no longer start it. If that fails, its next activation here does it."""
+
+        async def forget() -> None:
+            self.reminders.forget(KEEP_RUNNING)
+
+        if self.life.reason in STOPPED_REASONS:
+            is_due = KEEP_RUNNING in self.reminders.known
+        else:
+            is_due = self.is_dormant and self.host.lifecycle.keeper.has_ended(self)
+        if is_due and self.is_sound and self.life.fault is None:
+            with contextlib.suppress(StoreError, CodecError, TypeError):
+                await self.run_own_turn(forget)
 
     async def run_own_turn(self, work: Callable[[], Awaitable[None]]) -> None:
         """Run `work` as a transaction in the task that is ending the activation."""

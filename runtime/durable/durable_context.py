@@ -9,7 +9,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ...actors.reminders import At, Schedule
+from ...actors.turn import current_turn
 from ..activation.context import ActivationContext
+from .reminder_table import Reminder
+from .reminders import KEEP_RUNNING
+from .row_items import AT_ONCE
 
 if TYPE_CHECKING:
     from .durable_cell import DurableCell
@@ -27,6 +31,25 @@ class DurableContext(ActivationContext):
         """Bind to the activation in `cell`."""
         super().__init__(cell)
         self._durable = cell
+
+    @property
+    def message_id(self) -> str | None:
+        """The id of the sent message or the reminder's tick that the running turn handles."""
+        cell, turn = self._durable, current_turn.get()
+        if (tick := cell.reminders.running) and turn is not None and turn.cell is cell and turn.number == tick[0]:
+            return tick[1].tick_id(cell.row.name)
+        return super().message_id
+
+    async def _keep_running(self, is_wanted: bool) -> None:
+        cell = self._durable
+        transaction = cell.require_transaction("context.keep_running()")
+        if not is_wanted:
+            cell.reminders.forget(KEEP_RUNNING)
+        elif not cell.store.is_readable(cell.row.name):
+            raise TypeError(f"the key of {cell.name} is too long for keep_running: use a digest of it")
+        elif KEEP_RUNNING not in cell.reminders.known:
+            cell.reminders.keep(Reminder(KEEP_RUNNING, AT_ONCE, None, "once", KEEP_RUNNING, ()))
+            transaction.keep(partial(cell.host.lifecycle.keeper.leave_to_row, cell))
 
     async def save(self) -> None:
         """Save the state now."""
@@ -56,7 +79,10 @@ class DurableContext(ActivationContext):
         cell.require_transaction("context.remind()")
         cell.reminders.set(name, when, method, args)
         if isinstance(when, At) and 0 < when.seconds < _DELAY_MAX < time.time() and not isinstance(when.when, datetime):
-            what, advice = "At takes a Unix time, so this reminder fires at once", f"use At.after({when.when})"
+            what, advice = (
+                "At takes a Unix time, so this reminder fires at once",
+                f"use After({when.when}) or At.after({when.when})",
+            )
             cell.host.log.warning(what, actor=cell.name, reminder=name, advice=advice)
 
     async def forget(self, name: str) -> bool:

@@ -70,6 +70,7 @@ async def run_tick(cell: DurableCell, name: str, envelope: Envelope) -> None:
         reminder = reminders.due_by(name, envelope, now)
         if reminder is None:
             return
+        reminders.running = cell.turn, reminder
 
         async def run() -> Any:
             reminders.advance(reminder, now)

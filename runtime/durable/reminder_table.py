@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import hashlib
 import math
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, replace
 from typing import Any
 
-from ...actors.reminders import At, Cron, Schedule, is_far_ahead, next_match
+from ...actors.reminders import After, At, Cron, Schedule, is_far_ahead, next_match
 from .agenda import Agenda
 
 GRACE = 5.0
@@ -22,7 +23,8 @@ class Reminder:
         name: Names it within its actor.
         due: Unix seconds of the next tick.
         every: Seconds between ticks; None for one only. With `cron`, the interval that follows the next tick.
-        misfire: See `Every`.
+        misfire: See `Every`. A reminder that fires once needs none, and has ``once@`` and the row's version when it was
+            set, which tells its tick from that of an earlier reminder with the same name and time.
         method: The message that it tells.
         args: The message's arguments.
         cron: The pattern and time zone of a `Cron` schedule.
@@ -41,6 +43,8 @@ class Reminder:
         """Create a reminder from its schedule."""
         if isinstance(when, At):
             return cls(name, when.seconds, None, "once", method, args)
+        if isinstance(when, After):
+            return cls(name, now + when.seconds, None, "once", method, args)
         if isinstance(when, Cron):
             return cls(name, now, None, when.misfire, method, args, (when.pattern, str(when.tz)))._at_next_match(now)
         return cls(name, now + when.seconds, float(when.seconds), when.misfire, method, args)
@@ -56,6 +60,11 @@ class Reminder:
         """Return the stored form. Release 0.1 needs exactly six parts, but preserves any text as the misfire policy."""
         policy = "|".join((self.misfire, *(self.cron or ())))
         return [self.name, self.due, self.every, policy, self.method, list(self.args)]
+
+    def tick_id(self, row: str) -> str:
+        """Return the `Context.message_id` of the tick that is due."""
+        setting = self.misfire if self.every is None else ""
+        return hashlib.blake2b(ascii((row, self.name, float(self.due), setting)).encode(), digest_size=16).hexdigest()
 
     def is_like(self, other: Reminder) -> bool:
         """Return whether both reminders repeat, and are equal apart from their due times."""

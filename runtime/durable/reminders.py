@@ -41,6 +41,9 @@ if TYPE_CHECKING:
 SUBSCRIPTION = "ringcast:subscription"
 """The method of a reminder that records a subscription to a topic. It stays due, which keeps its actor active."""
 
+KEEP_RUNNING = "ringcast:keep-running"
+"""The name and the method of the reminder that records `Context.keep_running`. It stays due too, and has no tick."""
+
 LONG_PAUSE = 3600.0
 """The retry pause in seconds of a reminder whose handler no longer exists, which only new code can fix."""
 
@@ -65,6 +68,7 @@ class Reminders:
         known: The reminders, by name.
         pages: Where they are stored, if not in the row.
         ticks: The queued or running tick of each reminder, by name.
+        running: The turn and the reminder of the last tick that began.
         failures: The reminders whose last tick failed or could not be fired, by name.
     """
 
@@ -78,6 +82,7 @@ class Reminders:
         "failures",
         "known",
         "pages",
+        "running",
         "ticks",
     )
 
@@ -88,6 +93,7 @@ class Reminders:
         self.known = NO_REMINDERS
         self.pages: ReminderPages | None = None
         self.ticks: dict[str, Envelope] = {}
+        self.running: tuple[int, Reminder] | None = None
         self.failures: dict[str, Failure] = {}
         self._pauses: Agenda[str] = Agenda()
         """The Unix time before which each paused reminder is not retried."""
@@ -160,7 +166,9 @@ class Reminders:
         if not isinstance(name, str) or not 0 < len(name) <= 200:
             raise TypeError(f"remind takes a name of 1 to 200 characters, not {name!r:.250}")
         if not isinstance(when, Schedule):
-            raise TypeError(f"remind({name!r}, {when!r}): it takes At(when), Every(seconds) or Cron(pattern, tz)")
+            raise TypeError(
+                f"remind({name!r}, {when!r}): it takes After(seconds), At(when), Every(seconds) or Cron(pattern, tz)"
+            )
         message = own_message(cell.kind.actor, cell.actor, method)
         if message is None or message.options.read_only:
             raise TypeError(
@@ -176,7 +184,12 @@ class Reminders:
             args = cast("tuple[Any, ...]", codec.copy(args))
         except CodecError:
             raise codec.explain(args, "args") from None
-        self.keep(Reminder.at(name, when, self._cell.host.dates.now(), message.name, args))
+        reminder = Reminder.at(name, when, cell.host.dates.now(), message.name, args)
+        if reminder.every is None:
+            old = self.known.get(name)
+            is_same = old is not None and replace(reminder, misfire=old.misfire) == old
+            reminder = old if old and is_same else replace(reminder, misfire=f"once@{cell.row.version}")
+        self.keep(reminder)
         if cell.host.dates.has_stepped and isinstance(when, At) and not cell.kind.name.startswith(BUILT_IN):
             self._alarms.note_set(cell.name, name)
         if cell.host.tracer is not None:
@@ -273,6 +286,8 @@ class Reminders:
     def _queue_tick(self, reminder: Reminder, now: float) -> None:
         cell, name, method = self._cell, reminder.name, reminder.method
         message = cell.kind.actor.messages.get(method)
+        if method == KEEP_RUNNING:
+            return
         if method == SUBSCRIPTION:
             cell.host.shared.open("subscriptions", cell).resume(*reminder.args)
             self._pauses.put(name, now + LONG_PAUSE)

@@ -12,15 +12,19 @@ import inspect
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack
+from contextvars import Context
 from typing import Any, cast, get_origin
 
-from ringcast.errors import ConfigError
+from ringcast.errors import NOT_SENT, ConfigError, NodeStopped
 from ringcast.logger import get_logger
 
-from ...actors.provided import dependency_name
+from ...actors.provided import Provided, dependency_name
 from ...actors.signatures import signature
 
 Provider = Callable[[], object]
+
+REOPEN_PATIENCE = 5.0
+"""Seconds that a provider may take to close before it is opened again."""
 
 
 def checked_providers(provide: object) -> dict[str, Provider]:
@@ -65,12 +69,16 @@ class Providers:
 
     def __init__(self, providers: Mapping[str, Provider], node_id: str, on_lost: Callable[[], object]) -> None:
         """Open nothing yet. `on_lost` is called if an open provider is cancelled, as by its own failing task group."""
-        self.values: dict[str, object] = {}
+        self.values = Provided(self.reopen)
         self._providers = providers
         self._node_id = node_id
         self._on_lost = on_lost
-        self._held: list[tuple[str, asyncio.Task[None], asyncio.Event]] = []
-        """For each provider that was called: its name, its task, and the event that makes it close."""
+        self._held: dict[str, tuple[asyncio.Task[None], asyncio.Event]] = {}
+        """For each provider that was called: its task, and the event that makes it close."""
+        self._reopening: dict[str, asyncio.Task[None]] = {}
+        self._closed: set[str] = set()
+        """The providers that were closed to be opened again. Their old values stay until there are new ones."""
+        self._is_closing = False
 
     async def open(self) -> None:
         """Open the providers in order. Call `close` afterwards, also after an error.
@@ -78,36 +86,71 @@ class Providers:
         Raises:
             ConfigError: If a provider fails.
         """
-        for name, provider in self._providers.items():
-            opened: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            closing = asyncio.Event()
-            task = asyncio.create_task(self._hold(name, provider, opened, closing), name=f"provider of {name}")
-            self._held.append((name, task, closing))
+        for name in self._providers:
             try:
-                await opened
-            except asyncio.CancelledError:
-                task.cancel()
-                raise
+                await self._open(name)
             except Exception as error:
                 raise ConfigError(
                     f"node {self._node_id} cannot start, because the provider of {name} has failed: "
                     f"{type(error).__name__}: {error}"
                 ) from error
 
+    async def reopen(self, name: str, failed: object) -> object:
+        """See `Context.reopen`. The attempt goes on if its caller is cancelled."""
+        if name not in self._providers:
+            has = ", ".join(self._providers) or "nothing"
+            raise ConfigError(f"node {self._node_id} does not provide {name}; Node(provide=…) gives it {has}")
+        is_due = failed is None or failed is self.values.get(name) or name in self._closed
+        if is_due and name not in self._reopening and not self._is_closing:
+            task = self._reopening[name] = asyncio.create_task(self._reopen(name), context=Context())
+            task.add_done_callback(lambda _: self._reopening.pop(name).cancelled() or task.exception())
+        if (attempt := self._reopening.get(name)) is not None:
+            await asyncio.wait([attempt])
+            if not attempt.cancelled():
+                attempt.result()
+        if self._is_closing:
+            raise NodeStopped(f"{name} is not opened again, because node {self._node_id} stops", certainty=NOT_SENT)
+        return self.values[name]
+
     async def close(self, patience: float) -> None:
         """Close the providers in reverse order. One that takes more than `patience` seconds is cancelled."""
-        while self._held:
-            name, task, closing = self._held.pop()
-            closing.set()
-            await asyncio.wait([task], timeout=patience)
-            if not task.done():
-                self._log("a provider has not closed within drain_timeout, and is cancelled", name)
-                task.cancel()
+        self._is_closing = True
+        for attempt in self._reopening.values():
+            attempt.cancel()
+        for name in reversed(list(self._held)):
+            await self._close(name, patience, "drain_timeout")
+            self.values.pop(name, None)
 
-    async def _hold(self, name: str, provider: Provider, opened: asyncio.Future[None], closing: asyncio.Event) -> None:
+    async def _open(self, name: str) -> None:
+        opened: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        closing = asyncio.Event()
+        task = asyncio.create_task(self._hold(name, opened, closing), name=f"provider of {name}")
+        self._held[name] = task, closing
+        try:
+            await opened
+        except asyncio.CancelledError:
+            task.cancel()
+            raise
+
+    async def _close(self, name: str, patience: float, limit: str) -> None:
+        task, closing = self._held[name]
+        closing.set()
+        await asyncio.wait([task], timeout=patience)
+        if not task.done():
+            self._log(f"a provider has not closed within {limit}, and is cancelled", name)
+            task.cancel()
+
+    async def _reopen(self, name: str) -> None:
+        self._closed.add(name)
+        await self._close(name, REOPEN_PATIENCE, f"{REOPEN_PATIENCE:g} s")
+        await self._open(name)
+        self._closed.remove(name)
+        get_logger("ringcast").info("a provider was opened again", node=self._node_id, provides=name)
+
+    async def _hold(self, name: str, opened: asyncio.Future[None], closing: asyncio.Event) -> None:
         try:
             async with AsyncExitStack() as stack:
-                self.values[name] = await _opened(provider, stack)
+                self.values[name] = await _opened(self._providers[name], stack)
                 if not opened.done():
                     opened.set_result(None)
                 try:
@@ -121,7 +164,8 @@ class Providers:
             else:
                 opened.set_exception(error)
         finally:
-            self.values.pop(name, None)
+            if name not in self._closed and self._held[name][1] is closing:
+                self.values.pop(name, None)
             opened.cancel()
 
     def _log(self, what: str, name: str, **more: object) -> None:

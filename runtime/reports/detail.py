@@ -138,6 +138,8 @@ def _add_activation(found: ActorDetail, cell: Cell, node: Reports, turn_seconds:
     found["doing"], found["waits_for"] = activities(cell), awaited(cell)
     found["mailbox"], found["callers"] = rows.waiting(cell), _callers(cell)
     found["supervisor"], found["restarts"] = supervisor_of(cell), rows.restarts(cell)
+    if cell.is_kept:
+        found["keeps_running"] = True
     found["failure"] = rows.failure(cell)["why"] if cell.life.failures else None
     if cell.actor is not None:
         found["since"] = node.started_at(cell.epoch)

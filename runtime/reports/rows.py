@@ -100,6 +100,8 @@ def describe_cell(cell: Cell, lifecycle: Lifecycle) -> ActorRow:
     }
     if row["state"] == "failing" or keeps_failing(cell):
         row["failing"] = failure(cell)
+    if cell.is_kept:
+        row["keeps_running"] = True
     if reminders := failing_reminders(cell):
         row["failing_reminders"] = reminders
     return row

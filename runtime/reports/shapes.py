@@ -83,6 +83,7 @@ class ActorRow(_OfClass):
     failures: int
     failing: NotRequired[Failing]
     failing_reminders: NotRequired[list[FailingReminder]]
+    keeps_running: NotRequired[bool]
 
 
 class Siblings(TypedDict):
@@ -276,4 +277,5 @@ class ActorDetail(TypedDict):
     """The number of unanswered asks, by calling actor or node."""
     supervisor: str | None
     restarts: int
+    keeps_running: NotRequired[bool]
     failure: str | None

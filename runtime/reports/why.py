@@ -142,6 +142,8 @@ def _lines(path: list[ActorDetail]) -> Iterator[list[str]]:
     yield ["waiting", f"{queue}; unanswered: {calls}" if calls else queue]
     if found["supervisor"] is not None:
         yield ["supervisor", f"{found['supervisor']}, {counted(found['restarts'], 'restart')}"]
+    if found.get("keeps_running"):
+        yield ["keeps running", "it does not go idle, and starts again by itself"]
     if found["failure"] is not None:
         yield ["last failure", found["failure"]]
 

@@ -131,4 +131,4 @@ def _dates_in_memory(node: SimulatedNode) -> Iterator[float]:
     for cell in node._host.walk():
         if isinstance(cell, DurableCell):
             yield cell.reminders.known.unfired.earliest()
-        yield from (timer._due for timer in cell.timers or () if isinstance(timer, CellTimer))
+        yield from (timer.date for timer in cell.timers or () if isinstance(timer, CellTimer))

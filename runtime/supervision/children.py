@@ -81,6 +81,8 @@ class Child:
         since: The time of its last start, in monotonic seconds.
         intensity: The child's own restart window, used only by the root.
         is_failing: Whether the child exceeded the root's intensity and is retried at the maximum backoff.
+        has_failed_task: Whether a task caused one of its `failures`. Such a loop waits for a service, so its backoff
+            goes on growing instead, and an outage costs about its own length again.
         is_named: Whether the child has a name. An unnamed child ends with the supervisor's activation.
         rank: Increases along the start order.
         was_due: Whether the child went down or away while its stop was planned.
@@ -96,6 +98,7 @@ class Child:
     since: float = 0.0
     intensity: Intensity | None = None
     is_failing: bool = False
+    has_failed_task: bool = False
     is_named: bool = True
     rank: int = 0
     was_due: bool = False
@@ -306,9 +309,9 @@ class Children:
             self.stopping = None
         return self._advance()
 
-    def failed(self, child: Hashable, now: float) -> list[Directive]:
-        """Handle a child that is down because it failed or could not start."""
-        return self._down(child, now, has_failed=True)
+    def failed(self, child: Hashable, now: float, *, by_task: bool = False) -> list[Directive]:
+        """Handle a child that is down because it failed or could not start. Only the root needs `by_task`."""
+        return self._down(child, now, has_failed=True, by_task=by_task)
 
     def ended(self, child: Hashable, now: float) -> list[Directive]:
         """Handle a child that is down because it ended normally."""
@@ -438,16 +441,16 @@ class Children:
 
     # ---- deciding --------------------------------------------------------------------------------
 
-    def _down(self, key: Hashable, now: float, *, has_failed: bool) -> list[Directive]:
+    def _down(self, key: Hashable, now: float, *, has_failed: bool, by_task: bool = False) -> list[Directive]:
         child = self._children.get(key)
         if child is None or child.phase is Phase.DOWN:
             return []
         if self.is_listening:
             self._deferred[key] = has_failed
             return []
-        return self._decide(key, now, has_failed=has_failed)
+        return self._decide(key, now, has_failed=has_failed, by_task=by_task)
 
-    def _decide(self, key: Hashable, now: float, *, has_failed: bool) -> list[Directive]:
+    def _decide(self, key: Hashable, now: float, *, has_failed: bool, by_task: bool = False) -> list[Directive]:
         child = self._children[key]
         was_stable = child.phase is Phase.UP and now - child.since >= self._strategy.within
         child.phase = Phase.DOWN
@@ -461,8 +464,9 @@ class Children:
             return [End(key), *self._advance()]
         if was_stable or child.failed_in != self._activation:
             child.failures, child.failed_in = 0, self._activation
-            child.is_failing = False
+            child.is_failing = child.has_failed_task = False
         child.failures += 1
+        child.has_failed_task |= by_task
         window = self._intensity
         if self._is_root:
             window = child.intensity = child.intensity or Intensity(self._strategy.max_restarts, self._strategy.within)
@@ -472,7 +476,8 @@ class Children:
             return [Escalate(key, window.count)]
         child.is_failing = child.is_failing or is_too_much
         backoff = self._strategy.backoff
-        delay = backoff.limit if child.is_failing else backoff.delay(child.failures, self._rng)
+        is_at_limit = child.is_failing and not child.has_failed_task
+        delay = backoff.limit if is_at_limit else backoff.delay(child.failures, self._rng)
         if self._is_root or not isinstance(self._strategy, (OneForAll, RestForOne)):
             child.phase = Phase.STARTING
             return [Start(key, delay, key, window.count, child.is_failing), *self._advance()]

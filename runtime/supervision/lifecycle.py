@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..registry.locator import Locator
 from ..registry.registry import Registry
+from .keeper import Keeper
 from .lost_trees import LostTrees
 from .pin_exchange import PinExchange
 from .recent_stops import RecentStops
@@ -52,6 +53,7 @@ class Lifecycle:
         self.pins = PinExchange(host, router.routes, system, self.watchers)
         self.watched = WatchedSide(host, system, self)
         self.handover = WatchHandover(host, system, self)
+        self.keeper = Keeper(host, system, self)
 
         # These methods of `activation.interfaces.Lifecycle` are those of the spawner, the supervisors and the watchers.
         self.spawn = self.spawner.spawn
@@ -96,4 +98,5 @@ class Lifecycle:
         """Update the watches of and on an activation that was removed from this node."""
         if cell.spawn_state is None:
             self.watched.released(cell.kind.name, cell.key, reason)
+            self.keeper.removed(cell, reason)
         self.watchers.released(cell, reason)

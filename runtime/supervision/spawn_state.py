@@ -40,6 +40,7 @@ class SpawnState:
         why: The human-readable reason why the last activation ended.
         restarts: The number of restarts.
         is_failing: Whether the actor exceeded the root's intensity and is retried at the maximum backoff.
+        has_failed_task: Whether a task has failed the actor, and the root has not heard of it yet.
         since: The time of its last start, in monotonic seconds.
         row: The registry row; None for an unnamed, node-local actor.
         is_declaring: Whether the actor is a supervisor that is still creating its declared children.
@@ -61,6 +62,7 @@ class SpawnState:
     why: str = ""
     restarts: int = 0
     is_failing: bool = False
+    has_failed_task: bool = False
     since: float = 0.0
     row: Row | None = None
     is_declaring: bool = False

@@ -275,7 +275,7 @@ class SupervisorSide:
             case "up":
                 directives = children.up(child, now)
             case "failed":
-                directives = children.failed(child, now)
+                directives = children.failed(child, now, by_task=self._take_failed_task(child))
             case "ended":
                 directives = children.ended(child, now)
             case "halted":
@@ -546,6 +546,13 @@ class SupervisorSide:
         parent = None if cell.spawn_state is None else cell.spawn_state.parent
         above = None if parent is None else self._cell_of(parent)
         return above is not None and above.children is not None and cell.me in above.children
+
+    def _take_failed_task(self, child: ActorRef) -> bool:
+        """Return whether a task has caused the failure of a child on this node, once for each failure."""
+        if (spawn_state := spawn_state_of(self._cell_of(child))) is None:
+            return False
+        by_task, spawn_state.has_failed_task = spawn_state.has_failed_task, False
+        return by_task
 
     def is_failing(self, cell: Cell, now: float) -> bool:
         """Return whether an actor exceeded the root's intensity and has not stayed up long enough since."""

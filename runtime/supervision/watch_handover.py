@@ -9,6 +9,8 @@ The first backup acts at once. The second acts a little later, unless it learns 
 a watch that the owner already has, or that has already fired, has no effect; see `WatcherSide`. A keyed target may have
 stopped while its notice could only go to the lost node, so the backup then asks the target's node (`RecentStops`).
 
+`Keeper` stores its records here too.
+
 A limited node has no backups, because no member would accept its records. It may not watch either, so a backup takes
 over the watch itself if the new owner is limited.
 """
@@ -212,6 +214,7 @@ class WatchHandover:
         """Drop all records because this node's incarnation has ended. Other members hand over or replace them."""
         self._made.clear()
         self._kept.clear()
+        self._lifecycle.keeper.fenced()
 
     def view_changed(self, view: View) -> None:
         """Update the backups of this node's records, and hand over the watches of lost nodes."""

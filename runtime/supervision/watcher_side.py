@@ -41,6 +41,7 @@ from ..flow.slices import CHECK, TASK, Job, consume, run_to_end
 from ..registry.registry import HasEnded
 from ..routing.node_calls import AT_ONCE, Again, NodeCalls
 from ..transport import verbs
+from .keeper import KEPT
 from .recent_stops import Target
 from .spawn_state import require_spawn_state, spawn_state_of
 
@@ -383,7 +384,7 @@ class WatcherSide:
         if watcher not in self._by_watcher:
             return
         if reason == "leaving" and require_spawn_state(cell).outlives_its_node:
-            self._start_handing(self._follow_watcher(cell.me, watcher))
+            self.start_handing(self._follow_watcher(cell.me, watcher))
         else:
             self._host.run_in_slices(self._release(watcher, self._by_watcher.pop(watcher), reason))
 
@@ -530,9 +531,9 @@ class WatcherSide:
 
     def _hand_over(self, watch: Watch) -> None:
         watch.is_handed = True
-        self._start_handing(self._hand(watch))
+        self.start_handing(self._hand(watch))
 
-    def _start_handing(self, handover: Coroutine[Any, Any, None]) -> None:
+    def start_handing(self, handover: Coroutine[Any, Any, None]) -> None:
         """Run a handover in the background. This node waits for it before it leaves."""
         task = self._host.background(handover)
         self._handing.add(task)
@@ -587,6 +588,9 @@ class WatcherSide:
         if not self._registry.has_view:
             return False  # this node has been fenced, and its view is that of its former incarnation
         watcher_id, target_id = (watcher[0], watcher[1]), (target[0], target[1])
+        if target_id == KEPT:
+            await self._lifecycle.keeper.take_over(watcher_id, since)
+            return True
         if since <= self._notified.get((watcher_id, target_id), -1):
             return True
         if reason is None and host is not None and self._is_lost(target_id, hint, (host[0], host[1])):

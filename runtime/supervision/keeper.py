@@ -1,0 +1,140 @@
+"""Starts the keyed actors that keep running (`Context.keep_running`) again, without a message.
+
+After a failure the cell does that by itself. When a cell is removed, its node follows the actor: it activates it anew,
+or hands it to its owner. If that node is lost, a durable actor is found by its row, which a reminder keeps due. Any
+other has a record on two backups, which hand it over as they do a watch (`WatchHandover`).
+
+Such a record has a negative ``since``. Earlier releases store it and pass it on like any other, and as its last
+receiver take it for a watch that has ended. It encodes the view in which the actor asked to keep running, so that an
+owner which has seen the actor end in a later view ignores a handover that comes late or twice.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from ..activation.life import FENCED, STOPPED_REASONS
+from ..routing.node_calls import Again, NodeCalls
+from ..transport import verbs
+from .recent_stops import STOPS_MAX, Target
+
+if TYPE_CHECKING:
+    from ..activation.cell import Cell
+    from ..activation.host import Host
+    from .lifecycle import Lifecycle
+
+KEPT: Target = "ringcast:keep-running", 0
+"""Stands for the watched actor in a record. It names no class."""
+
+RETRY_DELAY = 0.5
+"""Seconds until an unanswered handover is repeated."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class _Duty:
+    """This node's duty to have an actor run. Each handover makes a new one, so two that cross cannot both end it."""
+
+    view: int
+
+    @property
+    def since(self) -> int:
+        return -1 - self.view
+
+
+class Keeper:
+    """The actors that one node must keep running, or hand over. A durable one counts only until it has its row."""
+
+    def __init__(self, host: Host, system: NodeCalls, lifecycle: Lifecycle) -> None:
+        """Start with none."""
+        self._host, self._system, self._lifecycle = host, system, lifecycle
+        self._duties: dict[Target, _Duty] = {}
+        self._ends: OrderedDict[Target, int] = OrderedDict()
+        """The view in which each actor was last stopped here or ceased to keep running, unless it has begun again."""
+
+    def keeps(self, cell: Cell) -> bool:
+        """Return whether this node has the duty to keep a cell's actor running."""
+        return bool(self._duties) and (cell.kind.name, cell.key) in self._duties
+
+    async def keep(self, cell: Cell) -> None:
+        """Keep an actor that is not durable running, and wait until the backups know."""
+        actor = cell.kind.name, cell.key
+        self._ends.pop(actor, None)
+        if actor not in self._duties:
+            self._duties[actor] = _Duty(self._host.view_number)
+        await self._back_up(actor)
+
+    def end(self, actor: Target) -> None:
+        """Note that a keyed actor was stopped, or no longer keeps running."""
+        self._drop(actor)
+        self._ends[actor] = self._host.view_number
+        self._ends.move_to_end(actor)
+        if len(self._ends) > STOPS_MAX:
+            self._ends.popitem(last=False)
+
+    def has_ended(self, cell: Cell) -> bool:
+        """Return whether a durable actor was stopped in this view, and has not run since."""
+        return self._ends.get((cell.kind.name, cell.key)) == self._host.view_number
+
+    def leave_to_row(self, cell: Cell) -> None:
+        """Forget a durable actor, because its row now says whether it keeps running."""
+        self._duties.pop((cell.kind.name, cell.key), None)
+        self._ends.pop((cell.kind.name, cell.key), None)
+
+    def removed(self, cell: Cell, reason: str) -> None:
+        """Follow a keyed actor whose cell was removed, if it keeps running."""
+        actor = cell.kind.name, cell.key
+        if reason in STOPPED_REASONS:
+            self.end(actor)
+        elif reason != FENCED and cell.is_kept:
+            self._follow(actor, self._duties.get(actor) or _Duty(self._host.view_number))
+
+    async def take_over(self, actor: Target, since: int) -> None:
+        """Accept a handover, and wait until the backups know."""
+        duty = _Duty(-1 - since)
+        if self._ends.get(actor, -1) <= duty.view:
+            self._follow(actor, duty)
+            await self._back_up(actor)
+
+    def fenced(self) -> None:
+        """Drop all duties, because this node's incarnation has ended. The backups and the rows have them."""
+        self._duties.clear()
+        self._ends.clear()
+
+    async def _back_up(self, actor: Target) -> None:
+        if not self._host.kinds.named(actor[0]).is_durable:
+            await self._lifecycle.handover.make(actor, KEPT, None, None, self._duties[actor].since)
+
+    def _drop(self, actor: Target) -> None:
+        if self._duties.pop(actor, None) is not None:
+            self._lifecycle.handover.withdraw(actor, KEPT)
+
+    def _follow(self, actor: Target, duty: _Duty) -> None:
+        """Activate an actor or hand it over. A node that leaves waits for that."""
+        host, kind, key = self._host, self._host.kinds.named(actor[0]), actor[1]
+        self._duties[actor] = duty = _Duty(duty.view)
+
+        async def attempt() -> Again | None:
+            owner, cell = host.kinds.owner_or_none(kind, key), kind.cells.get(key)
+            if cell is None and owner == host.node_id and not host.is_leaving:
+                cell = host.activate(kind, key)
+            if cell is not None:  # its removal comes here again
+                if cell.actor is None and cell.task is None and not cell.life.is_ending:
+                    cell.start()
+                elif kind.is_durable and cell.actor is not None and self._duties.get(actor) is duty:
+                    del self._duties[actor]
+                return None
+            if owner is None or owner == host.node_id:
+                me = host.kinds.members.get(host.node_id)
+                return None if me is not None and me.leaving else Again()  # the backups wait for a host
+            if not await self._system.call(owner, verbs.REWATCH(actor, KEPT, None, None, duty.since, None)):
+                return Again()
+            if self._duties.get(actor) is duty and key not in kind.cells:
+                self._drop(actor)
+            return None
+
+        async def follow() -> None:
+            await self._system.repeat(attempt, RETRY_DELAY, while_=lambda: self._duties.get(actor) is duty)
+
+        self._lifecycle.watchers.start_handing(follow())
