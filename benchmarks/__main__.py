@@ -9,6 +9,7 @@ from tempfile import TemporaryDirectory
 
 COMMANDS = {
     "calls": "calls.command",
+    "durable": "durable.command",
     "peers": "calls.peers",
     "counts": "calls.counts",
     "compute": "compute",

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import platform
 import shutil
 import subprocess
 import sys
@@ -19,11 +20,19 @@ ROOT = Path(__file__).resolve().parents[2]
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """Another actor system, and the oldest minor version of Python 3 that it supports."""
+    """Another system.
+
+    Attributes:
+        minor: The oldest minor version of Python 3 that it supports.
+        packages: From PyPI. By default the one of its name and version.
+        npm: The package that has its server, in the peer's version.
+    """
 
     name: str
     version: str
     minor: int
+    packages: tuple[str, ...] = ()
+    npm: str = ""
 
     @property
     def folder(self) -> Path:
@@ -32,6 +41,10 @@ class Peer:
     @property
     def python(self) -> Path:
         return self.folder / "bin" / "python"
+
+    @property
+    def server(self) -> Path:
+        return self.folder / "node_modules" / self.npm / "bin" / f"{self.name}-server"
 
     def describe(self) -> str:
         """Name the peer and its Python. A build without optimizations, as pyenv makes, puts it at a disadvantage."""
@@ -46,14 +59,26 @@ class Peer:
         if base is None:
             print(f"{self.name} needs Python 3.{self.minor}: put python3.{self.minor} on the path", file=sys.stderr)
             return False
-        packages = [f"{self.name}=={self.version}", "uvloop", f"pydantic=={version('pydantic')}"]
-        steps = ([base, "-m", "venv", str(self.folder)], [str(self.python), "-m", "pip", "install", "-q", *packages])
-        if any(subprocess.call(step) for step in steps):
+        if self.npm and shutil.which("npm") is None:
+            print(f"{self.name} needs npm, which installs its server", file=sys.stderr)
+            return False
+        packages = [*(self.packages or [f"{self.name}=={self.version}"]), "uvloop", f"pydantic=={version('pydantic')}"]
+        steps = [[base, "-m", "venv", str(self.folder)], [str(self.python), "-m", "pip", "install", "-q", *packages]]
+        if self.npm:
+            npm = ["npm", "install", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix", str(self.folder)]
+            steps.append([*npm, f"{self.npm}@{self.version}"])
+        if any(subprocess.call(step, stdout=sys.stderr) for step in steps):
             shutil.rmtree(self.folder, ignore_errors=True)
         return self.python.exists()
 
 
 PEERS = {peer.name: peer for peer in (Peer("casty", "0.30.2", 13), Peer("xoscar", "0.12.2", 11))}
+_RESTATE = f"@restatedev/restate-server-linux-{'arm64' if platform.machine() == 'aarch64' else 'x64'}"
+DURABLE_PEERS = {
+    "dbos": Peer("dbos", "3.9.0", 11),
+    "restate": Peer("restate", "1.7.12", 11, ("restate-sdk[serve]==1.5.5", "aiohttp"), _RESTATE),
+}
+"""``durable`` installs these when a row needs them."""
 
 
 def _python(minor: int) -> str | None:

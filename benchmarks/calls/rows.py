@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from statistics import median
@@ -22,7 +23,7 @@ class Work(NamedTuple):
 
 
 class Cost(NamedTuple):
-    """Microseconds for each call: elapsed, and of the CPU time of the caller and its server together."""
+    """Microseconds for each call: elapsed, and of the CPU time of the caller and its servers together."""
 
     elapsed: float
     cpu: float
@@ -67,7 +68,7 @@ class Row:
         goal = f"≥ {self.at_least:g}" if self.at_least else f"≤ {self.at_most:g}" if self.at_most else ""
         if any(work not in costs for work in self.works):
             return [self.name, "", self.baseline, "", goal, "not measured"]
-        is_cpu = bool(self.plus) or (is_cpu and self.work.setting != "web")  # PostgreSQL's CPU time is unknown
+        is_cpu = bool(self.plus) or is_cpu
         own, *others = ([cost.cpu if is_cpu else cost.elapsed for cost in costs[work]] for work in self.works)
         ours = median(own)
         if not others:
@@ -97,7 +98,7 @@ def duration(microseconds: float) -> str:
 
 
 def rate(microseconds: float) -> str:
-    return f"{float(f'{1e6 / microseconds:.3g}'):,.0f} /s"
+    return f"{float(f'{1e6 / microseconds:.3g}'):,.{1 if microseconds > 1e5 else 0}f} /s"
 
 
 def _peers(setting: str, load: str) -> tuple[Work, ...]:
@@ -107,12 +108,12 @@ def _peers(setting: str, load: str) -> tuple[Work, ...]:
 def _rows() -> list[Row]:
     options = ("keyword", "using", "timeout", "read_only")
     rows: list[Row] = []
-    for load, goal in (("hot", 2), ("many", 1.5)):
-        ours, locked = Work("web", load), (Work("web", load, "for-update"),)
+    for web, (load, goal) in itertools.product(("web", "web-far"), (("hot", 2), ("many", 1.5))):
+        ours, locked = Work(web, load), (Work(web, load, "for-update"),)
         rows += [
-            Row(f"web-{load}", ours, "FOR UPDATE", locked, at_least=goal),
-            Row(f"web-{load}-elsewhere", Work("web", load, "elsewhere"), "FOR UPDATE", locked),
-            Row(f"web-{load}-update", ours, "one UPDATE", (Work("web", load, "update"),)),
+            Row(f"{web}-{load}", ours, "FOR UPDATE", locked, at_least=goal),
+            Row(f"{web}-{load}-elsewhere", Work(web, load, "elsewhere"), "FOR UPDATE", locked),
+            Row(f"{web}-{load}-update", ours, "one UPDATE", (Work(web, load, "update"),)),
         ]
     for setting in ("local", "remote"):
         plain = (Work(setting, "plain"),)
@@ -144,6 +145,7 @@ ROWS = _rows()
 LEGEND = f"""\
 web: a FastAPI route commits to PostgreSQL for 64 callers, on one hot key or on many ({KEYS:,}).
   elsewhere: the actor is on another node than the route. update: beside one statement that needs no lock.
+  far: the database is 1 ms away.
 local: one call at a time, in one process. remote: 256 in flight, to another process, over TLS.
   plain: a handler with an `if` and a call. keyword: charge(cents=7). using: using(ref, timeout=30) on each call.
   last: beside the last release. tell: a hundred tells and an ask. unsampled: with tracing, in an unsampled trace.
@@ -153,7 +155,12 @@ local: one call at a time, in one process. remote: 256 in flight, to another pro
 peers: remote, beside the quicker of casty and xoscar. here: local. first: the first local call to an actor.
 streams: the server's memory for each of {STREAMS:,} open background streams, with its actor."""
 
-WEB = {"One account for all callers": "hot", f"{KEYS:,} accounts": "many"}
+WEB = {
+    "One account for all callers": ("web", "hot"),
+    f"{KEYS:,} accounts": ("web", "many"),
+    "One account, with the database 1 ms away": ("web-far", "hot"),
+    f"{KEYS:,} accounts, with the database 1 ms away": ("web-far", "many"),
+}
 WAYS = {
     "ringcast": "Actor in the web process",
     "elsewhere": "Actor on another node",
@@ -172,7 +179,7 @@ CALLS = {
 SYSTEMS = ("ringcast", "casty", "xoscar")
 
 
-def _markdown(heads: Sequence[str], lines: Sequence[Sequence[str]]) -> str:
+def markdown(heads: Sequence[str], lines: Sequence[Sequence[str]]) -> str:
     return "\n".join(f"| {' | '.join(line)} |" for line in (heads, ["---", *["---:"] * (len(heads) - 1)], *lines))
 
 
@@ -191,10 +198,7 @@ def for_users(costs: Costs) -> str:
             *(f"**{text}**" if time == min(times) else text for text, time in zip(texts, times, strict=True)),
         ]
 
-    web = [
-        line(title, {head: Work("web", load, way) for way, head in WAYS.items()}, True, 2)
-        for title, load in WEB.items()
-    ]
+    web = [line(title, {head: Work(*work, way) for way, head in WAYS.items()}, True, 2) for title, work in WEB.items()]
     calls = [
         line(title, {system: Work(setting, load, system) for system in SYSTEMS}, show is rate, 1)
         for title, (setting, load, show) in CALLS.items()
@@ -204,10 +208,10 @@ def for_users(costs: Costs) -> str:
     if faster:
         verdict = "In this run, these were faster than ringcast:\n\n" + "\n".join(f"* {text}" for text in faster)
     heads = ["Requests to a FastAPI route, from 64 callers", *WAYS.values()]
-    return "\n\n".join([_markdown(heads, web), _markdown(["Work", *SYSTEMS], calls), verdict])
+    return "\n\n".join([markdown(heads, web), markdown(["Work", *SYSTEMS], calls), verdict])
 
 
 def shown_to_users() -> list[Work]:
     """Return the works that `for_users` needs."""
-    web = [Work("web", load, way) for load in WEB.values() for way in WAYS]
+    web = [Work(*work, way) for work in WEB.values() for way in WAYS]
     return [*web, *(Work(setting, load, system) for setting, load, _ in CALLS.values() for system in SYSTEMS), MEMORY]

@@ -6,24 +6,25 @@ import asyncio
 import json
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import uuid
 from collections.abc import Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Any, cast
 
 import asyncpg
 import psutil
 
-from benchmarks.servers import NoServer, postgresql_server
+from benchmarks.servers import NoServer, Server, postgresql_server
 
 from .peers import PEERS, ROOT
 from .rows import COMMITS, KEYS, MEMORY, STREAMS, Cost, Work
 
-SECONDS = {"local": 0.05, "new": 0.03, "remote": 0.1, "web": 0.4}
-"""The length of one load's round, in each setting."""
+SECONDS = {"local": 0.05, "new": 0.03, "remote": 0.1, "web": 0.4, "saved": 0.5}
+"""The length of one load's round, in each setting. With ``-far`` after its name, the database is 1 ms away."""
 PATIENCE = 300.0
 PACKAGES = ("ringcast", "actors", "discovery", "runtime", "security")
 
@@ -66,7 +67,9 @@ class Stage(AsyncExitStack):
     def __init__(self, folder: Path, scale: float) -> None:
         super().__init__()
         self._folder, self._scale = folder, scale
-        self._postgresql = ""
+        self._keys = str(max(int(KEYS * scale), 100))
+        self._postgresql: Server | None = None
+        self._servers: list[int] = []
 
     async def measure(self, works: Sequence[Work], rounds: int, absent: dict[str, str]) -> dict[Work, list[Cost]]:
         """Return the cost of each work in each round. Note in `absent` what is not installed, and why."""
@@ -78,7 +81,7 @@ class Stage(AsyncExitStack):
             try:
                 systems[system] = await self._start_system(setting, system)
             except Absent as reason:
-                absent["PostgreSQL" if setting == "web" else system] = str(reason)
+                absent["PostgreSQL" if isinstance(reason.__cause__, NoServer) else system] = str(reason)
         taken = {work: list[Cost]() for work in works if work.system in systems}
         for work in taken:
             await systems[work.system][0].ask("warm up", work.load)
@@ -88,15 +91,24 @@ class Stage(AsyncExitStack):
         return taken
 
     async def _round(self, work: Work, processes: Sequence[Process]) -> Cost:
-        before = sum([await process.ask("cpu") for process in processes])
-        count, seconds = await processes[0].ask("round", work.load, SECONDS[work.setting] * self._scale)
-        cpu = sum([await process.ask("cpu") for process in processes]) - before
-        return Cost(seconds / count * 1e6, cpu / count * 1e6)
+        length = SECONDS[work.setting.removesuffix("-far")] * self._scale
+        before = await self._cpu(processes)
+        count, seconds = await processes[0].ask("round", work.load, length)
+        return Cost(seconds / count * 1e6, (await self._cpu(processes) - before) / count * 1e6)
+
+    async def _cpu(self, processes: Sequence[Process]) -> float:
+        """Return the seconds that these processes and the database servers have used."""
+        seconds: float = sum([await process.ask("cpu") for process in processes])
+        for server in map(cast("Any", psutil).Process, self._servers):
+            for one in (server, *server.children()):
+                with suppress(cast("Any", psutil).NoSuchProcess):
+                    seconds += sum(one.cpu_times()[:4])  # with the children that have ended
+        return seconds
 
     async def _memory_of_a_stream(self) -> float:
         cluster, count = uuid.uuid4().hex, max(int(STREAMS * self._scale), 100)
-        server = await self._start("with_streams", cluster, "server")
-        caller = await self._start("with_streams", cluster, server.address)
+        server = await self._start("calls.with_streams", cluster, "server")
+        caller = await self._start("calls.with_streams", cluster, server.address)
         memory = cast("Any", psutil).Process(server.process.pid).memory_info
         await caller.ask("run", MEMORY.load, 100)
         before = memory().rss
@@ -105,8 +117,8 @@ class Stage(AsyncExitStack):
 
     async def _start_system(self, setting: str, system: str) -> list[Process]:
         """Return the system's processes, the calling one first."""
-        if setting == "web":
-            return await self._start_web(system)
+        if setting.startswith("web"):
+            return await self._start_web(setting, system)
         peer, cluster = PEERS.get(system), uuid.uuid4().hex
         if peer and not peer.python.exists():
             raise Absent("it is not installed; run `python -m benchmarks peers`")
@@ -114,30 +126,43 @@ class Stage(AsyncExitStack):
 
         async def start(role: str) -> Process:
             if peer:
-                return await self._start(f"with_{system}", role, python=str(peer.python))
-            return await self._start("with_ringcast", cluster, role, system, checkout=checkout)
+                return await self._start(f"calls.with_{system}", role, python=str(peer.python))
+            return await self._start("calls.with_ringcast", cluster, role, system, checkout=checkout)
 
         if setting != "remote":
             return [await start("local")]
         server = await start("server")
         return [await start(server.address), server]
 
-    async def _start_web(self, way: str) -> list[Process]:
-        cluster, keys = uuid.uuid4().hex, str(max(int(KEYS * self._scale), 100))
-        database = await self._database(f"run_{cluster}")
-        seed = [await self._start("with_fastapi", cluster, "server", database, keys)] if way == "elsewhere" else []
-        web = await self._start("with_fastapi", cluster, way, database, keys, *(node.address for node in seed))
-        return [await self._start("web_callers", keys, web.address), web, *seed]
+    async def _start_web(self, setting: str, way: str) -> list[Process]:
+        cluster, keys = uuid.uuid4().hex, self._keys
+        database = await self._database(cluster, setting)
+        seed = (
+            [await self._start("calls.with_fastapi", cluster, "server", database, keys)] if way == "elsewhere" else []
+        )
+        web = await self._start("calls.with_fastapi", cluster, way, database, keys, *(node.address for node in seed))
+        return [await self._start("calls.web_callers", keys, web.address), web, *seed]
 
-    async def _database(self, name: str) -> str:
-        try:
-            self._postgresql = self._postgresql or self.enter_context(postgresql_server()).address
-        except NoServer as error:
-            raise Absent(str(error)) from None
-        connection = await cast("Any", asyncpg).connect(self._postgresql)
-        await connection.execute(f"CREATE DATABASE {name}")
+    async def _database(self, cluster: str, setting: str) -> str:
+        """Make a database, and return its address."""
+        if self._postgresql is None:
+            try:
+                self._postgresql = self.enter_context(postgresql_server())
+            except NoServer as error:
+                raise Absent(str(error)) from error
+            assert self._postgresql.process
+            self._postgresql.stop_signal = signal.SIGQUIT  # its data is thrown away, so it needs no last checkpoint
+            self._servers.append(self._postgresql.process.pid)
+        connection = await cast("Any", asyncpg).connect(self._postgresql.address)
+        await connection.execute(f"CREATE DATABASE run_{cluster}")
+        syncs = [await connection.fetchval(f"SHOW {name}") for name in ("fsync", "synchronous_commit")]
         await connection.close()
-        return f"{self._postgresql.rpartition('/')[0]}/{name}"
+        if syncs != ["on", "on"]:
+            raise RuntimeError("PostgreSQL does not sync its commits")
+        port = str(self._postgresql.port)
+        if setting.endswith("-far"):
+            port = (await self._start("calls.distance", port)).address
+        return f"postgresql://ringcast@127.0.0.1:{port}/run_{cluster}"
 
     def _earlier(self, commit: str) -> Path:
         """Return a folder with an earlier commit's packages, and today's benchmarks."""
@@ -157,7 +182,7 @@ class Stage(AsyncExitStack):
             name: value for name, value in os.environ.items() if not name.startswith(("RINGCAST_", "COVERAGE_"))
         }
         env = inherited | {"XDG_DATA_HOME": str(self._folder), "RINGCAST_LOG": "error"}
-        command, pipe = (python, "-m", f"benchmarks.calls.{program}", *words), subprocess.PIPE
+        command, pipe = (python, "-m", f"benchmarks.{program}", *words), subprocess.PIPE
         started = Process(
             program, await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, cwd=checkout, env=env)
         )

@@ -56,7 +56,7 @@ async def main(keys: int, port: int) -> None:
         return Load([ledger.caller(*connection, chosen) for connection in connections], answer=None)
 
     many = load(itertools.cycle(random.Random(0).sample(range(1, keys + 1), keys)))
-    await many.run(keys)  # every account is in use before anything is timed
+    many.first = keys  # every account is in use before anything is timed
     await serve({"hot": load(itertools.repeat(0)), "many": many})
 
 

@@ -1,4 +1,4 @@
-"""One FastAPI route that adds to an account, written three ways: ``with_fastapi CLUSTER WAY DATABASE KEYS [SEED]``.
+"""One FastAPI route that adds to an account, written four ways: ``with_fastapi CLUSTER WAY DATABASE KEYS [SEED]``.
 
 Each way commits to PostgreSQL before it answers. The actor runs in the web process, or on the node at SEED.
 """
@@ -9,19 +9,15 @@ import asyncio
 import socket
 import sys
 from dataclasses import dataclass
-from typing import Any, cast
 
-import asyncpg
 import uvicorn
 import uvloop
 from fastapi import FastAPI, HTTPException
 
-from ringcast import DurableActor, Node, Seeds
+from ringcast import DurableActor, Node, Seeds, handler
 
+from .pool import open_pool
 from .worker import serve
-
-POOL = 16
-"""Connections of the routes in SQL. A node uses up to 8."""
 
 
 @dataclass
@@ -37,9 +33,18 @@ class Account(DurableActor[Balance], name="benchmarks.Account"):
         return self.state.cents
 
 
-async def with_actor(app: FastAPI, node: Node) -> None:
+def sharing_account() -> type[Account]:
+    class Sharing(Account, name="benchmarks.Sharing"):
+        @handler(shares_commit=True)
+        async def add(self, cents: int) -> int:
+            return await super().add(cents)
+
+    return Sharing
+
+
+async def with_actor(app: FastAPI, node: Node, account: type[Account] = Account) -> None:
     async def add(key: int, cents: int) -> int:
-        return await node.ref(Account, key).add(cents)
+        return await node.ref(account, key).add(cents)
 
     await node.start()
     app.post("/accounts/{key}/add/{cents}")(add)
@@ -61,7 +66,7 @@ async def with_sql(app: FastAPI, way: str, database: str, keys: int) -> None:
             raise HTTPException(409, "not enough money")
         return balance
 
-    pool = await cast("Any", asyncpg).create_pool(database, min_size=POOL, max_size=POOL)
+    pool = await open_pool(database)
     await pool.execute("CREATE TABLE accounts (key integer PRIMARY KEY, cents bigint NOT NULL)")
     await pool.execute("INSERT INTO accounts SELECT generate_series(0, $1), 0", keys)
     await pool.execute("ANALYZE accounts")
@@ -76,8 +81,9 @@ async def main(cluster: str, way: str, database: str, keys: str, seed: str = "")
     if seed:
         node = Node(cluster=cluster, discovery=[Seeds([seed])], bootstrap="join", hosts=[], store=database)
         await with_actor(app, node)
-    elif way == "ringcast":
-        await with_actor(app, Node(cluster=cluster, discovery=[], store=database))
+    elif way in ("ringcast", "shared"):
+        account = sharing_account() if way == "shared" else Account
+        await with_actor(app, Node(cluster=cluster, discovery=[], store=database), account)
     else:
         await with_sql(app, way, database, int(keys))
     listener = socket.create_server(("127.0.0.1", 0))

@@ -13,12 +13,20 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import NoReturn, TypeAlias
+from typing import NoReturn, Protocol, TypeAlias
 
 IN_FLIGHT = 256
 CENTS = 7
 
 Call: TypeAlias = Callable[[int], Awaitable[object]]
+
+
+class Timed(Protocol):
+    """A load as the stage sees it. `Load` describes the methods."""
+
+    async def warm_up(self) -> None: ...
+
+    async def round(self, seconds: float) -> tuple[int, float]: ...
 
 
 @dataclass
@@ -28,11 +36,13 @@ class Load:
     Attributes:
         callers: Each takes an amount of cents.
         answer: What a call with `CENTS` returns. It is checked first, so that no failure is timed.
+        first: The least number of calls of the warm-up.
         rate: Calls a second in the last round, which sets the size of the next.
     """
 
     callers: Sequence[Call]
     answer: object = CENTS
+    first: int = 200
     rate: float = 0.0
 
     async def run(self, count: int) -> None:
@@ -52,7 +62,7 @@ class Load:
         for call in self.callers:
             if (answer := await call(CENTS)) != self.answer:
                 raise RuntimeError(f"the answer was {answer!r}, not {self.answer!r}")
-        await self.run(max(4 * len(self.callers), 200))
+        await self.run(max(4 * len(self.callers), self.first))
 
     async def round(self, seconds: float) -> tuple[int, float]:
         """Call for about `seconds`. Return the number of calls, and the time that they took."""
@@ -66,7 +76,7 @@ def free_address() -> str:
         return f"127.0.0.1:{free.getsockname()[1]}"
 
 
-async def serve(loads: Mapping[str, Load], address: str = "") -> NoReturn:
+async def serve(loads: Mapping[str, Timed], address: str = "") -> NoReturn:
     """Report this process's address, and answer requests. The process ends with its input."""
     answer: object = address
     while True:
@@ -80,7 +90,9 @@ async def serve(loads: Mapping[str, Load], address: str = "") -> NoReturn:
             case ["round", name, seconds]:
                 answer = await loads[name].round(seconds)
             case ["run", name, count]:
-                await loads[name].run(count)
+                load = loads[name]
+                assert isinstance(load, Load)
+                await load.run(count)
                 answer = None
             case _:
                 os._exit(0)

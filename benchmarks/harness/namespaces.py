@@ -1,6 +1,6 @@
-"""A small LAN inside this machine: network namespaces on one bridge.
+"""Network namespaces: one that has only the loopback, or a small LAN of them on one bridge.
 
-Each host has an interface ``eth0`` with an address of its own and a loopback of its own; nothing is
+Each host of the LAN has an interface ``eth0`` with an address and a loopback of its own; nothing is
 routed anywhere else. All of it is gone at the end, whatever happened.
 """
 
@@ -10,6 +10,10 @@ import shutil
 import subprocess
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from pathlib import Path
+from tempfile import NamedTemporaryFile
+
+_APART = "BENCHMARKS_APART"
 
 
 @dataclass(frozen=True)
@@ -34,6 +38,30 @@ def why_not() -> str | None:
         return f"network namespaces cannot be made here: {made.stderr.strip()}"
     subprocess.run(["ip", "netns", "delete", name], check=True)
     return None
+
+
+def is_apart() -> bool:
+    """Return whether `run_apart` started this process, and no route leads anywhere."""
+    return _APART in os.environ and not Path("/proc/net/route").read_text().splitlines()[1:]
+
+
+def run_apart(command: Sequence[str]) -> int | None:
+    """Run a command where only the loopback exists and no outside name resolves. Its processes end with it.
+
+    Returns:
+        Its exit code. None if it was not run: this process is such a command itself, or cannot make namespaces.
+    """
+    if _APART in os.environ or shutil.which("unshare") is None:
+        return None
+    with NamedTemporaryFile("w", buffering=1) as resolver:
+        resolver.write("nameserver 127.0.0.1\n")
+        os.chmod(resolver.name, 0o644)
+        user = ["--map-current-user", "--keep-caps"] if os.getuid() else []
+        prepare = 'ip link set lo up && mount --bind "$0" /etc/resolv.conf && exec "$@"'
+        apart = ["unshare", *user, "--net", "--pid", "--mount-proc", "--kill-child", "sh", "-c", prepare, resolver.name]
+        if subprocess.run([*apart, "true"], capture_output=True).returncode:
+            return None
+        return subprocess.call([*apart, *command], env=os.environ | {_APART: "1"})
 
 
 @contextlib.contextmanager

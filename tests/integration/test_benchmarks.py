@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.harness import namespaces
 from tests import servers
 
 pytestmark = pytest.mark.slow
@@ -65,13 +66,51 @@ def test_a_peer_that_fails_fails_the_run(tmp_path: Path) -> None:
     python.chmod(0o755)
     done = command("peers-here", "--rounds", "1", PEERS_HOME=str(tmp_path))
     assert done.returncode == 1
-    assert "The local rows failed: with_casty ended" in done.stdout
+    assert "The local rows failed: calls.with_casty ended" in done.stdout
 
 
 def test_an_unknown_row_is_refused_with_the_valid_names() -> None:
     done = command("L9")
     assert done.returncode == 2
     assert "no such row: L9; there are web-hot " in done.stderr
+
+
+def saved(*rows: str, **more: str) -> tuple[list[str], subprocess.CompletedProcess[str]]:
+    """Return the last cell of each row that a short run of ``durable`` prints, and the run."""
+    servers.program("postgres")
+    done = command("durable", *rows, "--quick", **more)
+    return [line.split("|")[-2].strip() for line in done.stdout.splitlines() if line.startswith("|")][2:], done
+
+
+def test_saved_calls_are_measured_beside_sql_at_a_distance_and_from_a_client() -> None:
+    found, done = saved("many-far", "client")
+    assert done.returncode == 0, done.stderr
+    assert len(found) == 2
+    assert set(found) <= {"yes", "NO"}
+
+
+def test_a_saved_row_that_fails_leaves_the_others_measured(tmp_path: Path) -> None:
+    python = tmp_path / "casty" / "bin" / "python"
+    python.parent.mkdir(parents=True)
+    python.write_text('#!/bin/sh\ntest "$1" = -c\n')
+    python.chmod(0o755)
+    found, done = saved("new", "model", PEERS_HOME=str(tmp_path))
+    assert done.returncode == 1
+    assert found in (["yes", "failed"], ["NO", "failed"])
+    assert "model failed: calls.with_casty ended" in " ".join(done.stdout.split())
+
+
+def test_a_command_that_runs_apart_sees_only_the_loopback() -> None:
+    program = (
+        "import psutil, sys; from benchmarks.harness.namespaces import is_apart; "
+        "up = [name for name, one in psutil.net_if_stats().items() if one.isup]; "
+        "sys.exit(7 + (up != ['lo'] or not is_apart()))"
+    )
+    code = namespaces.run_apart([sys.executable, "-c", program])
+    if code is None:
+        pytest.skip("namespaces cannot be made here")
+    assert code == 7
+    assert not namespaces.is_apart()
 
 
 def test_start_up_is_measured_against_its_targets() -> None:

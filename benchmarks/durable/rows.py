@@ -1,0 +1,55 @@
+"""The comparisons of the durable benchmark, and the goal of each."""
+
+from __future__ import annotations
+
+from benchmarks.calls.rows import KEYS, Row, Work
+
+from .loads import CALLERS
+
+SENDERS = 1_500
+
+
+def _rows() -> dict[str, Row]:
+    def near(load: str, system: str) -> Work:
+        return Work("saved", load, system)
+
+    def with_sql(name: str, setting: str, load: str, system: str, goal: float | None = None) -> Row:
+        baseline = {"new": "one `INSERT`"}.get(load, "one `UPDATE`")
+        return Row(name, Work(setting, load, system), baseline, (Work(setting, load, "update"),), at_least=goal)
+
+    asked, many = (near("hot", "shared"),), f"{KEYS:,} keys"
+    rows = {
+        "One hot key": with_sql("hot-plain", "saved", "hot", "plain"),
+        "One hot key, 1 ms away": with_sql("hot-plain-far", "saved-far", "hot", "plain"),
+        "One hot key with `shares_commit`": with_sql("hot-shared", "saved", "hot", "shared", 4),
+        "One hot key with `shares_commit`, 1 ms away": with_sql("hot-shared-far", "saved-far", "hot", "shared", 4),
+        "One hot key with `shares_commit` and idempotency keys": Row(
+            "idempotent-shared", near("idempotent", "shared"), "without keys", asked, at_least=0.6
+        ),
+        f"{SENDERS:,} actors `send` to one with `shares_commit`": Row(
+            "sent-shared", near("sent", "shared"), "asks", asked, at_least=0.5
+        ),
+        many: with_sql("many-near", "saved", "many", "plain", 2.5),
+        f"{many}, 1 ms away": with_sql("many-far", "saved-far", "many", "plain", 2.5),
+        "The first call to a new key": with_sql("new", "saved", "new", "plain", 1.2),
+        f"{many}, from a `Client`": Row(
+            "client", near("many", "plain client"), "from a node", (near("many", "plain node"),), at_least=0.7
+        ),
+        "A FastAPI route on one hot key with `shares_commit`": with_sql("web-shared", "web", "hot", "shared", 2),
+        "The same route, 1 ms away": with_sql("web-shared-far", "web-far", "hot", "shared"),
+        "A pydantic model each way, nothing saved, 256 callers": Row(
+            "model", Work("remote", "model"), "casty", (Work("remote", "model", "casty"),), at_least=2.5
+        ),
+    }
+    loads = {"hot": "One hot key", "many": many, "alone": "Ten steps, one run at a time"}
+    loads["together"] = f"Ten steps, {CALLERS} runs at once"
+    for peer, role, where in (("DBOS", "", "in the caller's process"), ("Restate", " node", "in another process")):
+        for load, title in loads.items():
+            kind = "plain" if load in ("hot", "many") else "steps"
+            name = f"{peer.lower()}-{load if kind == 'plain' else f'steps-{load}'}"
+            rows[f"{title}, {where}"] = Row(name, near(load, kind + role), peer, (near(load, peer.lower()),))
+    return rows
+
+
+ROWS = _rows()
+"""Each row by its title in the manual."""
