@@ -22,6 +22,7 @@ from .messages import HOOKS, HandlerOptions, Message, is_timeout
 from .methods import Method, is_sync_descriptor, method_of, refusal, stand_in
 from .naming import NAME_MAX, NAME_RESERVE, find_class, travels_by_value, wire_name
 from .placement import Placement, Ring
+from .resumable import prepare_resumable
 from .signatures import signature
 from .supervision import Fatal, OneForOne, Strategy
 
@@ -100,6 +101,7 @@ class Actor:
         if keywords or "__class_options__" not in vars(cls):
             cls.__class_options__ = _checked_options(cls, dict(keywords))
         _check_body(cls)
+        prepare_resumable(cls)
         _defined.add(cls)
         if (name := cls.__class_options__.name) is not None:
             _named.setdefault(name, weakref.WeakSet()).add(cls)

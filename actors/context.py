@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import functools
+import math
 import weakref
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from datetime import timedelta
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, TypeVar, TypeVarTuple, cast, overload
+
+from ringcast.errors import ConfigError
 
 from .awaited import awaited
 from .dicts import DictAccess
@@ -22,6 +26,7 @@ from .reminders import Cron, Schedule, in_seconds
 from .supervision import PERMANENT, Restart
 from .supervisor import SupervisorT, supervisor_of
 from .topics import Topic, TopicAccess, WhenFull
+from .turn import BetweenSteps, running_turn
 
 if TYPE_CHECKING:
     import structlog
@@ -29,6 +34,7 @@ if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
     from ..security.identity import Identity
+    from .durable import DurableActor
 
     Me = typing_extensions.TypeVar("Me", covariant=True, default=Any)
 else:
@@ -36,6 +42,7 @@ else:
 
 P = ParamSpec("P")
 A = TypeVar("A")
+Ts = TypeVarTuple("Ts")
 
 _checked: weakref.WeakSet[type] = weakref.WeakSet()
 """The classes that `Context.ref` has checked for a supervisor."""
@@ -93,6 +100,7 @@ class Activation(Protocol):
     ) -> Timer: ...
     def turn(self) -> AbstractAsyncContextManager[None, None]: ...  # noqa: D102
     def cancel(self, method: Callable[..., Any]) -> int: ...  # noqa: D102
+    def until(self, condition: Callable[[], Any], timeout: float | None) -> Coroutine[Any, Any, Any]: ...  # noqa: D102
     async def enter(self, manager: Any) -> Any: ...  # noqa: D102
     def create_task(self, coroutine: Coroutine[Any, Any, Any], name: str | None) -> asyncio.Task[Any]: ...  # noqa: D102
     async def keep_running(self, is_wanted: bool) -> None: ...  # noqa: D102
@@ -275,10 +283,114 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, Generic[Me]):
         Their callers get a `CallError` that says so, once the handler has cleaned up. Calls that are still in the
         mailbox are not affected, and neither is the call that cancels.
 
+        The runs of a resumable handler are cancelled with the turn's save, for good. The step that runs or waits raises
+        `RunCancelled`, and later steps still work, to compensate.
+
         Returns:
             The number of calls that were cancelled.
         """
         return self._activation.cancel(method)
+
+    def until(
+        self, condition: Callable[[], A], timeout: float | timedelta | None = None, *, name: str | None = None
+    ) -> Coroutine[Any, Any, A | None]:
+        """Wait for a condition, holding no turn: ``await self.context.until(lambda: self.state.version > seen, 30)``.
+
+        It is for background handlers, streams, tasks and resumable handlers. The condition is tried now and after each
+        turn, once that is saved. A call that waits here is cancelled when the actor moves; a run goes on.
+
+        Args:
+            condition: A plain function that looks at the actor, and changes nothing.
+            timeout: Seconds to wait; None for no limit.
+            name: Only in a resumable handler, which records the deadline and the outcome under it, as for a `step`.
+
+        Returns:
+            The condition's first true value, or None at the timeout.
+
+        Raises:
+            RuntimeError: If called inside a turn, which would keep the condition from ever changing.
+        """
+        if not callable(condition):
+            raise TypeError(
+                f"context.until takes a function, such as lambda: self.state.is_paid, not {condition!r:.100}"
+            )
+        seconds = None if timeout is None else _checked_wait("until", timeout)
+        if name is None and type(running_turn()) is not BetweenSteps:
+            return self._activation.until(condition, seconds)
+        steps = self._steps("until(name=…)")
+        if name is None:
+            raise TypeError('in a resumable handler, context.until is recorded like a step: give it a name="…"')
+        return cast("Coroutine[Any, Any, A | None]", steps.wait(name, seconds, condition))
+
+    def sleep(self: Context[DurableActor[Any]], duration: float | timedelta, *, name: str) -> Coroutine[Any, Any, None]:
+        """Wait in a resumable handler. The deadline is recorded under `name`, and the run leaves memory meanwhile.
+
+        Raises:
+            RuntimeError: If called anywhere else, or twice with one name.
+        """
+        return cast(
+            "Coroutine[Any, Any, None]", self._steps("sleep()").wait(name, _checked_wait("sleep", duration), None)
+        )
+
+    @overload
+    def step(
+        self: Context[DurableActor[Any]],
+        name: str,
+        call: Callable[[*Ts], Awaitable[A]],
+        /,
+        *args: *Ts,
+        tries: int = 1,
+        once: bool = False,
+    ) -> Coroutine[Any, Any, A]: ...
+    @overload
+    def step(
+        self: Context[DurableActor[Any]],
+        name: str,
+        call: Callable[[*Ts], A],
+        /,
+        *args: *Ts,
+        tries: int = 1,
+        once: bool = False,
+    ) -> Coroutine[Any, Any, A]: ...
+    def step(self, name: str, call: Any, /, *args: Any, tries: int = 1, once: bool = False) -> Any:
+        """Call ``call(*args)`` in a resumable handler, and record its outcome: ``await step("charge", charge, cents)``.
+
+        When the run is resumed, the step returns the recorded result or raises the recorded exception. A step that was
+        cut off runs again; `message_id` is the same each time, and serves as the idempotency key for other services.
+
+        A method of the actor itself runs as a turn that is saved with the record, and a handler of a durable actor is
+        asked with that key, so both take effect exactly once. Anything else runs outside any turn.
+
+        Args:
+            name: Finds the step's record, whatever its position. A run uses each name once.
+            call: A function, async or not. Use `functools.partial` for keyword arguments.
+            args: Its arguments, which are not stored.
+            tries: How often to call it while it raises, with the backoff of the class's ``supervision``.
+            once: Record the beginning first, so that a step that was cut off raises rather than runs again.
+
+        Raises:
+            StepInterrupted: If a step with `once` was cut off.
+            RunCancelled: If `cancel` has ended the run.
+            CodecError: If the result cannot be stored. That is recorded too, and not tried again.
+            RuntimeError: If called outside a resumable handler, inside another step, or twice with one name.
+        """
+        if not callable(call):
+            if isinstance(call, Coroutine):
+                call.close()
+            raise TypeError(f"step takes a function and its arguments, uncalled: step({name!r}, charge, cents)")
+        if isinstance(tries, bool) or not isinstance(tries, int) or tries < 1:
+            raise ConfigError(f"step({name!r}, tries={tries!r}): it takes a whole number, at least 1")
+        return self._steps("step()").step(name, functools.partial(call, *args), tries, once)
+
+    def _steps(self, what: str) -> Any:
+        """Return the pass of the resumable handler that is running."""
+        turn = running_turn()
+        if type(turn) is not BetweenSteps or turn.cell is not self._provider:
+            raise RuntimeError(
+                f"context.{what} of {self.me!r} was called outside a resumable handler, or inside a step: it belongs "
+                f"in the body of a method with @handler(resumable=True), or of a function that this awaits directly"
+            )
+        return turn.steps
 
     async def enter(self, manager: AbstractAsyncContextManager[A] | AbstractContextManager[A]) -> A:
         """Hold a context manager until the activation ends: ``self.tools = await self.context.enter(open_session())``.
@@ -353,6 +465,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, Generic[Me]):
         """The id of the current message if it is a reminder's tick or was sent with `send`, otherwise None.
 
         It is the same each time that the message is delivered, so it serves as an idempotency key for other services.
+        In a resumable handler it is the id of the running step, and between steps that of the run.
         """
         return self._activation.message_id
 
@@ -438,6 +551,14 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, Generic[Me]):
             TypeError: If the actor is not durable.
         """
         return await self._activation.forget(name)
+
+
+def _checked_wait(what: str, duration: float | timedelta) -> float | None:
+    """Return the seconds of a wait; None if it has no end. One that is over has 0."""
+    seconds = in_seconds(duration)
+    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or math.isnan(seconds):
+        raise ConfigError(f"context.{what}: {duration!r:.100} is no duration; give seconds or a timedelta")
+    return None if seconds == math.inf else max(seconds, 0.0)
 
 
 def _without_kwargs(method: Callable[..., Any], kwargs: dict[str, Any]) -> Callable[..., Any]:

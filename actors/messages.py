@@ -6,11 +6,12 @@ There is one `Message` per class and method. Refs, links and mailboxes all use i
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
-from typing import Any, ClassVar, TypeVar, overload
+from typing import Any, ClassVar, Literal, TypeVar, overload
 
 F = TypeVar("F", bound=Callable[..., Any])
+C = TypeVar("C", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 HOOKS = frozenset({"on_start", "on_stop", "on_terminated"})
 """Methods that the runtime calls; they are not messages."""
@@ -31,6 +32,7 @@ class HandlerOptions:
     cancellable: bool = False
     expose: bool | None = None
     background: ClassVar[bool] = False
+    resumable: ClassVar[bool] = False
 
 
 class BackgroundOptions(HandlerOptions):
@@ -38,6 +40,13 @@ class BackgroundOptions(HandlerOptions):
 
     __slots__ = ()
     background = True
+
+
+class ResumableOptions(HandlerOptions):
+    """The options of a `resumable` handler. Its message is an ordinary turn, which only saves the call."""
+
+    __slots__ = ()
+    resumable = True
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -55,7 +64,8 @@ class Message:
         attribute: The class attribute from which `function` was made; None for hooks and the runtime's own messages.
         number: A process-local id, sent on links instead of the class and method names.
         is_side: Whether the handler runs as a side turn, beside others: it is `read_only` or `background`.
-        may_begin: Whether a turn may start inline on delivery. Streams and background calls start from the mailbox.
+        may_begin: Whether a turn may start inline on delivery. Streams, background calls and runs start from the
+            mailbox.
         waits_for_readers: Whether a turn starts only after the running `read_only` handlers. `on_terminated` does not
             wait, because a reader may be waiting for that very notice.
     """
@@ -77,7 +87,8 @@ class Message:
         """Precompute the flags that each turn reads."""
         options = self.options
         object.__setattr__(self, "is_side", options.read_only or options.background)
-        object.__setattr__(self, "may_begin", self.function is not None and not (self.streams or options.background))
+        is_queued = self.streams or options.background or options.resumable
+        object.__setattr__(self, "may_begin", self.function is not None and not is_queued)
         object.__setattr__(self, "waits_for_readers", not options.read_only and self.name != "on_terminated")
 
 
@@ -85,10 +96,15 @@ class Message:
 def handler(function: F, /) -> F: ...
 @overload
 def handler(
+    *, resumable: Literal[True], timeout: float | None = None, background: bool = False, expose: bool | None = None
+) -> Callable[[C], C]: ...
+@overload
+def handler(
     *,
     timeout: float | None = None,
     read_only: bool = False,
     background: bool = False,
+    resumable: Literal[False] = False,
     reentrant: bool = False,
     cancellable: bool = False,
     expose: bool | None = None,
@@ -100,6 +116,7 @@ def handler(
     timeout: float | None = None,
     read_only: bool = False,
     background: bool = False,
+    resumable: bool = False,
     reentrant: bool = False,
     cancellable: bool = False,
     expose: bool | None = None,
@@ -117,6 +134,9 @@ def handler(
         background: Start in mailbox order, and then hold no turn: the actor handles other messages meanwhile, and does
             not go idle. Change its state inside `Context.turn`. At most ``mailbox`` such calls run at one actor; the
             next one waits, with the messages behind it.
+        resumable: In a durable actor, save the call and run it in the background, until it has ended: after a crash or
+            a move it starts again, and its recorded steps return their outcomes; see `Context.step`. Its `timeout`
+            cancels nothing. It is the default of an ask, and makes a move wait for a running step.
         reentrant: Allow a call chain that returns to this waiting actor to run the handler, instead of raising
             `CallCycle`.
         cancellable: Cancel the running handler when the call is cancelled.
@@ -125,7 +145,7 @@ def handler(
 
     Raises:
         TypeError: If `timeout` is not a positive number, `expose` is not a bool, the target is not a function, or a
-            `background` handler is also `read_only` or `reentrant`.
+            `background` or `resumable` handler has an option that does not apply to it.
     """
     if timeout is not None and not is_timeout(timeout):
         raise TypeError(f"@handler(timeout={timeout!r}): give a positive number of seconds, or None")
@@ -133,8 +153,14 @@ def handler(
         raise TypeError(f"@handler(expose={expose!r}): give True or False, or leave it to the class")
     if background and (read_only or reentrant):
         raise TypeError("@handler(background=True) holds no turn, so read_only and reentrant do not apply: remove them")
+    if resumable and (read_only or reentrant or cancellable):
+        raise TypeError(
+            "@handler(resumable=True) holds no turn and outlives its caller, so read_only, reentrant and cancellable do "
+            "not apply: remove them, and end a run with context.cancel()"
+        )
     limit = None if timeout is None else min(timeout, TIMEOUT_MAX)
-    options = (BackgroundOptions if background else HandlerOptions)(limit, read_only, reentrant, cancellable, expose)
+    kind = ResumableOptions if resumable else BackgroundOptions if background else HandlerOptions
+    options = kind(limit, read_only, reentrant, cancellable, expose)
 
     def mark(function: F) -> F:
         if not (callable(function) or hasattr(function, "__get__")) or isinstance(function, (type, property)):

@@ -33,6 +33,32 @@ class Turn:
         return other is not None and other.cell is self.cell and other.number == self.number
 
 
+@dataclass(slots=True, eq=False)
+class BetweenSteps(Turn):
+    """The code of a resumable handler outside its steps. It runs again with each resumption, so it may do nothing.
+
+    Attributes:
+        steps: The runtime's pass through the handler.
+    """
+
+    steps: Any
+
+    def refusal(self, what: str, remedy: str) -> RuntimeError:
+        """Return the error for something that only a step may use."""
+        return RuntimeError(
+            f"{self.cell.name}.{self.envelope.message.name} is resumable, and uses {what} outside a step. After a crash "
+            f"or a move that line would run again, and see other values or act twice: {remedy}"
+        )
+
+
+def refuse_between_steps(
+    what: str, remedy: str = 'do it in a method, and call that: await step("name", self._method)'
+) -> None:
+    """Raise `RuntimeError` if the running code is that of a resumable handler, outside its steps."""
+    if type(turn := running_turn()) is BetweenSteps:
+        raise turn.refusal(what, remedy)
+
+
 current_turn: ContextVar[Turn | None] = ContextVar("ringcast_turn", default=None)
 
 running_turn = current_turn.get

@@ -16,7 +16,7 @@ from .actor import Actor, ActorType
 from .messages import HOOKS, Message
 from .method_names import message_name
 from .ref import ActorRef, CallOptions, checked_timeout, require_ref
-from .turn import current_turn, new_chain
+from .turn import current_turn, new_chain, refuse_between_steps
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -115,6 +115,7 @@ def submit(method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwar
     ref, message = message_parts(method, "submit")
     if message.streams:
         raise TypeError(f"{message.name} streams its reply, and submit waits for one answer: iterate over it")
+    refuse_between_steps("submit()", 'make the call a step: await step("name", ref.method, …)')
     context = copy_context()
     context.run(current_turn.set, None)
     context.run(new_chain.set, True)

@@ -11,6 +11,8 @@ are kept when an error is pickled or sent to another node.
     │   ├── ActorStopped          the actor has ended permanently
     │   ├── CallCycle             a call chain returned to an actor that waits for it
     │   ├── WrongArguments        the arguments do not match the handler (also a TypeError)
+    │   ├── RunCancelled          the actor has cancelled the run of a resumable handler
+    │   ├── StepInterrupted       a step with once=True was cut off, and does not run again
     │   ├── WorkerLost            a task's worker process died (also a BrokenExecutor)
     │   └── NodeStopped           this node has left, or was never started
     ├── LockLost                  a held lock was lost with the node's lease
@@ -143,6 +145,14 @@ class CallCycle(CallError):
 
 class WrongArguments(CallError, TypeError):
     """The handler has not run: the arguments do not fit its signature, or an earlier use of the idempotency key."""
+
+
+class RunCancelled(CallError):
+    """`Context.cancel` has ended a run. Its waiting step raises this, and later steps still work, to compensate."""
+
+
+class StepInterrupted(CallError):
+    """A step with ``once=True`` was cut off by a crash or a move. It may have taken effect, and does not run again."""
 
 
 class WorkerLost(CallError, BrokenExecutor):

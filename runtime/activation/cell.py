@@ -46,7 +46,8 @@ from .side_turns import SideTurn, SideTurns
 from .streams import end_quiet_feeds, stream_turn
 
 if TYPE_CHECKING:
-    from .explicit_turn import ExplicitTurn
+    from .conditions import Conditions
+    from .explicit_turn import TurnRequest
     from .host import Host
     from .idempotency import Remembered
     from .interfaces import Children, SpawnState, Transaction
@@ -88,6 +89,7 @@ class Cell(Mailbox):
         "cancelling",
         "charged",
         "children",
+        "conditions",
         "current",
         "epoch",
         "first_turn",
@@ -123,10 +125,11 @@ class Cell(Mailbox):
         self.charged: Envelope | None = None
         """The running turn's message, if it is large and still charged to its peer's account."""
         self.side: SideTurns | None = None
-        self.requests: deque[ExplicitTurn] | None = None
+        self.requests: deque[TurnRequest] | None = None
         """The `Context.turn` blocks that wait, after the one that is running."""
         self.tasks: dict[asyncio.Task[Any], None] | None = None
         """The unfinished tasks that handlers have started."""
+        self.conditions: Conditions | None = None
         self.lifespan: Lifespan | None = None
         self.timers: set[Timer] | None = None
         self.remembered: OrderedDict[tuple[str, str], Remembered] | None = None
@@ -176,15 +179,15 @@ class Cell(Mailbox):
         rest = runners.begin(runner, Turn(self, number, envelope), running)
         if rest is None:
             if self.transaction is None:
-                self.task = self.current = None  # `release`, without a call
-                if self.queue or self.requests or not self.life.is_serving:
-                    self.start()
+                self.task = self.current = None  # the usual case of `release`, without a call
+                if self.conditions or self.queue or self.requests or not self.life.is_serving:
+                    self.release()
                 return runners.release(runner)
             if (value := self.transaction.save_inline(runner)) is not NOT_NOW:
                 return value
             rest = resumed(runner.pump, DONE, runner)
         if envelope.message.is_side:  # a reader holds the actor only during its first step
-            self._add_side_turn(number, envelope, runner)
+            self.add_side_turn(number, envelope, runner.task)
             runner.give(partial(self._side_turn, envelope, number, rest))
             self.release()
         else:
@@ -198,8 +201,14 @@ class Cell(Mailbox):
     def release(self) -> None:
         """Free the actor after an inline turn, and drain what has arrived during it."""
         self.task = self.current = None
-        if self.queue or self.requests or not self.life.is_serving:
+        has_woken = self.conditions is not None and self.conditions.check()
+        if has_woken or self.queue or self.requests or not self.life.is_serving:
             self.start()
+
+    def _has_woken(self) -> bool:
+        """Try the conditions after a turn. Return whether the next turn must let a waiter run first."""
+        self.current = None
+        return self.conditions is not None and self.life.fault is None and self.conditions.check()
 
     def _create_inline(self, runner: Runner, envelope: Envelope, now: float) -> Awaitable[Any] | None:
         """Instantiate the actor in a runner. If that fails, return what raises the call's error instead of its turn."""
@@ -240,8 +249,12 @@ class Cell(Mailbox):
                 self.current = None
                 if self.cancelling:
                     await self._take_late_cancel()
+                if self.conditions and self._has_woken():
+                    await asyncio.sleep(0)
             if self.requests and life.fault is None:
                 await self.lend()
+                if self.conditions and self._has_woken():
+                    await asyncio.sleep(0)
             if life.fault is None and (self.actor is not None or await self._begin()) and self.queue:
                 await self._turns(self.queue)
             self.current = None
@@ -306,7 +319,7 @@ class Cell(Mailbox):
             self.actor = None
             self.host.start_failed(self, error)
             return False
-        self.current = None
+        self._has_woken()
         self.host.started(self)
         return True
 
@@ -452,7 +465,7 @@ class Cell(Mailbox):
                         return
             if self.charged is not None:
                 self.uncharge_current()
-            if self.requests:
+            if (self.conditions is not None and not message.is_side and self._has_woken()) or self.requests:
                 return
 
     def uncharge_current(self) -> None:
@@ -616,7 +629,7 @@ class Cell(Mailbox):
 
     # ---- explicit turns --------------------------------------------------------------------------
 
-    def request_turn(self, request: ExplicitTurn) -> None:
+    def request_turn(self, request: TurnRequest) -> None:
         """Queue a `Context.turn` block. It goes ahead of the mailbox, and is served even while the activation ends."""
         if self.requests is None:
             self.requests = deque()
@@ -662,7 +675,7 @@ class Cell(Mailbox):
         runners = self.host.runners
         runner = runners.take()
         self.number = turn = self.number + 1
-        self._add_side_turn(turn, envelope, runner)
+        self.add_side_turn(turn, envelope, runner.task)
         charged, self.charged = self.charged, None  # None if the message is small or was never queued
         running = self._side_turn(envelope, turn, None, charged)
         rest = running if runners.depth >= INLINE_DEPTH else runners.begin(runner, None, running)
@@ -671,11 +684,12 @@ class Cell(Mailbox):
         else:
             runner.give(lambda: rest)
 
-    def _add_side_turn(self, turn: int, envelope: Envelope, runner: Runner) -> None:
+    def add_side_turn(self, turn: int, envelope: Envelope, task: asyncio.Task[Any]) -> None:
+        """Record a side turn that has begun. `end_side_turn` must follow."""
         if self.side is None:
             self.side = SideTurns()
         blocks = not (envelope.message.streams or envelope.message.options.background)
-        self.side.add(turn, (envelope, runner.task, monotonic(), blocks))
+        self.side.add(turn, (envelope, task, monotonic(), blocks))
 
     async def _side_turn(
         self, envelope: Envelope, turn: int, begun: Awaitable[Any] | None, charged: Envelope | None = None
@@ -701,9 +715,12 @@ class Cell(Mailbox):
         finally:
             if charged is not None:
                 uncharge(charged)
-            self._end_side_turn(side, turn)
+            self.end_side_turn(turn)
 
-    def _end_side_turn(self, side: SideTurns, turn: int) -> None:
+    def end_side_turn(self, turn: int) -> None:
+        """Forget a side turn, and go on with what has waited for it."""
+        side = self.side
+        assert side is not None, "a side turn is recorded until it ends"
         side.remove(turn)
         if not side:
             self.side = None
@@ -778,6 +795,8 @@ class Cell(Mailbox):
     def retire(self, reason: str) -> None:
         """End the activation after its running turn; see `Life.end`."""
         if self.life.end(reason):
+            if self.conditions is not None:
+                self.conditions.cancel_calls()
             self.wake()
             if self.task is None and not (self.side if self.life.is_graceful else self._has_readers()):
                 self.start()

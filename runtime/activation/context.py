@@ -14,8 +14,9 @@ from ...actors.keys import shown_key
 from ...actors.method_names import own_message
 from ...actors.ref import ActorRef, is_ref, spawned_path
 from ...actors.reminders import Cron, Schedule
-from ...actors.turn import current_turn
-from .delivery import Delivery
+from ...actors.turn import current_turn, refuse_between_steps
+from .conditions import conditions_of, require_no_turn
+from .delivery import Delivery, Unanswered
 from .envelope import ClientSink, Envelope
 from .explicit_turn import ExplicitTurn
 from .idempotency import Remembered
@@ -152,7 +153,7 @@ class ActivationContext:
         """The id of the sent message that the running turn handles."""
         turn = current_turn.get()
         sink = turn.envelope.sink if turn is not None and turn.cell is self._cell else None
-        return sink.message_id if isinstance(sink, Delivery) else None
+        return sink.message_id if isinstance(sink, Delivery | Unanswered) else None
 
     def send(self, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         """Raise `TypeError`: the actor is not durable."""
@@ -160,13 +161,24 @@ class ActivationContext:
 
     def turn(self) -> ExplicitTurn:
         """Return a block that runs as an exclusive turn."""
+        refuse_between_steps("context.turn()")
         return ExplicitTurn(self._cell)
+
+    def until(self, condition: Callable[[], Any], timeout: float | None) -> Coroutine[Any, Any, Any]:
+        """Wait for a condition, without a record."""
+
+        async def until() -> Any:
+            require_no_turn(self._cell)
+            return await conditions_of(self._cell).wait(condition, timeout)
+
+        return until()
 
     def cancel(self, method: Callable[..., Any]) -> int:
         """Cancel the other running calls of a handler, and return their number."""
         cell, turn = self._cell, current_turn.get()
         if (message := own_message(cell.kind.actor, cell.actor, method)) is None:
             raise TypeError(f"context.cancel takes a message of the actor itself, such as self.reply, not {method!r}")
+        refuse_between_steps("context.cancel()")
         return cell.cancel_calls(message, turn.envelope if turn is not None and turn.cell is cell else None)
 
     async def enter(self, manager: Any) -> Any:
@@ -248,7 +260,7 @@ def caller_of(envelope: Envelope) -> Identity | None:
     sink = envelope.sink
     if isinstance(sink, Remembered):
         sink = sink.first
-    return sink.caller if isinstance(sink, ClientSink) else None
+    return sink.caller if isinstance(sink, ClientSink | Unanswered) else None
 
 
 def open_transaction() -> Transaction | None:

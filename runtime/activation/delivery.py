@@ -1,13 +1,40 @@
-"""`Delivery`: the sink of a message that a durable actor sent with `Context.send`."""
+"""The sinks of work that has an id instead of a caller: sent messages, and the code of runs."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from ...security.identity import Identity
 
 Failure = tuple[str, bool]
 """Why a delivery failed, and whether that counts as a try of the message."""
+
+
+@dataclass(slots=True, eq=False)
+class Unanswered:
+    """The sink of a run or a step. It takes no answer, because a record does.
+
+    Attributes:
+        peer: This node.
+        message_id: The same each time that the code runs.
+        caller: The client that has started the run.
+    """
+
+    peer: str
+    message_id: str
+    caller: Identity | None
+
+    def reply(self, number: int, value: Any = None) -> None:
+        """Do nothing."""
+
+    def fail(self, number: int, error: BaseException) -> None:
+        """Do nothing."""
+
+    item = end = reply
 
 
 class Delivery:

@@ -68,6 +68,7 @@ class ClientSink:
     __slots__ = ("arguments", "caller", "inner", "seals")
 
     caller: Identity
+    is_told: bool
     arguments: bytes | None
     """The digest of the arguments as the client sent them, if the call has an idempotency key."""
     inner: ErrorSink

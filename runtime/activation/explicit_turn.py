@@ -11,7 +11,7 @@ import contextlib
 import math
 from collections.abc import Awaitable
 from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, ActorStopped, StoreError
@@ -26,6 +26,43 @@ if TYPE_CHECKING:
 
 FIRST_CHECK, NEXT_CHECKS = 0.1, 1.0
 """Seconds after which a waiting block looks whether the turn ahead of it waits for it."""
+
+
+class TurnRequest(Protocol):
+    """An exclusive turn that goes ahead of the mailbox, and is served even while the activation ends.
+
+    Attributes:
+        envelope: Has the turn's handler, and the request as its sink.
+    """
+
+    envelope: Envelope
+
+    @property
+    def task(self) -> asyncio.Task[Any] | None:
+        """The task that does the turn's work, if that is not the cell's own."""
+        ...
+
+    def may_begin(self) -> bool:
+        """Return whether the turn is still wanted."""
+        ...
+
+    async def run(self, turn: Awaitable[Any]) -> None:
+        """Await the turn."""
+        ...
+
+    def close(self) -> None:
+        """Note that the request is over, whatever has become of it."""
+        ...
+
+
+def turn_holders(cell: Cell) -> list[Any]:
+    """Return the tasks that must go on before any further turn can begin."""
+    holders: list[Any] = [cell.task, cell.lifespan and cell.lifespan.task]
+    if cell.requests and cell.current is cell.requests[0].envelope:
+        holders.append(cell.requests[0].task)
+    if cell.side is not None and cell.side.blocking:
+        holders += [task for _, task, _, blocks in cell.side_turns if blocks]
+    return holders
 
 
 class _Undone(Exception):
@@ -130,18 +167,8 @@ class ExplicitTurn:
                 f"context.turn() was called in {cell.name}.{own.envelope.message.name}, which is read_only: mark it "
                 f"@handler(background=True) instead"
             )
-        if self.task in self._holders():
+        if self.task in turn_holders(cell):
             raise self._inside_turn()
-
-    def _holders(self) -> list[Any]:
-        """Return the tasks that must go on before any further turn can begin."""
-        cell = self._cell
-        holders: list[Any] = [cell.task, cell.lifespan and cell.lifespan.task]
-        if cell.requests and cell.current is cell.requests[0].envelope:
-            holders.append(cell.requests[0].task)
-        if cell.side is not None and cell.side.blocking:
-            holders += [task for _, task, _, blocks in cell.side_turns if blocks]
-        return holders
 
     def _check_deadlock(self, own: Turn | None, limit: float) -> None:
         """Give up if a running turn awaits this task.
@@ -149,7 +176,7 @@ class ExplicitTurn:
         A task group or `asyncio.wait` hides what it awaits. So also give up if the turn that started the task still
         runs at the monotonic time `limit`.
         """
-        cell, waiting, is_awaited = self._cell, self._holders(), False
+        cell, waiting, is_awaited = self._cell, turn_holders(self._cell), False
         if self._granted.done():
             return
         while waiting and not is_awaited:

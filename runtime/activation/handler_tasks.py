@@ -119,7 +119,8 @@ def cancel_tasks(cell: Cell) -> list[Task]:
     tasks = [task for task in cell.tasks or () if task is not asyncio.current_task()]
     for task in tasks:
         name = getattr(task.get_coro(), "__qualname__", "?")
-        if not task.done() and (cell.kind.name, name) not in tracker.reported and not _is_actors_own(cell, task):
+        is_news = not (task.done() or task.cancelling()) and (cell.kind.name, name) not in tracker.reported
+        if is_news and not _is_actors_own(cell, task):
             tracker.reported.add((cell.kind.name, name))
             host.log.warning(
                 "a task ends with the actor that happened to start it",

@@ -86,6 +86,13 @@ class Mailbox:
         self.put(envelope := Envelope(message, args, sink=sink, cause=cause))
         return envelope
 
+    def put_back(self, envelope: Envelope) -> None:
+        """Queue a message again that an ending activation has taken, for the next one."""
+        if self.queue is None:
+            self.queue = deque()
+        envelope.weight = None
+        self.queue.append(envelope)
+
     # ---- for `post` and `Host.admit` only ----------------------------------------------------------
 
     def put(self, envelope: Envelope, granter: Granter | None = None) -> None:

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Final
 from ringcast.clock import boot_time
 from ringcast.errors import NOT_SENT, Unreachable
 
+from ...actors.turn import BetweenSteps, running_turn
 from ...discovery.lease_gate import Gate
 from ...discovery.partitions.ring import key_hash, partition_of
 from ...discovery.partitions.table import PARTITIONS, Share
@@ -308,7 +309,11 @@ def check_not_fenced(cell: Cell) -> None:
 
     Raises:
         Unreachable: If it was fenced; certainty NOT_SENT.
+        RuntimeError: If the running code is that of a resumable handler, outside its steps.
     """
+    if type(turn := running_turn()) is BetweenSteps:
+        remedy = 'make it a step, as in await step("name", ref.method, …) or await step("name", self._method)'
+        raise turn.refusal("a call, a tell, a spawn or a timer", remedy)
     if cell.life.is_fenced:
         raise Unreachable(
             f"{cell.name} is over: node {cell.host.node_id} was declared lost, or has moved to another cluster of its "

@@ -27,7 +27,9 @@ from .outbox import Sent
 from .reminder_pages import ReminderPages
 from .reminder_table import Reminder
 from .row_format import pages_of, split_head
-from .row_items import AT_ONCE, OUTBOX, Extent, Item, RowItems
+from .row_items import AT_ONCE, OUTBOX, RESERVED, RUNS, Extent, Item, RowItems
+from .runs.records import describe
+from .runs.runs import stored_runs
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -69,6 +71,7 @@ class StoredActor:
             items = None if head is None else RowItems(self._store, name, head)
             extents = {} if items is None else items.committed
             listed = {one: await _listed(items, extent) for one, extent in extents.items() if items is not None}
+            runs = [] if items is None else await stored_runs(items)
         if payload is None and not extents:
             return {"stored": False}
         codec = self._store.codec
@@ -77,11 +80,16 @@ class StoredActor:
             for page in pages.values():
                 reminders += self._decoded(page)
             shown = {"state": state, "reminders": [_describe(Reminder.from_parts(parts)) for parts in reminders]}
-            if collections := [self._collection(one, extents[one], listed[one]) for one in extents if one != OUTBOX]:
+            if collections := [
+                self._collection(one, extents[one], listed[one]) for one in extents if one not in RESERVED
+            ]:
                 shown["collections"] = collections
             if OUTBOX in extents:
                 unsent = [self._message(Sent.from_item(item, codec)) for item in listed[OUTBOX]]
                 shown["unsent"] = {"count": extents[OUTBOX].size, "first": unsent}
+            if runs:
+                first = [describe(run.id, run.head, run.records.values()) for run in runs[:SHOWN]]
+                shown["runs"] = {"count": len(runs), "first": first}
             content = json.dumps(_plain(shown))
         except (CodecError, TypeError, ValueError, RecursionError) as error:
             raise self._refusal(f"its row of {len(row.payload or b'')} bytes cannot be shown: {error}") from error
@@ -121,16 +129,18 @@ class StoredActor:
                     await asyncio.sleep(POLL_INTERVAL)
             name, row = await self._claim()
             payload, head = split_head(row.payload)
-            if payload is not None:
+            is_stored = payload is not None or RUNS in (RowItems(self._store, name, head).committed if head else ())
+            if is_stored:
                 pages = tuple((key, None) for key in await self._pages(name, payload))
                 write = Write(name, row.ver, os.urandom(16), row.schema, None, items=pages)
                 await (self._store.write(write) if head is None else self._delete_items(write, head))
-        return {"deleted": payload is not None}
+        return {"deleted": is_stored}
 
     async def _delete_items(self, write: Write, head: bytes) -> None:
-        """Delete a row's state and collections. An activation finishes what takes longer than `SWEEP_SECONDS`."""
+        """Delete a row's state, collections and runs. An activation finishes what outlasts `SWEEP_SECONDS`."""
         items, end = RowItems(self._store, write.id, head), monotonic() + SWEEP_SECONDS
         items.remove_collections()
+        items.remove(RUNS)
         while True:
             await items.sweep()
             due, changes = AT_ONCE if items.has_work else None, (*write.items, *items.changes.items())

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import time
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, cast
@@ -18,13 +19,14 @@ from ringcast.errors import NOT_SENT, Certainty, CodecError, ConfigError, Ringca
 
 from ...actors.actor import Actor
 from ...actors.durable import DurableActor
+from ...actors.messages import Message
 from ...actors.stored import Stored
-from ...actors.turn import Turn, current_turn
+from ...actors.turn import Turn, current_turn, refuse_between_steps
 from ...discovery.partitions.groups import BUILT_IN
 from ..activation.cell import NOT_NOW, Cell
 from ..activation.context import open_transaction
 from ..activation.delivery import Delivery
-from ..activation.envelope import Envelope
+from ..activation.envelope import Envelope, Sink
 from ..activation.handler_tasks import GuardedCoroutine
 from ..activation.idempotency import Remembered
 from ..activation.life import STOPPED_REASONS
@@ -37,6 +39,7 @@ from .recorded_turns import run_keyed, run_sent, run_tick
 from .reminders import KEEP_RUNNING, Reminders
 from .row_claim import RowClaim
 from .row_items import RowItems
+from .runs.runs import Runs
 from .stored_collections import open_collection
 from .transaction import Transaction, load, transact
 from .upkeep import Upkeep
@@ -56,7 +59,7 @@ class DurableCell(Cell):
     Attributes:
         row: Its claim on its row.
         state: Its state, beside the last save.
-        items: The row's items, which hold its stored collections and its outbox; None while it has none.
+        items: The row's items, which hold its stored collections, its outbox and its runs; None while it has none.
     """
 
     # Narrows the protocol that `Cell` declares. That is safe, because only `Transaction` assigns it.
@@ -73,6 +76,7 @@ class DurableCell(Cell):
         "outbox",
         "reminders",
         "row",
+        "runs",
         "state",
         "store",
         "transaction",
@@ -88,6 +92,7 @@ class DurableCell(Cell):
         self.reminders = Reminders(self, store.alarms)
         self.items: RowItems | None = None
         self.outbox: Outbox | None = None
+        self.runs: Runs | None = None
         self.is_saving = self.is_dormant = self._is_renewed = False
         self._claimed: Claimed | None = None
         self._read_guard: ReadGuard | None = None
@@ -99,7 +104,7 @@ class DurableCell(Cell):
         """Claim the row; return False if the actor cannot start now."""
         self.reminders.forget_ticks()
         self.row.is_stale = self._is_renewed = False
-        self.state, self.items, self.outbox = KeptState(self), None, None
+        self.state, self.items, self.outbox, self.runs = KeptState(self), None, None, None
         if self.host.is_leaving and self.spawn_state is None and not self.queue:
             self.retire("leaving")  # only a reminder woke the actor; it stays in the store for the next owner
             return False
@@ -148,7 +153,7 @@ class DurableCell(Cell):
             self.is_dormant = self.life.is_ending
             return self.is_dormant
         has_hook = self.kind.actor.cls.on_stop is not Actor.on_stop and not self.kind.name.startswith(BUILT_IN)
-        is_plain = self.children is None and not self.kind.supervises
+        is_plain = self.children is None and not self.kind.supervises and not self.runs
         self.is_dormant = has_hook and is_plain and not self.queue and self.items is not None and self.items.has_work
         return self.is_dormant
 
@@ -157,6 +162,8 @@ class DurableCell(Cell):
         assert turn is not None
         await transact(self, actor.on_start(), turn.envelope)
         self.state.started()
+        if self.runs is not None:
+            self.runs.resume()
 
     # ---- turns -----------------------------------------------------------------------------------
 
@@ -190,13 +197,37 @@ class DurableCell(Cell):
             if self.kind.name.startswith(BUILT_IN):
                 return super()._run_handler(envelope)
             return self.read_guard.run(super()._run_handler, envelope)
-        if isinstance(sink, Remembered):
-            return run_keyed(self, sink, envelope)
         if isinstance(sink, Delivery):
             return run_sent(self, sink, envelope)
         if self.reminders.ticks and (name := self.reminders.name_of(envelope)) is not None:
             return run_tick(self, name, envelope)
+        if message.options.resumable:
+            return self._call_run(envelope)
+        if isinstance(sink, Remembered):
+            return run_keyed(self, sink, envelope)
         return transact(self, super()._run_handler(envelope), envelope)
+
+    async def _call_run(self, envelope: Envelope) -> Any:
+        return await self.open_runs().call(envelope)
+
+    def invoke(self, envelope: Envelope) -> Awaitable[Any]:
+        """Return the work of a transaction: its handler, or for a resumable one the start of a run."""
+        if envelope.message.options.resumable:
+            return self.open_runs().begin(envelope)
+        return self.host.invoke(self, envelope)
+
+    def cancel_call(self, sink: Sink, number: int, expired: bool) -> bool:
+        """Cancel a call like `Cell.cancel_call`. An ask that waits for a run only stops waiting."""
+        if super().cancel_call(sink, number, expired):
+            return True
+        return self.runs is not None and self.runs.withdraw(sink, number, expired=expired)
+
+    def cancel_calls(self, message: Message, own: Envelope | None) -> int:
+        """Cancel the running calls of a handler like `Cell.cancel_calls`, or its runs with the open transaction."""
+        if not message.options.resumable:
+            return super().cancel_calls(message, own)
+        self.require_change(f"context.cancel(self.{message.name})")
+        return 0 if self.runs is None else self.runs.cancel(message, self.create_context().message_id)
 
     def note_task_step(self) -> None:
         """Record that a task which a writing turn started is about to run."""
@@ -213,6 +244,7 @@ class DurableCell(Cell):
     def require_transaction(self, what: str) -> Transaction:
         """Return the transaction of the running code, or raise `RuntimeError` about `what`."""
         if self.transaction is None or not self.is_in_transaction():
+            refuse_between_steps(what)
             raise RuntimeError(
                 f"{what} must be called during a handler or hook of {self.name} that is not read_only, or inside "
                 f"`async with self.context.turn():`"
@@ -259,6 +291,12 @@ class DurableCell(Cell):
             self.outbox = Outbox(self, self.open_items())
         return self.outbox
 
+    def open_runs(self) -> Runs:
+        """Return the runs; see `open_items` for errors."""
+        if self.runs is None:
+            self.runs = Runs(self, self.open_items())
+        return self.runs
+
     # ---- failing and ending ----------------------------------------------------------------------
 
     def failure(self, what: str, kind: type[StoreError] = StoreError, certainty: Certainty = NOT_SENT) -> StoreError:
@@ -277,7 +315,9 @@ class DurableCell(Cell):
 
     @property
     def is_idle(self) -> bool:
-        """Whether the cell has no work; see `Cell.is_idle`. Unsent messages are work."""
+        """Whether the cell has no work; see `Cell.is_idle`. Unsent messages are work, and runs unless they only wait."""
+        if self.runs is not None and not self.runs.is_idle:
+            return False
         return super().is_idle and not (self.items is not None and self.items.has_work)
 
     def raised(self, envelope: Envelope, error: BaseException) -> bool:
@@ -335,6 +375,8 @@ class DurableCell(Cell):
         try:
             await self._save_end_of_keeping()
             await self.upkeep.finish()
+            if self.runs is not None:
+                await self.runs.finish()
         finally:
             self._leave_work()  # `on_stop` may have added some
 
@@ -359,6 +401,11 @@ class DurableCell(Cell):
         current_turn.set(Turn(self, self.turn, envelope))
         await transact(self, work(), envelope)
 
+    @property
+    def can_end_at_once(self) -> bool:
+        """Whether the activation has nothing to await; see `Cell.can_end_at_once`. Runs must be put away."""
+        return super().can_end_at_once and not self.runs
+
     def refuse_rest(self, make: Callable[[Envelope], RingcastError], limit: int | None = None) -> None:
         """Fail waiting messages like `Mailbox.refuse_rest`. Reminder ticks are fired again later instead."""
         self.reminders.postpone(RETRY)
@@ -378,12 +425,15 @@ class DurableCell(Cell):
             self.upkeep.report_loss("its activation has ended")
 
     def _leave_work(self) -> None:
-        """Leave reminders, unsent messages and garbage to the next activation."""
+        """Leave reminders, runs, unsent messages and garbage to the next activation."""
         due = self.reminders.due_again()
         if self._upkeep is not None:
             self._upkeep.cancel()
         if self.outbox is not None:
             self.outbox.close()
+        if self.runs is not None:
+            self.runs.close()
+            due = min(math.inf if due is None else due, max(self.runs.due, time.time() + RETRY))
         if self.items is not None and (self.items.has_work or self.row.is_stale):
             due = time.time() + RETRY
         if due is not None and self.spawn_state is None and not self.host.is_leaving:

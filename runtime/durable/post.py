@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from ..activation.kinds import Kind
     from .node_store import NodeStore
     from .outbox import Outbox, Sent
+    from .runs.runs import Runs
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -120,13 +121,15 @@ class Post:
 
     Attributes:
         outboxes: The outboxes of active senders that hold a message. Every such sender is active somewhere.
+        runs: The runs of the active actors that have one which is put aside.
         delivered: The number of messages that this node's senders have delivered.
-        survived: The lost tries of marked messages, by id, whose senders have ended here while the process lived on.
+        survived: The lost tries of messages and runs, by id, whose actors have ended here while the process lived on.
     """
 
     def __init__(self, host: Host, store: NodeStore) -> None:
         """Start without messages. `connect` must be called before use."""
         self.outboxes: dict[Outbox, None] = {}
+        self.runs: dict[Runs, None] = {}
         self.delivered = 0
         self.survived: OrderedDict[str, int] = OrderedDict()
         self._host, self._store = host, store
@@ -169,17 +172,21 @@ class Post:
 
     # ---- for operators -----------------------------------------------------------------------------
 
+    @property
+    def _holders(self) -> list[Outbox | Runs]:
+        return [*self.outboxes, *self.runs]
+
     def stats(self) -> dict[str, int]:
         """Return counts, by name."""
         return {
             "messages_sent": self.delivered,
             "messages_unsent": sum(outbox.waiting for outbox in self.outboxes),
-            "messages_put_aside": sum(len(outbox.aside) for outbox in self.outboxes),
+            "messages_put_aside": sum(len(holder.aside) for holder in self._holders),
         }
 
     def troubles(self, limit: int) -> list[dict[str, Any]]:
         """Describe up to `limit` messages that are put aside, or that hold up their line."""
-        return list(islice(chain.from_iterable(outbox.troubles() for outbox in self.outboxes), limit))
+        return list(islice(chain.from_iterable(holder.troubles() for holder in self._holders), limit))
 
     async def answer(self, what: str, ids: list[str] | None) -> dict[str, Any]:
         """Answer ``unsent``, or ``retry sent`` or ``drop sent`` for these ids, or for all that are put aside."""
@@ -194,7 +201,7 @@ class Post:
                 stats["messages_put_aside" if message["is_put_aside"] else "messages_unsent"] += 1
             return {"messages": (self.troubles(LISTED) + listed)[:LISTED], "errors": stranded.errors, **stats}
         wanted = None if ids is None else frozenset(ids)
-        outboxes = [outbox for outbox in self.outboxes if outbox.holds(wanted)]
+        outboxes = [holder for holder in self._holders if holder.holds(wanted)]
         is_retry = what == "retry sent"
         results = await asyncio.gather(*(outbox.resolve(wanted, is_retry=is_retry) for outbox in outboxes))
         done = [id for found, _ in results for id in found] + await stranded.resolve(wanted, is_retry=is_retry)

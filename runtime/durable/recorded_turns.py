@@ -12,6 +12,7 @@ from ..activation.delivery import Delivery
 from ..activation.envelope import Envelope
 from ..activation.idempotency import KEEP, OTHER_ARGUMENTS, Remembered
 from ..activation.retried_arguments import is_retry
+from ..codec.exceptions import error_from_wire
 from ..stores import Reply
 from .row_names import reply_key
 from .transaction import transact
@@ -22,24 +23,47 @@ if TYPE_CHECKING:
 
 async def run_keyed(cell: DurableCell, sink: Remembered, envelope: Envelope) -> Any:
     """Answer a call with an idempotency key from what is stored, or run it and store its reply."""
-    method, codec = envelope.message.name, cell.store.codec
-    key = reply_key(method, sink.key)
+    method = envelope.message.name
 
     def reply_of(value: Any) -> Reply:
         try:
-            return Reply(key, codec.pack([sink.arguments, value]), cell.host.dates.latest() + KEEP)
+            return stored_result(cell, method, sink.key, sink.arguments, value)
         except CodecError as error:
             assert cell.transaction is not None
             why = f"its reply cannot be stored with its key: {error}"
             raise CodecError(f"{cell.name}.{method} was {cell.transaction.undone} because {why}") from error
 
-    found = await cell.store.reply(cell.row.name, key)
+    if (found := await stored_reply(cell, sink, envelope)) is not None:
+        return found[0]
+    return await transact(cell, cell.invoke(envelope), envelope, reply_of)
+
+
+def stored_result(cell: DurableCell, method: str, key: str, arguments: bytes | None, *outcome: object) -> Reply:
+    """Return the reply to store under an idempotency key, or raise `CodecError`. `outcome` is the result."""
+    return Reply(reply_key(method, key), cell.store.codec.pack([arguments, *outcome]), cell.host.dates.latest() + KEEP)
+
+
+def stored_failure(cell: DurableCell, method: str, key: str, arguments: bytes | None, failure: list[Any]) -> Reply:
+    """Return the reply of a run that has raised. It has a third part, so an earlier release refuses it."""
+    return stored_result(cell, method, key, arguments, None, failure)
+
+
+async def stored_reply(cell: DurableCell, sink: Remembered, envelope: Envelope) -> tuple[Any] | None:
+    """Return the stored result of a call with an idempotency key, if there is one, or raise its stored failure."""
+    found = await cell.store.reply(cell.row.name, reply_key(envelope.message.name, sink.key))
     if found is None:
-        return await transact(cell, cell.host.invoke(cell, envelope), envelope, reply_of)
-    arguments, value = codec.unpack_stored(found, value_at=1)
+        return None
+    arguments, value, *failure = cell.store.codec.unpack_stored(found, value_at=1)
+    require_retry(cell, arguments, sink, envelope)
+    if failure:
+        raise error_from_wire(failure[0], cell.store.codec)
+    return (value,)
+
+
+def require_retry(cell: DurableCell, arguments: Any, sink: Remembered, envelope: Envelope) -> None:
+    """Raise `WrongArguments` unless a call has the arguments with whose digest its key was first used."""
     if arguments != sink.arguments and not is_retry(arguments, envelope, cell.host.codec):
-        raise cell.error(WrongArguments, envelope.message, f"{cell.name}.{method}: {OTHER_ARGUMENTS}")
-    return value
+        raise cell.error(WrongArguments, envelope.message, f"{cell.name}.{envelope.message.name}: {OTHER_ARGUMENTS}")
 
 
 async def run_sent(cell: DurableCell, delivery: Delivery, envelope: Envelope) -> None:
@@ -56,7 +80,7 @@ async def run_sent(cell: DurableCell, delivery: Delivery, envelope: Envelope) ->
             assert cell.transaction is not None
             cell.transaction.receipt = (items.receipt_item(sender, receipt),)
             if not delivery.is_giving_up:
-                await cell.host.invoke(cell, envelope)
+                await cell.invoke(envelope)
 
         await transact(cell, run(), envelope)
     items.cache_receipt(sender, receipt)
@@ -77,7 +101,7 @@ async def run_tick(cell: DurableCell, name: str, envelope: Envelope) -> None:
             if reminder.due > now or reminder.is_skipped(now):
                 return None
             args = cell.store.codec.decoded_for(envelope.message.function, tuple(envelope.args))  # for renamed classes
-            return await cell.host.invoke(cell, replace(envelope, args=args))
+            return await cell.invoke(replace(envelope, args=args))
 
         await transact(cell, run(), envelope)
         reminders.succeeded(name)

@@ -9,6 +9,7 @@ The version at the claim becomes the actor's epoch. After a failed write:
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING
@@ -23,7 +24,7 @@ from ..stores import Claimed, Reply, Write, Written
 from .node_store import KEEP_ROUND
 from .reminder_table import NO_REMINDERS
 from .row_format import is_only_head, split_head, with_reminders
-from .row_items import AT_ONCE, OUTBOX, RowItems
+from .row_items import AT_ONCE, OUTBOX, RESERVED, RUNS, RowItems
 
 if TYPE_CHECKING:
     from .durable_cell import DurableCell
@@ -125,6 +126,8 @@ class RowClaim:
                 self._warn_of_undeclared(cell.items)
                 if OUTBOX in cell.items.committed:
                     await cell.open_outbox().load()
+                if RUNS in cell.items.committed:
+                    await cell.open_runs().load()
             payload = await cell.reminders.load_pages(payload)
         except (CodecError, TypeError, ValueError) as error:
             raise self.undecodable(error) from error
@@ -132,7 +135,7 @@ class RowClaim:
 
     def _warn_of_undeclared(self, items: RowItems) -> None:
         cell = self._cell
-        for name in sorted(items.committed.keys() - declared_in(cell.kind.actor.cls).keys() - {OUTBOX}):
+        for name in sorted(items.committed.keys() - declared_in(cell.kind.actor.cls).keys() - RESERVED):
             advice = f"if its attribute was renamed, declare it with name={name!r}"
             cell.host.log.warning("a stored collection is not declared", actor=cell.name, name=name, advice=advice)
 
@@ -145,9 +148,9 @@ class RowClaim:
         )
 
     def next_write(
-        self, packed: bytes, items: ItemChanges, reply: Reply | None = None, *, is_deletion: bool = False
+        self, packed: bytes, items: ItemChanges, replies: tuple[Reply, ...] = (), *, is_deletion: bool = False
     ) -> Write:
-        """Return the write of an encoded state, the reminders, changed items, and a reply to remember.
+        """Return the write of an encoded state, the reminders, changed items, and replies to remember.
 
         Raises:
             StoreError: If the state is too large.
@@ -165,14 +168,14 @@ class RowClaim:
                 f"or raise it"
             )
         keep = None
-        if reply is not None:
-            self._replies_since_prune += 1
+        if replies:
+            self._replies_since_prune += len(replies)
             if self._replies_since_prune >= KEEP_ROUND:
-                self._replies_since_prune, keep = 0, REMEMBERED_MAX
+                self._replies_since_prune, keep = 0, max(REMEMBERED_MAX, len(replies))
         stored = payload if self.is_stored or payload != state.last_saved else None
         if is_deletion:
             stored = None
-        elif stored is None and (reply is not None or self._has_sent) and packed != state.initial():
+        elif stored is None and (replies or self._has_sent) and packed != state.initial():
             stored = payload  # it cannot be made again, and the reply or the message may depend on it
         if (row_items := cell.items) is not None:
             if row_items.has_collections:  # they may depend on it too
@@ -181,16 +184,19 @@ class RowClaim:
                 cell.outbox.plan()
             stored, items = row_items.payload(stored), (*items, *row_items.changes.items())
             due = AT_ONCE if row_items.has_work else due
-        replies = () if reply is None else (reply,)
+            if cell.runs is not None and (of_runs := cell.runs.due_in_row()) < (math.inf if due is None else due):
+                due = of_runs if cell.spawn_state is None else due
         self._operation += 1
         op_id = self._operation.to_bytes(16, "big")
         return Write(self.name, self.version, op_id, state.form.schema, stored, due, replies, keep, items)
 
     @property
     def _has_sent(self) -> bool:
-        """Whether a handler or hook has sent a message in the running turn."""
-        outbox, transaction = self._cell.outbox, self._cell.transaction
-        return outbox is not None and outbox.has_changes and transaction is not None and not transaction.is_upkeep
+        """Whether a handler or hook has sent a message in the running turn, or a run has made a record."""
+        outbox, runs, transaction = self._cell.outbox, self._cell.runs, self._cell.transaction
+        if transaction is None or transaction.is_upkeep:
+            return False
+        return (outbox is not None and outbox.has_changes) or (runs is not None and runs.has_changes)
 
     async def commit(self, write: Write, first: Awaitable[Written] | None = None) -> None:
         """Wait until a write is committed. `first` is the result of the first attempt, if that has begun.

@@ -4,7 +4,7 @@ If the reminders are in pages (`reminder_pages`), their list is empty and the ve
 Release 0.1 cannot read pages. It refuses such a row, quotes that text in its error, and writes nothing over it.
 
 A row with stored collections or unsent messages wraps that payload: ``[text, head, payload or nil]``; see `row_items`.
-Earlier releases refuse it in the same way.
+Earlier releases refuse it in the same way. A row with runs has another text, which the release with collections refuses.
 """
 
 from __future__ import annotations
@@ -32,17 +32,20 @@ _PAGED = re.compile(
 )
 _HEADED_TEXT = b"3, which needs a newer ringcast: it has stored collections or unsent messages"
 _HEADED = bytes([0x93, 0xD9, len(_HEADED_TEXT)]) + _HEADED_TEXT + b"\xc6"
+_RUNS_TEXT = b"4, which needs a newer ringcast: it has runs of resumable handlers".ljust(len(_HEADED_TEXT))
+_HEADED_WITH_RUNS = _HEADED.replace(_HEADED_TEXT, _RUNS_TEXT)
 _NIL = b"\xc0"
 
 
-def with_head(payload: bytes | None, head: bytes) -> bytes:
+def with_head(payload: bytes | None, head: bytes, *, has_runs: bool = False) -> bytes:
     """Wrap a payload, or the absence of a state, with the head of the row's items."""
-    return b"".join((_HEADED, len(head).to_bytes(4, "big"), head, payload or _NIL))
+    start = _HEADED_WITH_RUNS if has_runs else _HEADED
+    return b"".join((start, len(head).to_bytes(4, "big"), head, payload or _NIL))
 
 
 def split_head(payload: bytes | None) -> tuple[bytes | None, bytes | None]:
     """Return the arguments with which `with_head` made a payload; for any other, the payload and None."""
-    if payload is None or not payload.startswith(_HEADED):
+    if payload is None or not payload.startswith((_HEADED, _HEADED_WITH_RUNS)):
         return payload, None
     start = len(_HEADED) + 4
     end = start + int.from_bytes(payload[len(_HEADED) : start], "big")

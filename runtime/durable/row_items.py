@@ -1,4 +1,4 @@
-"""The items of an application's row: stored collections, unsent messages, and receipts of received messages.
+"""The items of an application's row: stored collections, unsent messages, runs, and receipts of received messages.
 
 A collection is an `Extent`, a range of keys under a random prefix. The extents are saved in the row's *head*, so they
 commit and roll back with the state. Removing many items only moves their range to the head's *garbage*, which later
@@ -33,6 +33,12 @@ PAGE, PAGE_BYTES = 256, 16 << 20
 
 OUTBOX = ""
 """The name of the extent of unsent messages, which no collection can have."""
+
+RUNS = "ringcast:runs"
+"""The name of the extent of the runs of resumable handlers."""
+
+RESERVED = frozenset({OUTBOX, RUNS})
+"""The names of the extents that are no collections."""
 
 AT_ONCE = 1.0
 """The `due` of a row that has work left. It is long past, so whoever owns the actor activates it."""
@@ -146,7 +152,7 @@ class RowItems:
     @property
     def has_collections(self) -> bool:
         """Whether any collection has an item."""
-        return len(self.extents) > (OUTBOX in self.extents)
+        return not RESERVED.issuperset(self.extents)
 
     @property
     def has_work(self) -> bool:
@@ -155,7 +161,9 @@ class RowItems:
 
     def payload(self, state: bytes | None) -> bytes | None:
         """Return the row's payload, given that of its state and reminders."""
-        return with_head(state, encode([self.extents, self._garbage])) if self.extents or self._garbage else state
+        if not (self.extents or self._garbage):
+            return state
+        return with_head(state, encode([self.extents, self._garbage]), has_runs=RUNS in self.extents)
 
     def committed_payload(self, state: bytes | None) -> bytes | None:
         """Return the row's payload as of the last write, without its garbage."""
@@ -224,8 +232,8 @@ class RowItems:
             self.discard(extent.prefix, extent.bound, extent.largest)
 
     def remove_collections(self) -> None:
-        """Remove all collections, also those that the class no longer declares. Unsent messages stay."""
-        for name in [name for name in self.extents if name != OUTBOX]:
+        """Remove all collections, also those that the class no longer declares. Messages and runs stay."""
+        for name in [name for name in self.extents if name not in RESERVED]:
             self.remove(name)
 
     async def sweep(self, check: Callable[[], object] = lambda: None) -> None:

@@ -22,6 +22,7 @@ from ...actors.awaited import awaited
 from ...actors.keys import plain_key
 from ...actors.stored import Stored, StoredDict, StoredList
 from ...actors.topics import classes_of
+from ...actors.turn import refuse_between_steps
 from ..codec.outdated import Outdated
 from ..codec.unknown_fields import carrying
 from .row_items import ITEM_BYTES, PAGE, Extent, Item, RowItems
@@ -127,6 +128,7 @@ class _Collection:
 
     def _is_own(self) -> bool:
         """Return whether the caller belongs to the running transaction, and so sees its changes."""
+        refuse_between_steps(f"the stored {self._name!r}")
         return self._cell.is_in_transaction()
 
     def _extent(self) -> Extent | None:

@@ -21,7 +21,7 @@ from .outbox import Sent, mark_key
 from .reminder_pages import ReminderPages
 from .reminder_table import Reminder
 from .row_format import pages_of, split_head
-from .row_items import AT_ONCE, OUTBOX, RowItems
+from .row_items import AT_ONCE, OUTBOX, RUNS, RowItems
 from .row_names import actor_of_row
 
 if TYPE_CHECKING:
@@ -132,7 +132,7 @@ class Stranded:
         present = [keys[key] for key in await self._store.find_items(row, list(keys))]
         items.resize(OUTBOX, extent._replace(end=extent.end - len(present)))
         changes = tuple((key, None) for sent in present for key in (sent.key(extent.prefix), mark_key(sent.number)))
-        due = AT_ONCE if items.has_work else await self._due(row, payload)
+        due = AT_ONCE if items.has_work or RUNS in items.extents else await self._due(row, payload)
         write = Write(row, claimed.ver, os.urandom(16), claimed.schema, items.payload(payload), due, items=changes)
         await self._store.write(write)
         return [sent.id for sent in present]

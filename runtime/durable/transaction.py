@@ -81,6 +81,7 @@ class Transaction:
         items: Changes to the row's items, which the next save writes.
         spoiled_by: A `read_only` handler that changed the state during the turn, which then must not be saved.
         receipt: The item which records that a sent message was handled. Only the turn's last save writes it.
+        replies: The replies that the next save stores under their idempotency keys.
         before: The encoded state at the start, if it had changes from outside any turn, which a rollback keeps.
         effects: What waits for the save, each with what reverts its bookkeeping; None if nothing does.
         is_over: Whether the handler has ended, so that its tasks can add nothing more.
@@ -100,6 +101,7 @@ class Transaction:
         "is_over",
         "items",
         "receipt",
+        "replies",
         "spoiled_by",
         "timers",
         "turn",
@@ -112,6 +114,7 @@ class Transaction:
         self.has_failed_save = self.is_over = self.has_company = self.has_saved = self.is_in_doubt = False
         self.items: ItemChanges = ()
         self.receipt: ItemChanges = ()
+        self.replies: tuple[Reply, ...] = ()
         self.deleted: bytes | None = None
         self.timers: list[CellTimer] | None = None
         self.spoiled_by: str | None = None
@@ -154,7 +157,9 @@ class Transaction:
             if self._calls is not None and self._calls.lack_await:
                 raise self._unawaited(self._calls)
             self.is_over, self.items = True, self.items + self.receipt
-            await self._save(None if reply_of is None else reply_of(value))
+            if reply_of is not None:
+                self.replies += (reply_of(value),)
+            await self._save()
         except BaseException as error:
             cell.transaction = None
             self._roll_back()
@@ -170,14 +175,14 @@ class Transaction:
 
     # ---- 3. save ---------------------------------------------------------------------------------
 
-    async def _save(self, reply: Reply | None = None) -> None:
+    async def _save(self) -> None:
         cell, state = self.cell, self.cell.state
         is_same = len(state.last_saved) > SLICED_STATE and await state.is_unchanged(self.method)
         reminders = cell.reminders
         has_reminders = reminders.known is not NO_REMINDERS
         if has_reminders and reminders.outgrow_row and await cell.store.allows_reminder_pages(cell.row.name):
             reminders.pages = ReminderPages()
-        write, packed = self._plan(state.last_saved if is_same else None, reply)
+        write, packed = self._plan(state.last_saved if is_same else None)
         if write is not None:
             await self.commit(write, packed)
             self.has_saved, self.is_in_doubt = True, False
@@ -205,7 +210,7 @@ class Transaction:
         ):
             return NOT_NOW
         try:
-            write, packed = self._plan(None, None)
+            write, packed = self._plan(None)
         except (CodecError, TypeError, StoreError):
             return NOT_NOW  # `finish` hits the same error, and reports it
         value = cell.host.runners.release(runner)
@@ -214,7 +219,7 @@ class Transaction:
             return value
         return InlineSave(self, value, write, packed).start(begin)
 
-    def _plan(self, packed: bytes | None, reply: Reply | None) -> tuple[Write | None, bytes]:
+    def _plan(self, packed: bytes | None) -> tuple[Write | None, bytes]:
         """Return the write, or None if nothing has changed, and the encoded state. `packed` is that, if it is known."""
         cell, state = self.cell, self.cell.state
         if self.spoiled_by is not None:
@@ -232,8 +237,9 @@ class Transaction:
             has_changed |= state.encode_reminders()
         if cell.items is not None:
             has_changed |= cell.items.has_changes or (cell.outbox is not None and cell.outbox.has_changes)
-        if has_changed or self.items or self.is_in_doubt or reply is not None:
-            return cell.row.next_write(packed, self.items, reply, is_deletion=is_deletion), packed
+            has_changed |= cell.runs is not None and cell.runs.has_changes
+        if has_changed or self.items or self.is_in_doubt or self.replies:
+            return cell.row.next_write(packed, self.items, self.replies, is_deletion=is_deletion), packed
         if is_deletion:  # nothing was stored, but this initial state may differ from the last
             state.last_saved, state.parts = packed, None
         return None, packed
@@ -276,13 +282,15 @@ class Transaction:
     def committed(self, write: Write, packed: bytes) -> None:
         """Make a committed write the point to which the actor rolls back, and let its sent messages go."""
         cell = self.cell
-        self.items, self.before = (), None
+        self.items, self.replies, self.before = (), (), None
         cell.state.last_saved, cell.state.parts = packed, None
         cell.row.committed(write)
         if (items := cell.items) is not None:
             items.commit()
             if cell.outbox is not None:
                 cell.outbox.commit()
+            if cell.runs is not None:
+                cell.runs.commit()
             if items.has_garbage:
                 cell.upkeep.soon()
         if cell.reminders.known is not NO_REMINDERS:
@@ -318,6 +326,8 @@ class Transaction:
             cell.items.roll_back()
         if cell.outbox is not None:
             cell.outbox.roll_back()
+        if cell.runs is not None:
+            cell.runs.roll_back()
         has_failed_save = (self.is_over or self.has_failed_save) and not self.is_upkeep
         cell.state.roll_back(self.before, has_company=self.has_company, has_failed_save=has_failed_save)
 
@@ -331,6 +341,11 @@ class Transaction:
     def is_upkeep(self) -> bool:
         """Whether no handler or hook runs in the turn; see `upkeep`."""
         return self.method == UPKEEP
+
+    @property
+    def runs_no_handler(self) -> bool:
+        """Whether the turn is upkeep, or only starts a run."""
+        return self.is_upkeep or self.turn.envelope.message.options.resumable
 
     @property
     def is_partly_saved(self) -> bool:

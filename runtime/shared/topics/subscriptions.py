@@ -22,7 +22,7 @@ from functools import partial
 from types import UnionType
 from typing import TYPE_CHECKING, Any, NamedTuple, Union, cast, get_origin, get_type_hints
 
-from ringcast.errors import NOT_SENT, ActorStopped, RingcastError
+from ringcast.errors import NOT_SENT, ActorStopped, CallError, RingcastError
 
 from ....actors.context import Timer
 from ....actors.messages import TIMEOUT_MAX
@@ -179,9 +179,13 @@ class Subscription(Timer):
     async def _ask(self, inbox: KeptInbox[Any], value: object) -> None:
         """Have the handler run for a message of a kept topic. If it fails, the cursor repeats it, or else this does."""
         cell, terms = self.cell, self.terms
+        message, durable = cell.kind.actor.messages[terms.method], cast(DurableCell, cell)
         for failures in itertools.count(1):
             try:
-                await getattr(using(cell.me, timeout=TIMEOUT_MAX), terms.method)(value)
+                if not message.options.resumable:
+                    await getattr(using(cell.me, timeout=TIMEOUT_MAX), terms.method)(value)
+                elif why := await durable.upkeep.run(partial(durable.invoke, Envelope(message, (value,)))):
+                    raise cell.error(CallError, message, f"{cell.name}.{terms.method} was not begun: {why}")
                 return
             except Exception as error:
                 what = "a topic's message failed, and is delivered again after a pause"

@@ -1,0 +1,56 @@
+"""Checks the resumable handlers of a class, and keeps their code between steps from reading the state."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from .messages import HOOKS
+from .methods import method_of
+from .turn import BetweenSteps, running_turn
+
+
+class GuardedState:
+    """The attribute ``state`` of a class that has a resumable handler."""
+
+    def __get__(self, actor: Any, owner: type | None = None) -> Any:
+        """Return the state."""
+        if actor is None:
+            return self
+        _check(actor)
+        try:
+            return actor.__dict__["state"]
+        except KeyError:
+            raise AttributeError(f"this {type(actor).__qualname__} has no state: no node has started it") from None
+
+    def __set__(self, actor: Any, state: Any) -> None:
+        """Replace the state."""
+        _check(actor)
+        actor.__dict__["state"] = state
+
+
+def _check(actor: object) -> None:
+    if type(turn := running_turn()) is BetweenSteps and turn.cell.actor is actor:
+        raise turn.refusal(
+            "self.state", 'use it in a method, and call that as a step: await step("name", self._method)'
+        )
+
+
+def prepare_resumable(cls: type[Any]) -> None:
+    """Guard the state of an actor class that has resumable handlers. Raise `TypeError` for one that cannot be."""
+    has_any = False
+    for name, value in {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items()}.items():
+        method = None if name.startswith("__") else method_of(name, value)
+        if method is None or not method.options.resumable:
+            continue
+        has_any, where = True, f"{cls.__qualname__}.{name} is resumable"
+        if not cls.__is_durable__:
+            raise TypeError(f"{where}, and its steps are saved with a state: make the class a DurableActor[…]")
+        if name.startswith("_") or name in HOOKS:
+            raise TypeError(f"{where}, but it is no message: make it a public `async def`, and tell or send that")
+        if method.streams:
+            raise TypeError(
+                f"{where} and streams, but a run outlives its reader: save what it makes, and let a second handler "
+                f"stream that with context.until()"
+            )
+    if has_any and not hasattr(cls, "state"):
+        cls.state = GuardedState()

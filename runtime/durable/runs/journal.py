@@ -1,0 +1,109 @@
+"""Writes what runs have to record, in turns of its own that go ahead of the mailbox. One turn takes all that waits."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable
+from contextvars import Context
+from typing import TYPE_CHECKING, Any
+
+from ringcast.delays import delays
+
+from ....actors.messages import HandlerOptions, Message
+from ...activation.cell import UPKEEP
+from ...activation.envelope import Envelope
+
+if TYPE_CHECKING:
+    from ..durable_cell import DurableCell
+
+Change = Callable[[], object]
+"""Adds something to the open transaction. After a failed write it is called again."""
+
+_FIRST_PAUSE, _LONGEST_PAUSE = 0.05, 2.0
+
+
+class Journal:
+    """The unsaved changes of one activation's runs. It is the `TurnRequest` for them, and that turn's sink."""
+
+    task = None
+
+    def __init__(self, cell: DurableCell) -> None:
+        """Start with nothing to write."""
+        self._cell, self.peer = cell, cell.host.node_id
+        message = Message(cell.kind.name, UPKEEP, self._stage, False, HandlerOptions(), False, True)
+        self.envelope = Envelope(message, sink=self)
+        self._waiting: list[tuple[Change, asyncio.Future[None]]] = []
+        self._staged = 0
+        """How many of the waiting changes the running turn has taken."""
+        self._is_requested = self._is_ended = False
+        self._pauses = delays(_FIRST_PAUSE, _LONGEST_PAUSE)
+        self._pause = 0.0
+
+    def write(self, change: Change) -> asyncio.Future[None]:
+        """Save a change, in order, however long the store is away. The future is cancelled if the activation ends."""
+        saved: asyncio.Future[None] = self._cell.host.loop.create_future()
+        if self._is_ended:
+            saved.cancel()
+        else:
+            self._waiting.append((change, saved))
+            self._request()
+        return saved
+
+    def stop(self) -> None:
+        """Drop what is not saved, because the activation ends."""
+        self._is_ended = True
+        for _, saved in self._waiting:
+            saved.cancel()
+
+    def _request(self) -> None:
+        if self._waiting and not (self._is_requested or self._is_ended):
+            self._is_requested = True
+            self._cell.request_turn(self)
+
+    async def _stage(self, _actor: object) -> None:
+        while self._staged < len(self._waiting):
+            self._staged += 1
+            self._waiting[self._staged - 1][0]()
+
+    # ---- for the cell ----------------------------------------------------------------------------
+
+    def may_begin(self) -> bool:
+        """Return whether the turn is still wanted, and could be saved."""
+        self._staged, self._pause = 0, _LONGEST_PAUSE
+        return self._cell.is_sound and not self._is_ended
+
+    async def run(self, turn: Awaitable[Any]) -> None:
+        """Await the turn, and tell those whose changes it has saved."""
+        await turn
+        done, self._waiting = self._waiting[: self._staged], self._waiting[self._staged :]
+        self._pause = 0.0
+        for _, saved in done:
+            with contextlib.suppress(asyncio.InvalidStateError):
+                saved.set_result(None)
+
+    def fail(self, number: int, error: BaseException) -> None:
+        """Note that the turn was not saved."""
+        self._pause = next(self._pauses)
+        if self._cell.is_sound and not self._is_ended:
+            what = "the steps of a run could not be saved, and it waits for that"
+            self._cell.host.log.warning(what, actor=self._cell.name, error=str(error))
+
+    def close(self) -> None:
+        """Ask for the next turn, if anything waits."""
+        if self._pause:
+            self._cell.host.loop.call_later(self._pause, self._go_on, context=Context())
+        else:
+            self._go_on()
+
+    def _go_on(self) -> None:
+        self._is_requested = False
+        self._request()
+
+    def reply(self, number: int, value: Any) -> None:
+        """Do nothing: `run` knows of the success."""
+
+    item = reply
+
+    def end(self, number: int) -> None:
+        """Do nothing: the turn does not stream."""

@@ -1,0 +1,158 @@
+"""The stored form of runs. No I/O and no clock.
+
+The runs of an actor are items of its row, in the extent `RUNS`. Each has three kinds of item, in the order of their keys:
+
+* ``<id>``, its `Head`: small, and written again when the run is cancelled, falls asleep or is put aside.
+* ``<id>:``, its call: the arguments, the trace field and the caller, written once.
+* ``<id>:<step id>``, a `Record` for each step. The step's id is a digest of its name, so its position does not matter.
+"""
+
+from __future__ import annotations
+
+import enum
+import hashlib
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from ..row_items import Item, decode, encode
+
+ID_LENGTH = 32
+
+SHOWN = 20
+"""The most steps of one run that an operator sees: the latest."""
+
+
+class Head(NamedTuple):
+    """The condition of a run.
+
+    Attributes:
+        method: The name of its handler.
+        began: The Unix time of its start.
+        key: The idempotency key of the ask that started it, if that had one.
+        arguments: With a key, the digest of the arguments, which tells a retry from a reused key.
+        is_cancelled: Whether `Context.cancel` has asked it to end.
+        is_resting: Whether it only waited when it was last looked at, and has recorded nothing since.
+        lost: How often in a row its process has ended before it recorded anything.
+        error: Why it is put aside, if it is.
+        failure: The exception that has ended it, in its wire form, while it is put aside.
+    """
+
+    method: str
+    began: float
+    key: str | None = None
+    arguments: bytes | None = None
+    is_cancelled: bool = False
+    is_resting: bool = False
+    lost: int = 0
+    error: str | None = None
+    failure: list[Any] | None = None
+
+
+class Status(enum.IntEnum):
+    """How far a step is. The values are stored."""
+
+    BEGUN = 0
+    """A step with ``once`` may be running."""
+    WAITING = 1
+    """It waits for its condition, its deadline or its next try."""
+    DONE = 2
+    FAILED = 3
+    CANCELLED = 4
+    """It has raised `RunCancelled`."""
+    ABANDONED = 5
+    """The handler has cancelled it, as a timeout around it does. It stays without an outcome."""
+
+
+class Record(NamedTuple):
+    """One step of a run.
+
+    Attributes:
+        name: Its name.
+        kind: ``step``, ``until`` or ``sleep``.
+        status: How far it is.
+        tries: The tries that have ended.
+        due: While it waits, the Unix time at which that ends, if any.
+        outcome: The encoded result, or the exception of its last try in its wire form.
+        order: Counts the records that the run has written.
+    """
+
+    name: str
+    kind: str
+    status: int = Status.WAITING
+    tries: int = 0
+    due: float | None = None
+    outcome: Any = None
+    order: int = 0
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the step has not ended."""
+        return self.status < Status.DONE
+
+    @property
+    def error(self) -> str | None:
+        """The exception of its last try, as text."""
+        return None if self.status == Status.DONE or self.outcome is None else as_text(self.outcome)
+
+    def describe(self) -> dict[str, Any]:
+        """Return the fields that operators see."""
+        status = Status(self.status).name.lower()
+        return {"name": self.name, "kind": self.kind, "status": status, "tries": self.tries} | {
+            "due": self.due if self.is_open else None,
+            "error": self.error,
+        }
+
+
+@dataclass(slots=True)
+class StoredRun:
+    """A run as it was read from the store. `call` is still encoded."""
+
+    id: str
+    head: Head
+    call: bytes = b""
+    records: dict[str, Record] = field(default_factory=dict[str, Record])
+
+
+def as_text(failure: list[Any]) -> str:
+    """Return the class and the message of an exception in its wire form."""
+    return f"{failure[0]}: {failure[1]}"[:500]
+
+
+def step_id(run: str, name: str) -> str:
+    """Return the id of a run's step."""
+    return hashlib.blake2b(f"{run}{name}".encode(), digest_size=16).hexdigest()
+
+
+def to_value(stored: Head | Record) -> bytes:
+    """Return the value of an item."""
+    return encode(stored)
+
+
+def read_runs(prefix: str, items: Iterable[Item]) -> list[StoredRun]:
+    """Return the runs that an extent's items hold, oldest first. Steps without a head are garbage of an ended run."""
+    runs: dict[str, StoredRun] = {}
+    for key, value in items:
+        id, rest = key[len(prefix) :][:ID_LENGTH], key[len(prefix) + ID_LENGTH :]
+        if not rest:
+            runs[id] = StoredRun(id, Head(*decode(value)))
+        elif id in runs and rest == ":":
+            runs[id].call = value
+        elif id in runs:
+            record = Record(*decode(value))
+            runs[id].records[record.name] = record
+    return sorted(runs.values(), key=lambda run: run.head.began)
+
+
+def describe(id: str, head: Head, records: Iterable[Record]) -> dict[str, Any]:
+    """Return what operators see of a run: its open steps, and the latest of the others."""
+    ordered = sorted(records, key=lambda record: (record.is_open, record.order))
+    return {
+        "id": id,
+        "method": head.method,
+        "began": head.began,
+        "is_cancelled": head.is_cancelled,
+        "error": head.error,
+        "step_count": len(ordered),
+        "steps": [record.describe() for record in ordered[-SHOWN:]],
+    }
