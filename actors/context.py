@@ -311,9 +311,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, Generic[Me]):
             RuntimeError: If called inside a turn, which would keep the condition from ever changing.
         """
         if not callable(condition):
-            raise TypeError(
-                f"context.until takes a function, such as lambda: self.state.is_paid, not {condition!r:.100}"
-            )
+            raise TypeError(f"context.until takes a function, as in lambda: self.state.paid, not {condition!r:.100}")
         seconds = None if timeout is None else _checked_wait("until", timeout)
         if name is None and type(running_turn()) is not BetweenSteps:
             return self._activation.until(condition, seconds)

@@ -155,8 +155,8 @@ def handler(
         raise TypeError("@handler(background=True) holds no turn, so read_only and reentrant do not apply: remove them")
     if resumable and (read_only or reentrant or cancellable):
         raise TypeError(
-            "@handler(resumable=True) holds no turn and outlives its caller, so read_only, reentrant and cancellable do "
-            "not apply: remove them, and end a run with context.cancel()"
+            "@handler(resumable=True) holds no turn and outlives its caller, so read_only, reentrant and cancellable "
+            "do not apply: remove them, and end a run with context.cancel()"
         )
     limit = None if timeout is None else min(timeout, TIMEOUT_MAX)
     kind = ResumableOptions if resumable else BackgroundOptions if background else HandlerOptions

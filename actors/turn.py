@@ -13,6 +13,8 @@ from typing import Any
 ChainEntry = tuple[str, Any, int, int]
 """(class name, key, epoch, turn number): one waiting turn of a chain of asks."""
 
+IN_A_METHOD = 'do it in a method, and call that as a step: await step("name", self._method)'
+
 
 @dataclass(slots=True, eq=False)
 class Turn:
@@ -43,11 +45,11 @@ class BetweenSteps(Turn):
 
     steps: Any
 
-    def refusal(self, what: str, remedy: str) -> RuntimeError:
+    def refusal(self, what: str, remedy: str = IN_A_METHOD) -> RuntimeError:
         """Return the error for something that only a step may use."""
         return RuntimeError(
-            f"{self.cell.name}.{self.envelope.message.name} is resumable, and uses {what} outside a step. After a crash "
-            f"or a move that line would run again, and see other values or act twice: {remedy}"
+            f"{self.cell.name}.{self.envelope.message.name} is resumable, and uses {what} outside a step. After a "
+            f"crash or a move that line would run again, and see other values or act twice: {remedy}"
         )
 
 

@@ -91,7 +91,7 @@ class Conditions:
             if not waiter.done() and self._cell.side is not None:
                 self._cell.side.cancel(turn)
 
-    async def wait(self, condition: Condition, timeout: float | None) -> Any:
+    async def wait(self, condition: Condition, seconds: float | None) -> Any:
         """Wait for a condition in code that is not a run; see `Context.until`."""
         cell, turn, timer = self._cell, running_turn(), None
         waiter = self.add(condition)
@@ -99,8 +99,8 @@ class Conditions:
             if not waiter.done():
                 if turn is not None and turn.cell is cell:
                     self._calls[waiter] = turn.number
-                if timeout is not None:
-                    timer = cell.host.loop.call_later(timeout, self.expire, waiter)
+                if seconds is not None:
+                    timer = cell.host.loop.call_later(seconds, self.expire, waiter)
                 if cell.life.is_ending:
                     self.cancel_calls()
             return await waiter

@@ -315,7 +315,7 @@ class DurableCell(Cell):
 
     @property
     def is_idle(self) -> bool:
-        """Whether the cell has no work; see `Cell.is_idle`. Unsent messages are work, and runs unless they only wait."""
+        """Whether the cell has no work; see `Cell.is_idle`. Unsent messages are work, as are runs that do not rest."""
         if self.runs is not None and not self.runs.is_idle:
             return False
         return super().is_idle and not (self.items is not None and self.items.has_work)

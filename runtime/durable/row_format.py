@@ -4,7 +4,7 @@ If the reminders are in pages (`reminder_pages`), their list is empty and the ve
 Release 0.1 cannot read pages. It refuses such a row, quotes that text in its error, and writes nothing over it.
 
 A row with stored collections or unsent messages wraps that payload: ``[text, head, payload or nil]``; see `row_items`.
-Earlier releases refuse it in the same way. A row with runs has another text, which the release with collections refuses.
+Earlier releases refuse it in the same way. A row with runs has another text, which all of them refuse.
 """
 
 from __future__ import annotations

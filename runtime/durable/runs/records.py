@@ -1,8 +1,8 @@
 """The stored form of runs. No I/O and no clock.
 
-The runs of an actor are items of its row, in the extent `RUNS`. Each has three kinds of item, in the order of their keys:
+The runs of an actor are items of its row, in the extent `RUNS`. Each has these, in the order of their keys:
 
-* ``<id>``, its `Head`: small, and written again when the run is cancelled, falls asleep or is put aside.
+* ``<id>``, its `Head`: small, and written again when the run is cancelled, comes to rest or is put aside.
 * ``<id>:``, its call: the arguments, the trace field and the caller, written once.
 * ``<id>:<step id>``, a `Record` for each step. The step's id is a digest of its name, so its position does not matter.
 """

@@ -1,7 +1,7 @@
 """The runs of one activation: starts them, resumes them, and ends them.
 
-A message to a resumable handler is a turn that only saves the call. The commit starts a `Pass`. Each activation reads all
-runs of its row and gives each a pass, so only the row's `due` says when an inactive actor is needed:
+A message to a resumable handler is a turn that only saves the call. The commit starts a `Pass`. Each activation reads
+all runs of its row and gives each a pass, so only the row's `due` says when an inactive actor is needed:
 
 * Every write of a row with runs makes it due at once, since a run may be under way, or a condition may have come true.
 * When all runs have rested for a while, one further write *settles* the row: it is due at their first deadline.
@@ -435,9 +435,7 @@ class Runs:
             full = f"{what} was not begun: the actor has {RUNS_MAX:,} runs, which is the most; use more actors"
             raise cell.error(MailboxFull, message, full)
         if not (self._runs or cell.store.is_readable(cell.row.name)):  # no node could wake the actor
-            raise cell.error(
-                WrongArguments, message, f"{what}: the actor's key is too long for runs; use a digest of it"
-            )
+            raise cell.error(WrongArguments, message, f"{what}: its key is too long for runs; use a digest of it")
         caller = caller_of(envelope)
         try:
             call = codec.pack([list(args), kwargs, envelope.trace, caller and astuple(caller)])

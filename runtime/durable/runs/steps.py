@@ -1,8 +1,8 @@
 """`Pass`: takes a run through its handler once, from the first line. Recorded steps return their outcome, others run.
 
 A pass is a task of its own, and no call of its actor, so a run that waits keeps the actor neither active nor from
-moving. Only while a step runs is it a background call, which a move waits for. An activation that ends begins no further
-step, and then *puts the pass away*: it cancels the task, and nothing that the handler still does is recorded.
+moving. Only while a step runs is it a background call, which a move waits for. An activation that ends begins no
+further step, and then *puts the pass away*: it cancels the task, and nothing that the handler still does is recorded.
 
 Each outcome is decoded from its record, also the first time, so every pass sees the same values.
 """
@@ -47,7 +47,7 @@ from .records import Record, Status, step_id
 if TYPE_CHECKING:
     from .runs import Run, Runs
 
-NAME_MAX = 200
+NAME_MAX = 1000
 
 QUIET = 1.0
 """Seconds for which a run must have only waited to count as resting. Until then it may be between two steps."""
