@@ -142,6 +142,7 @@ class DurableCell(Cell):
         is_unsaved = self.reminders.forget(KEEP_RUNNING)
         due = self.reminders.due()
         has_work = (due is not None and due <= self.host.dates.now()) or (self.items and self.items.has_work)
+        has_work = has_work or bool(self.runs)
         if not self.queue and (is_unsaved or not has_work):
             self.is_dormant = True
             self.retire("idle")
