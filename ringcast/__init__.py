@@ -20,7 +20,7 @@ from .actors.props import Props, props
 from .actors.provided import provided
 from .actors.queues import FailedItem, Queue, QueueWriter
 from .actors.ref import Ref, is_ref
-from .actors.reminders import At, Cron, Every
+from .actors.reminders import After, At, Cron, Every
 from .actors.retries import Retry, retry
 from .actors.stored import StoredDict, StoredList, stored_dict, stored_list
 from .actors.supervision import (
@@ -115,6 +115,7 @@ __all__ = [
     "Actor",
     "ActorName",
     "ActorStopped",
+    "After",
     "At",
     "Authorize",
     "Backoff",

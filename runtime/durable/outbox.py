@@ -37,6 +37,7 @@ from ...actors.method_names import own_message
 from ...actors.ref import POOL, ActorRef, display
 from ...actors.signatures import why_not_bound
 from ...actors.verbs import message_parts
+from ..activation.context import ActivationContext
 from .post import RECENT, Outcome, Report, Target, Try
 from .row_items import OUTBOX, Extent, RowItems, decode, encode
 from .row_names import row_id
@@ -302,8 +303,7 @@ class Outbox:
         self._add(f"{self._last_id:032x}", target, message.name, packed, trace)
 
     def _why_full(self, target: Name, size: int) -> str | None:
-        actor = self._cell.actor
-        room = 1 if actor is None or actor.context.message_id is None else HEADROOM
+        room = 1 if ActivationContext(self._cell).message_id is None else HEADROOM  # only sent messages, not ticks
         if (count := len(self._lines.get(target, ())) + self._added.get(target, 0)) >= LINE_MAX * room:
             return f"its outbox is full, with {count} messages for that target"
         count = len(self._stored) + self._added_count
