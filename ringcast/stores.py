@@ -1,6 +1,6 @@
 """Where durable state is kept: `MemoryStore` for tests, and what a store of your own implements.
 
-``Node(store=…)`` takes an address, so most programs need nothing from here. See docs/guides/state.md.
+``Node(store=…)`` takes an address, so most programs need nothing from here. See docs/operations/stores.md.
 """
 
 from .runtime.stores import (

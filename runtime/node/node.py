@@ -127,7 +127,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMet
                 returns True to allow the message, and False or a reason to refuse it. It cannot be async; see
                 `Authorize`.
             store: Where durable actors keep their state: ``memory:``, ``sqlite:///path``, ``postgresql://…``,
-                ``redis://…`` (weaker guarantees; see docs/guides/state.md), a `Store`, or a function that creates one
+                ``redis://…`` (see docs/operations/stores.md), a `Store`, or a function that creates one
                 when first needed. All nodes of a cluster must use the same store. On the loopback, the default is a
                 SQLite file per user and cluster name. Other nodes have no default, and need a store to run durable
                 actors.
