@@ -10,6 +10,7 @@ import inspect
 from typing import Any, ClassVar, Generic, TypeVar, Unpack, cast, get_args, get_origin
 
 from .actor import Actor, ClassKeywords, forget_class
+from .indexes import DeclaredIndex, indexes_in
 from .methods import Method, method_of
 from .signatures import signature
 from .stored import declared_in
@@ -40,6 +41,7 @@ class DurableActor(Actor, Generic[S]):
     state: S
     schema: ClassVar[int] = 1
     __is_durable__ = True
+    __indexes__: ClassVar[tuple[DeclaredIndex[Any], ...]] = ()
     __state_type__: ClassVar[Any] = None
     __state_parameter__: ClassVar[Any] = _STATE
 
@@ -48,6 +50,7 @@ class DurableActor(Actor, Generic[S]):
         super().__init_subclass__(**keywords)
         _find_state_type(cls)
         _check(cls)
+        cls.__indexes__ = indexes_in(cls)
 
     def initial_state(self) -> S:
         """Return the state to use when none is stored. The default calls the state type without arguments."""

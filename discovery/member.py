@@ -26,6 +26,7 @@ __all__ = [
     "CALLER",
     "FEATURE",
     "HOST",
+    "INDEXES",
     "KEY_BYTES",
     "MACHINE",
     "ROLE",
@@ -53,6 +54,9 @@ ROLE, HOST, CALLER = "role", "host", "caller"
 
 MACHINE = "machine"
 """The feature that names the machine on which a member runs."""
+
+INDEXES = "indexes"
+"""The feature of members that maintain the indexes of their classes, and answer queries."""
 
 KEY_BYTES = 32
 """The length of a public key's fingerprint, SHA-256."""

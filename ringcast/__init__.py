@@ -12,6 +12,7 @@ from .actors.actor import Actor
 from .actors.context import Context, Timer
 from .actors.dicts import Cache, Dict
 from .actors.durable import DurableActor
+from .actors.indexes import Found, index
 from .actors.messages import handler
 from .actors.named import named
 from .actors.placement import Labels, LeastLoaded, Local, Near, Ring
@@ -144,6 +145,7 @@ __all__ = [
     "Executor",
     "FailedItem",
     "Fatal",
+    "Found",
     "HandshakeRefused",
     "Identity",
     "Inbox",
@@ -204,6 +206,7 @@ __all__ = [
     "broadcast",
     "connect",
     "handler",
+    "index",
     "is_ref",
     "named",
     "props",

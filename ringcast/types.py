@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from .actors.actor import ClassKeywords
 from .actors.dicts import CacheOptions, SchemaOptions
+from .actors.indexes import DeclaredIndex, Index
 from .actors.keys import ActorKey
 from .actors.placement import Placement
 from .actors.queues import QueueOptions
@@ -37,6 +38,8 @@ __all__ = [
     "CacheOptions",
     "ClassKeywords",
     "DeadLetters",
+    "DeclaredIndex",
+    "Index",
     "Items",
     "KeepingTasks",
     "MapKeywords",

@@ -1,25 +1,29 @@
-"""`ringcast state`: shows and deletes what durable actors have stored, and retries or drops their messages."""
+"""`ringcast state`: shows, finds and deletes what durable actors store, and retries or drops their messages."""
 
 from __future__ import annotations
 
 import json
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from typing import Any
 
 import click
 
 from ...security.audit import operator
 from ..logs.printable import on_one_line
+from ..node.control import MAX_REQUEST
 from .inquiry import Answer, answered, unanswered
 from .keyed_actor import actor_arguments, checked_kind
 from .options import QueryOptions, print_json, query_options, run
 from .tables import print_line
 
+FOUND_AT_ONCE = 1000
+
 
 @click.group()
 def state() -> None:
-    """Show or delete the stored state of a durable actor, and its unsent messages."""
+    """Show, find, export or delete the stored state of durable actors, and their unsent messages."""
 
 
 @state.command()
@@ -66,6 +70,80 @@ def delete(options: QueryOptions, wanted: str, key: str, kind: str | None, yes: 
         print_line(f"{found['actor']}{': state deleted' if found['deleted'] else ' has no stored state'}")
     if not found["deleted"]:
         sys.exit(1)
+
+
+@state.command()
+@query_options
+@click.argument("wanted", metavar="CLASS")
+@click.argument("index")
+@click.argument("equal", metavar="[VALUE]", required=False)
+@click.option("--start", metavar="VALUE", help="The lowest value, inclusive.")
+@click.option("--stop", metavar="VALUE", help="The highest value, exclusive.")
+@click.option("--reverse", is_flag=True, help="Begin with the highest value.")
+@click.option("--after", metavar="CURSOR", help="Continue behind the result with this cursor.")
+@click.option("--limit", type=click.IntRange(1), help="Print at most this many. By default all.")
+@click.option("--count", is_flag=True, help="Print only the number of actors.")
+def find(options: QueryOptions, wanted: str, limit: int | None, **query: Any) -> None:
+    """Print the actors in an index as JSON Lines, without activating them.
+
+    A VALUE is JSON, such as 7 or '["acme", false]', or else a plain text.
+    Exits with code 1 if the index is not whole yet.
+    """
+
+    async def ask() -> None:
+        request, left = await _asking_host(options, "find states", wanted), limit or sys.maxsize
+        while left:
+            answer = await request(query | {"limit": min(left, FOUND_AT_ONCE)})
+            for line in [str(answer["count"])] if query["count"] else answer["lines"]:
+                click.echo(line)
+            if answer.get("after") is None:
+                return
+            query["after"], left = answer["after"], left - len(answer["lines"])
+
+    run(ask())
+
+
+@state.command()
+@query_options
+@click.argument("wanted", metavar="CLASS")
+def export(options: QueryOptions, wanted: str) -> None:
+    """Print the key and the saved state of each actor of a class as JSON Lines, without activating any.
+
+    Exits with code 1 if a state does not load. The others are still printed.
+    """
+
+    async def ask() -> int:
+        request, after, failed = await _asking_host(options, "export states", wanted), None, 0
+        seen: set[int] = set()  # Redis may list a row twice
+        while True:
+            page = await request({"after": after})
+            for group in page["groups"]:
+                for rows in _within_request([row for row in group if hash(row) not in seen]):
+                    seen.update(map(hash, rows))
+                    answer = await request({"rows": rows})
+                    click.echo("".join(f"{line}\n" for line in answer["lines"]), nl=False)
+                    for error in answer["errors"]:
+                        click.echo(on_one_line(error), err=True)
+                    failed += len(answer["errors"])
+            if (after := page["after"]) is None:
+                return failed
+
+    if run(ask()):
+        sys.exit(1)
+
+
+def _within_request(rows: list[str]) -> list[list[str]]:
+    """Split names of rows into parts that each fit a request."""
+    if sum(len(row.encode()) + 3 for row in rows) < MAX_REQUEST // 2:
+        return [rows]
+    return _within_request(rows[::2]) + _within_request(rows[1::2])
+
+
+async def _asking_host(options: QueryOptions, what: str, wanted: str) -> Callable[[Answer], Awaitable[Answer]]:
+    """Return a function that sends requests to one host of a class."""
+    inquiry = options.inquiry()
+    place = await inquiry.locate(wanted, "str", "")
+    return lambda details: inquiry.request(place, what, {"class": place["class"], "by": operator(), **details})
 
 
 @state.command()

@@ -25,6 +25,8 @@ from typing import Any, Generic, NoReturn, ParamSpec, Self, TypeVar, cast, overl
 
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallTimeout, NodeStopped, Unreachable
 
+from ...actors.durable import DurableActor
+from ...actors.indexes import Found, Index
 from ...actors.keys import ActorKey
 from ...actors.props import ActorT
 from ...actors.queues import QueueWriterAccess
@@ -40,6 +42,7 @@ from .client import Client
 F = TypeVar("F", bound=Callable[..., object])
 P = ParamSpec("P")
 R = TypeVar("R")
+V = TypeVar("V")
 
 HANDLES_KEPT = 256
 """The queues and topics whose handles are reused. A view may open its queue anew for each request."""
@@ -121,6 +124,33 @@ class BlockingClient(TopicAccess, QueueWriterAccess):
         """
         bind = _binder(method, "stream", streams=True)
         return self._items(lambda client: bind(client)(*args, **kwargs), copy_context())
+
+    def find(
+        self,
+        index: Index[R, V],
+        equal: object = ...,
+        *,
+        start: object = None,
+        stop: object = None,
+        reverse: bool = False,
+        after: str | None = None,
+        limit: int | None = None,
+    ) -> Generator[Found[R, V], None, None]:
+        """Iterate over the actors in an index: ``for one in shop.find(Order.by_customer, "ann")``; see `Node.find`."""
+
+        def begin(client: Client) -> AsyncIterator[Found[R, V]]:
+            return client.find(index, equal, start=start, stop=stop, reverse=reverse, after=after, limit=limit)
+
+        begin(self._model)  # checks the arguments, and sends nothing
+        return self._items(begin, copy_context())
+
+    def count(self, index: Index[Any, Any], equal: object = ..., *, start: object = None, stop: object = None) -> int:
+        """Return the number of actors that `find` would give."""
+        return self._current().run(lambda client: client.count(index, equal, start=start, stop=stop))
+
+    def read(self, ref: DurableActor[R], /) -> R | None:
+        """Return a copy of a keyed actor's saved state, or None; see `Node.read`."""
+        return self._current().run(lambda client: client.read(ref))
 
     def _items(self, begin: Callable[[Client], AsyncIterator[R]], context: Context) -> Generator[R, None, None]:
         session, reader = self._current(), _Reader(begin)

@@ -14,7 +14,7 @@ import os
 import uuid
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
-from functools import partial
+from functools import cached_property, partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, overload
 
@@ -23,6 +23,7 @@ from ringcast.errors import NOT_SENT, ConfigError, HandshakeRefused, NodeStopped
 from ringcast.repeated_lines import repeated_lines
 
 from ...actors.actor import Actor
+from ...actors.indexes import IndexAccess
 from ...actors.keys import ActorKey, plain_key
 from ...actors.messages import Message, is_timeout
 from ...actors.props import ActorT
@@ -56,6 +57,7 @@ from .uplink import IN_FLIGHT_BYTES, GatewayLink, Uplink
 if TYPE_CHECKING:
     from ...security.credential import Credential
     from ...security.secret import Where
+    from ..durable.indexes.finder import Finder
     from ..links.route import Route
 
 
@@ -66,7 +68,7 @@ HALF_FRAME = 10.0
 DEAD_LETTERS_KEPT = 100
 
 
-class Client(TopicAccess, QueueWriterAccess, TaskMethods):
+class Client(TopicAccess, QueueWriterAccess, IndexAccess, TaskMethods):
     """Calls a cluster's actors from outside: ``async with Client(["host:7400"], credential="web.credential")``.
 
     Attributes:
@@ -259,10 +261,19 @@ class Client(TopicAccess, QueueWriterAccess, TaskMethods):
         """The id of the connected node, or None while disconnected."""
         return self._uplink.node
 
+    @cached_property
+    def _finder(self) -> Finder:
+        from ..durable.indexes.finder import Finder  # imported on first use
+        from .queries import ClientSource
+
+        return Finder(ClientSource(self._router, self._make_codec(is_for_store=True)))
+
     def _open(self, what: str, /, *args: Any, **options: Any) -> Any:
         from .queues import ClientQueue  # imported on first use
         from .topics import ClientTopic
 
+        if what == "finder":
+            return self._finder
         if what == "queue":
             return ClientQueue[Any](self._router, *args)
         return ClientTopic[Any](self._router, lambda: self.node, *args)

@@ -23,6 +23,7 @@ from ...discovery.partitions.groups import BUILT_IN
 from ..codec.extensions import Code
 from ..codec.records import content_of
 from ..stores import Claimed, Write
+from .class_names import stored_name
 from .outbox import Sent
 from .reminder_pages import ReminderPages
 from .reminder_table import Reminder
@@ -90,7 +91,7 @@ class StoredActor:
             if runs:
                 first = [describe(run.id, run.head, run.records.values()) for run in runs[:SHOWN]]
                 shown["runs"] = {"count": len(runs), "first": first}
-            content = json.dumps(_plain(shown))
+            content = json.dumps(plain(shown))
         except (CodecError, TypeError, ValueError, RecursionError) as error:
             raise self._refusal(f"its row of {len(row.payload or b'')} bytes cannot be shown: {error}") from error
         return {"stored": True, "schema": row.schema, "bytes": len(payload or b""), "content": content}
@@ -132,9 +133,17 @@ class StoredActor:
             is_stored = payload is not None or RUNS in (RowItems(self._store, name, head).committed if head else ())
             if is_stored:
                 pages = tuple((key, None) for key in await self._pages(name, payload))
-                write = Write(name, row.ver, os.urandom(16), row.schema, None, items=pages)
+                write = await self._without_entries(Write(name, row.ver, os.urandom(16), row.schema, None, items=pages))
                 await (self._store.write(write) if head is None else self._delete_items(write, head))
         return {"deleted": is_stored}
+
+    async def _without_entries(self, write: Write) -> Write:
+        """Add the removal of the actor's index entries to a write that deletes its state."""
+        if self._store.entries_of(self._kind.actor) is None:
+            return write
+        from .indexes.entries import without_entries
+
+        return await without_entries(self._store.index_store(), stored_name(self._kind.actor), write)
 
     async def _delete_items(self, write: Write, head: bytes) -> None:
         """Delete a row's state, collections and runs. An activation finishes what outlasts `SWEEP_SECONDS`."""
@@ -148,7 +157,7 @@ class StoredActor:
             items.commit()
             if not items.has_garbage or monotonic() > end:
                 return
-            write = write._replace(ver=write.ver + 1, op_id=write.op_id[:10] + os.urandom(6), items=())
+            write = write._replace(ver=write.ver + 1, op_id=write.op_id[:10] + os.urandom(6), items=(), entries=())
 
     async def _pages(self, row: str, payload: bytes | None) -> dict[str, bytes]:
         """Return the row's pages of reminders, by key."""
@@ -204,7 +213,7 @@ def _describe(reminder: Reminder) -> dict[str, Any]:
     return described | {"every": reminder.every}
 
 
-def _plain(value: object) -> Any:
+def plain(value: object) -> Any:
     """Convert a value for display as JSON: records become objects, and what JSON lacks becomes text."""
     record = content_of(type(value))
     if isinstance(value, enum.Enum):
@@ -212,13 +221,13 @@ def _plain(value: object) -> Any:
     if value is None or isinstance(value, str | int) or (isinstance(value, float) and math.isfinite(value)):
         return value
     if record is not None and record[0] in (Code.DATACLASS, Code.MODEL, Code.STRUCT):
-        return _plain(record[1](value))
+        return plain(record[1](value))
     if isinstance(value, Mapping):
         fields = cast("Mapping[object, Any]", value)
         if "__dict__" in fields and "__pydantic_fields_set__" in fields:
             fields = fields["__dict__"] | (fields.get("__pydantic_extra__") or {})
-        shown = {str(key): _plain(item) for key, item in fields.items()}
-        return shown if len(shown) == len(fields) else _plain(list(fields.items()))
+        shown = {str(key): plain(item) for key, item in fields.items()}
+        return shown if len(shown) == len(fields) else plain(list(fields.items()))
     if isinstance(value, list | tuple | set | frozenset | deque):
-        return [_plain(item) for item in cast("list[object]", value)]
+        return [plain(item) for item in cast("list[object]", value)]
     return str(value)

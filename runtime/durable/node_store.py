@@ -29,16 +29,30 @@ from ...actors.props import unsubscripted
 from ...actors.ref import is_spawned
 from ...discovery.partitions.groups import BUILT_IN
 from ..flow.slices import UPDATE, Job, run_to_end
-from ..stores import Claim, Claimed, ItemStore, Store, Told, Write, Written, commit, with_items, with_listing
+from ..stores import (
+    Claim,
+    Claimed,
+    IndexStore,
+    ItemStore,
+    Store,
+    Told,
+    Write,
+    Written,
+    commit,
+    with_indexes,
+    with_items,
+    with_listing,
+)
 from .alarms import Alarms
 from .claim_line import ClaimLine
 from .class_names import by_value_class, stored_name
 from .date_mark import DateMark
 from .former_rows import AS_MEMBER, AS_TEXT, FormerKeys, RowMarks, as_released
+from .indexes.stamps import stamped_owner
 from .post import Post
 from .row_format import RowFormat
 from .row_items import AT_ONCE
-from .row_names import actor_of_row, row_id, row_prefix
+from .row_names import actor_of_row, row_id, row_prefix, tuple_key
 from .save_line import SaveLine
 from .state_format import StateForm
 from .store_failures import StoreFailures
@@ -48,6 +62,9 @@ if TYPE_CHECKING:
     from ..activation.host import Host
     from ..activation.kinds import Kind
     from ..codec.codec import Codec
+    from ..transport.verbs import Request
+    from .indexes.entries import Entries
+    from .indexes.node_indexes import NodeIndexes
     from .orphans import Orphans
     from .store_use import Use
     from .store_user import StoreUser
@@ -122,6 +139,11 @@ class NodeStore:
         self.post = Post(host, self)
         self.held_rows: dict[str, asyncio.Event] = {}
         """Rows that no activation may claim until their event is set; see `admin`."""
+        self.call: Callable[[str, Request[Any]], Awaitable[Any]]
+        """Calls another node; set by the node."""
+        self.index_patience = 0.0
+        """Seconds for which a query waits until its index is whole; set by the node."""
+        self._indexes: NodeIndexes | None = None
         self._host = host
         self._made: Store | None = None if callable(store) else store
         self._make = store if callable(store) else None
@@ -189,6 +211,7 @@ class NodeStore:
         self._hosted = hosted
         if self.store_id is None and _durable(hosted):
             self._host.background(self._open_quietly())
+        self._follow_indexes()
 
     @property
     def if_open(self) -> Store | None:
@@ -216,6 +239,7 @@ class NodeStore:
                 self._log.info("the store is open", store=self._made.name, id=self.store_id, new=is_new)
                 self._check()
                 self._host.background(self._watch_reminders(self._made))
+                self._follow_indexes()
             return self._made
 
     async def _begin_uses(self, store: Store) -> None:
@@ -325,8 +349,10 @@ class NodeStore:
         """Call `Store.claim`; see `_store_for` for further errors."""
         name = self._known(actor)[0]
         store = await self._store_for(None if name.startswith(BUILT_IN) else name)  # shared objects call `register`
+        entries = self.entries_of(actor)
+        owner = self._host.node_id if entries is None else stamped_owner(self._host.node_id, entries.stamp)
         with self._counting_failures():
-            claimed = await store.claim(Claim(row, lineage, view, self._host.node_id))
+            claimed = await store.claim(Claim(row, lineage, view, owner))
         self.failures.conflicts += claimed is None
         self._counts["state_claims" if claimed is not None else "state_fenced"] += 1
         return claimed
@@ -440,6 +466,64 @@ class NodeStore:
         """Return counts, by name."""
         return {**self._counts, **self.post.stats()}
 
+    # ---- indexes -----------------------------------------------------------------------------------
+
+    @property
+    def indexes(self) -> NodeIndexes:
+        """The indexes of this node's classes. A node that has none and makes no query never imports their code."""
+        if self._indexes is None:
+            from .indexes.node_indexes import NodeIndexes
+
+            self._indexes = NodeIndexes(self._host, self, self.index_patience, {})
+        return self._indexes
+
+    def _follow_indexes(self) -> None:
+        """Have the indexes of the hosted classes built, once the store is open."""
+        for actor in _durable(self._hosted) if self.store_id is not None else ():
+            if _has_indexes(actor):
+                self.entries_of(self._host.kinds.named(actor.name).actor)
+
+    def entries_of(self, actor: ActorType) -> Entries | None:
+        """Return what keeps a class's index entries; None if it has no index, or the open store can keep none."""
+        if _has_indexes(actor):
+            with contextlib.suppress(ConfigError):  # its actors work, and a query says what the store lacks
+                self.index_store()
+                return self.indexes.of(actor).entries
+        elif self._indexes is not None:
+            self._indexes.forget(actor)
+        return None
+
+    def index_store(self) -> IndexStore:
+        """Return the open store; see `with_indexes`."""
+        assert self._made is not None, "a claim has opened the store"
+        return with_indexes(self._made)
+
+    async def index_store_for(self, actor: ActorType) -> IndexStore:
+        """Open the store to read a class's rows; see `_store_for` and `with_indexes` for errors."""
+        return with_indexes(await self._store_for(self._known(actor)[0]))
+
+    async def answer_query(self, class_name: str, method: str, key: Any, args: list[Any], may_all: bool) -> Any:
+        """Answer a client's `find`, `count` or `read`; see `indexes.for_clients`."""
+        from .indexes.for_clients import answer
+
+        return await answer(self.indexes, class_name, method, key, args, may_all)
+
+    def unfinished_indexes(self) -> list[str]:
+        """Describe the indexes that are not whole."""
+        return [] if self._indexes is None else self._indexes.unfinished()
+
+    async def keys_in(self, actor: ActorType, rows: Sequence[str]) -> list[Any]:
+        """Return the keys of the actors whose rows have these names, none of which holds a digest."""
+        name, store, may_be_former = self._known(actor)[0], self.index_store(), self._former_keys.may_be_former
+        keys = (key for _, key in tuple_key(f"[{','.join(rows)}]"))  # one parse for all
+        return [await self._key_of(store, name, key) if may_be_former(key) else key for key in keys]
+
+    async def rows_of(self, actor: ActorType, key: Any) -> list[str]:
+        """Return the names that an actor's row may have. As for `claim_actor`, the first that was written counts."""
+        marks = RowMarks(self.index_store(), self._host.node_id)
+        former = (self.row_of(actor, one) for one in self._former_keys.of(actor.cls, key))
+        return [self.row_of(actor, key), *[row for row in former if await marks.of(row) != AS_TEXT]]
+
     # ---- names and forms ---------------------------------------------------------------------------
 
     def row_of(self, actor: ActorType, key: Any) -> str:
@@ -497,6 +581,8 @@ class NodeStore:
         self._date_mark.view_changed()
         self._look_again.set()
         self._check()
+        if self._indexes is not None:
+            self._indexes.view_changed()
 
     def _on_step(self, fall: float) -> None:
         """Mark the step in the store at once."""
@@ -599,6 +685,10 @@ class NodeStore:
 def _durable(hosted: frozenset[str]) -> list[ActorType]:
     """Return the durable classes among those of these names."""
     return [actor for actor in imported_types(lambda cls: cls.__is_durable__) if actor.name in hosted]
+
+
+def _has_indexes(actor: ActorType) -> bool:
+    return bool(getattr(actor.cls, "__indexes__", ()))
 
 
 def _row_name(actor: ActorType) -> str:

@@ -28,12 +28,16 @@ from .row_items import AT_ONCE, OUTBOX, RESERVED, RUNS, RowItems
 
 if TYPE_CHECKING:
     from .durable_cell import DurableCell
+    from .indexes.own_entries import OwnEntries
 
 ItemChanges = tuple[tuple[str, bytes | None], ...]
 """See `Write.items`."""
 
 VIEW_WAIT = 1.0
 """Seconds to wait for a newer view when the row was claimed under one."""
+
+REPAIRS_LOST_MAX = 3
+"""How often a row is claimed again at once because the build of an index has repaired it first."""
 
 
 class RowClaim:
@@ -49,6 +53,7 @@ class RowClaim:
 
     __slots__ = (
         "_cell",
+        "_entries",
         "_operation",
         "_plain_name",
         "_replies_since_prune",
@@ -64,6 +69,8 @@ class RowClaim:
         self._cell = cell
         self.name = self._plain_name = cell.store.row_of(cell.kind.actor, cell.key)
         self.version = self._operation = 0
+        self._entries: OwnEntries | None = None
+        """The row's index entries, if its class has an index."""
         self.is_claiming = self.is_stale = self.is_stored = False
         self._replies_since_prune = KEEP_ROUND
         """Replies stored since old ones were last pruned. An activation's first reply triggers a pruning."""
@@ -97,17 +104,22 @@ class RowClaim:
             self.version, self.is_stored = claimed.ver, claimed.payload is not None
             # Write ids are a random prefix plus a counter, which avoids a system call per write.
             self._operation = int.from_bytes(os.urandom(10), "big") << 48
+            if self._entries is not None:
+                self._operation = self._entries.first_operation()
         return claimed
 
     async def _claim(self) -> Claimed | None:
         cell, host = self._cell, self._cell.host
-        end = monotonic() + VIEW_WAIT
+        end, lost = monotonic() + VIEW_WAIT, 0
         while not cell.life.is_ending:
             view = host.kinds.view
             assert view is not None, "messages come with the first view"
             self.name, claimed = await cell.store.claim_actor(cell.kind.actor, cell.key, view.lineage, view.number)
             if claimed is not None:
-                return await self._load_items(claimed)
+                if (indexed := await self._load_entries(claimed)) is not None:
+                    return await self._load_items(indexed)
+                if (lost := lost + 1) <= REPAIRS_LOST_MAX:
+                    continue
             if monotonic() > end:
                 raise StaleActivation(
                     f"the owner of a view newer than view {view.number} of node {host.node_id} has claimed it, "
@@ -116,6 +128,16 @@ class RowClaim:
                 )
             await host.wait_for_view(VIEW_WAIT)
         return None
+
+    async def _load_entries(self, claimed: Claimed) -> Claimed | None:
+        """See `OwnEntries.load`."""
+        cell, self._entries = self._cell, None
+        if (entries := cell.store.entries_of(cell.kind.actor)) is None:
+            return claimed
+        from .indexes.own_entries import OwnEntries
+
+        self._entries = OwnEntries(cell, entries)
+        return await self._entries.load(self.name, claimed)
 
     async def _load_items(self, claimed: Claimed) -> Claimed:
         cell = self._cell
@@ -153,7 +175,7 @@ class RowClaim:
         """Return the write of an encoded state, the reminders, changed items, and replies to remember.
 
         Raises:
-            StoreError: If the state is too large.
+            StoreError: If the state is too large, or has no value for an index.
         """
         cell, store, state = self._cell, self._cell.store, self._cell.state
         payload, size, due = packed, len(packed), None
@@ -188,7 +210,10 @@ class RowClaim:
                 due = of_runs if cell.spawn_state is None else due
         self._operation += 1
         op_id = self._operation.to_bytes(16, "big")
-        return Write(self.name, self.version, op_id, state.form.schema, stored, due, replies, keep, items)
+        write = Write(self.name, self.version, op_id, state.form.schema, stored, due, replies, keep, items)
+        if self._entries is None:
+            return write
+        return self._entries.planned(write, is_same_state=self.is_stored and packed == state.last_saved)
 
     @property
     def _has_sent(self) -> bool:
@@ -231,6 +256,8 @@ class RowClaim:
     def committed(self, write: Write) -> None:
         """Note that the store has taken a write."""
         self.version += 1
+        if self._entries is not None:
+            self._entries.committed()
         self.is_stored = write.payload is not None if self._cell.items is None else not is_only_head(write.payload)
 
     def content(self) -> Claimed | None:

@@ -39,6 +39,9 @@ if TYPE_CHECKING:
 
 FrameFilter = Callable[[Iterable[list[Any]]], Iterable[list[Any]]]
 
+QUERY = "ringcast:find"
+"""Begins the key of a client's `find`, `count` or `read`. The hook gets the rest: an actor's key, or else this text."""
+
 _MESSAGES = frozenset({wire.REQUEST, wire.REQUEST_X, wire.TELL, wire.TELL_X})
 _ANSWERS = frozenset({wire.REPLY, wire.ERROR, wire.ITEM, wire.END, wire.MOVED})
 
@@ -108,6 +111,8 @@ class Guard:
             check_allowed(caller, class_name, method)
         if self._authorize is None:
             return
+        if caller.role != NODE and is_query(key, method):
+            key = key[1] if method == "read" else QUERY
         actor = ActorName(class_name, key)
         try:
             verdict: object = self._authorize(caller, actor, method)
@@ -136,6 +141,11 @@ class Guard:
         if caller.allow is not None:
             return LimitedFilter(self, link, caller, seals).allowed_frames
         return None if self._authorize is None else HookFilter(self, link, caller, seals).allowed_frames
+
+
+def is_query(key: Any, method: str) -> bool:
+    """Return whether a client's call is a `find`, `count` or `read`; see `durable.indexes.for_clients`."""
+    return key.__class__ is tuple and len(key) == 2 and key[0] == QUERY and method in ("find", "count", "read")
 
 
 def check_allowed(caller: Identity, class_name: str, method: str) -> None:

@@ -22,6 +22,7 @@ from ringcast.errors import NOT_SENT, ConfigError, NodeStopped
 
 from ...actors.dicts import DictAccess
 from ...actors.durable import DurableActor
+from ...actors.indexes import IndexAccess
 from ...actors.keys import ActorKey
 from ...actors.locks import LockAccess
 from ...actors.placement import Placement
@@ -63,7 +64,7 @@ if TYPE_CHECKING:
 A = TypeVar("A")
 
 
-class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, PoolAccess, TaskMethods):
+class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAccess, TaskMethods):
     """A member of a cluster, which hosts actors and calls them.
 
     Use it as an async context manager. It joins the cluster on entry and leaves on exit::

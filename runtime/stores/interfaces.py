@@ -22,7 +22,8 @@ Replies for idempotency keys are stored in the same transaction as their write. 
 earliest reminder, and can be queried across all rows.
 
 A row can also have *items*: small values under keys, which change with a write of the row and are fenced by its
-version. Queues, dicts and kept topics use them, so that a change costs the same however much they hold.
+version. Queues, dicts and kept topics use them, so that a change costs the same however much they hold. The *entries*
+of an index are items too, but under an id that many rows write to and nobody claims.
 
 Times are Unix seconds by the nodes' clocks. Methods may be called concurrently, but only on the loop that ran `open`.
 
@@ -37,7 +38,7 @@ import asyncio
 import enum
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar, cast
 
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 
@@ -45,19 +46,25 @@ __all__ = [
     "UNFINISHED",
     "Claim",
     "Claimed",
+    "Entry",
+    "Head",
+    "IndexStore",
     "ItemStore",
     "ListingStore",
     "Outcome",
     "PromptStore",
     "Reply",
+    "Row",
     "Store",
     "Told",
     "Write",
     "Written",
+    "item_changes",
     "replaced_error",
     "require_finished",
     "rolled_back_error",
     "settle",
+    "with_indexes",
     "with_items",
     "with_listing",
 ]
@@ -73,7 +80,7 @@ class Claim:
         id: The row's id; at most 1,500 characters, without NUL.
         lineage: The chain of views that the owner's view belongs to.
         view: The number of the owner's view; at most 63 bits.
-        owner: The owner's node id, for diagnostics only.
+        owner: The owner's node id, and a word that names the indexes which it maintains, if any.
     """
 
     id: str
@@ -126,6 +133,9 @@ class Write(NamedTuple):
         keep: Keep only this many of the row's newest replies, at least `len(replies)`. None keeps all.
         items: Items to set, or to delete if the value is None; for an `ItemStore` only. The last entry for a key wins.
             A key has 1 to 1,000 bytes of UTF-8, without NUL. Deleting the state does not delete the items.
+        index_id: The id under which `entries` are items.
+        entries: The keys of entries to add (True) or to delete (False), each once; for an `IndexStore` only, and only
+            together with `items`. An entry's value is `id` in UTF-8. No other row writes these keys.
     """
 
     id: str
@@ -137,6 +147,34 @@ class Write(NamedTuple):
     replies: tuple[Reply, ...] = ()
     keep: int | None = None
     items: tuple[tuple[str, bytes | None], ...] = ()
+    index_id: str = ""
+    entries: tuple[tuple[str, bool], ...] = ()
+
+
+def item_changes(write: Write) -> list[tuple[str, str, bytes | None]]:
+    """Return the id, key and new value of each item and entry that a write changes."""
+    changes = [(write.id, key, value) for key, value in dict(write.items).items()]
+    return changes + [(write.index_id, key, write.id.encode() if is_added else None) for key, is_added in write.entries]
+
+
+Head: TypeAlias = tuple[str, int, str, bytes | None, int]
+"""A row's id, version, owner, the `op_id` of its last write, and the bytes of its payload."""
+
+Entry: TypeAlias = tuple[str, str, int, bytes | None]
+"""An entry's key, and the id, schema and payload of the row that has written it."""
+
+
+class Row(NamedTuple):
+    """A row as it is read without a claim, with the value of one of its items. `op_id` is None until it is written."""
+
+    id: str
+    ver: int
+    owner: str
+    op_id: bytes | None
+    schema: int
+    payload: bytes | None
+    due: float | None
+    item: bytes | None
 
 
 class Outcome(enum.Enum):
@@ -339,6 +377,42 @@ class ListingStore(Store, Protocol):
             StoreError: If the store is unavailable.
         """
         ...
+
+
+class IndexStore(ItemStore, Protocol):
+    """A store that commits `Write.entries`, and reads rows without claiming them. All of ringcast's stores do.
+
+    Each method raises `StoreError` if the store is unavailable. Keys compare as for `items`.
+    """
+
+    async def read_rows(self, ids: Sequence[str], item: str) -> list[Row]:
+        """Return those of the rows that exist, each with its item of the key `item` as of the same moment."""
+        ...
+
+    async def heads(self, prefix: str, after: str | None) -> tuple[list[Head], str | None]:
+        """Return some of the rows whose ids start with `prefix`, and the `after` of the next call; None at the end.
+
+        A walk from None to None meets each row at least once that exists all the while. A page may be empty.
+        """
+        ...
+
+    async def entries(self, id: str, low: str, high: str, limit: int, *, reverse: bool) -> list[Entry]:
+        """Return the first `limit` entries with ``low <= key < high``, each with its row as of the same moment."""
+        ...
+
+    async def count_entries(self, id: str, low: str, high: str) -> int:
+        """Return the number of entries with ``low <= key < high``."""
+        ...
+
+
+def with_indexes(store: Store) -> IndexStore:
+    """Return the store, or raise `ConfigError` if it is an application's own store that keeps no indexes."""
+    if lacks := [name for name in ("read_rows", "heads", "entries", "count_entries") if not hasattr(store, name)]:
+        raise ConfigError(
+            f"{store.name} cannot keep indexes, nor serve find, count and read: {type(store).__qualname__} must commit "
+            f"Write.items and Write.entries, and have the methods {', '.join(lacks)}; see ringcast.stores.IndexStore"
+        )
+    return cast("IndexStore", store)
 
 
 def with_items(store: Store) -> ItemStore:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import heapq
 import os
 import uuid
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 
-from .interfaces import COMMITTED, FENCED, Claim, Claimed, Write, Written
+from .interfaces import COMMITTED, FENCED, Claim, Claimed, Entry, Head, Row, Write, Written
 from .sorted_items import SortedItems
 
 __all__ = ["MemoryStore"]
@@ -16,13 +17,17 @@ __all__ = ["MemoryStore"]
 _PRUNE_SLICE = 5000
 """Rows and replies that `prune` looks at before it yields to the loop."""
 
+_HEADS = 5000
+_NO_ITEMS = SortedItems()
+
 
 @dataclass(slots=True)
 class _Row:
     ver: int = 0
     lineage: str = ""
     view: int = 0
-    op_id: bytes = b""
+    owner: str = ""
+    op_id: bytes | None = None
     schema: int = 0
     payload: bytes | None = None
     due: float | None = None
@@ -62,7 +67,7 @@ class MemoryStore:
         if row.lineage == claim.lineage and row.view > claim.view:
             return None
         row.ver += 1
-        row.lineage, row.view = claim.lineage, claim.view
+        row.lineage, row.view, row.owner = claim.lineage, claim.view, claim.owner
         return Claimed(row.ver, row.schema, row.payload)
 
     async def write(self, write: Write) -> Written:
@@ -75,6 +80,9 @@ class MemoryStore:
         row.op_id, row.schema, row.payload, row.due = write.op_id, write.schema, write.payload, write.due
         if write.items:
             self._items.setdefault(write.id, SortedItems()).change(write.items)
+        if write.entries:
+            changes = ((key, write.id.encode() if is_added else None) for key, is_added in write.entries)
+            self._items.setdefault(write.index_id, SortedItems()).change(changes)
         for reply in write.replies:
             row.replies.pop(reply.key, None)
             row.replies[reply.key] = row.ver, reply.reply, reply.expires
@@ -105,6 +113,35 @@ class MemoryStore:
         """See `ItemStore`."""
         await asyncio.sleep(0)
         return self._items[id].find(keys) if id in self._items else {}
+
+    async def read_rows(self, ids: Sequence[str], item: str) -> list[Row]:
+        """See `IndexStore`."""
+        await asyncio.sleep(0)
+        found = ((id, self._rows[id], self._items.get(id, _NO_ITEMS).find([item])) for id in ids if id in self._rows)
+        return [
+            Row(id, it.ver, it.owner, it.op_id, it.schema, it.payload, it.due, items.get(item))
+            for id, it, items in found
+        ]
+
+    async def heads(self, prefix: str, after: str | None) -> tuple[list[Head], str | None]:
+        """See `IndexStore`."""
+        await asyncio.sleep(0)
+        ids = heapq.nsmallest(_HEADS, (id for id in self._rows if id.startswith(prefix) and id > (after or "")))
+        found = ((id, self._rows[id]) for id in ids)
+        page = [(id, row.ver, row.owner, row.op_id, len(row.payload or b"")) for id, row in found]
+        return page, ids[-1] if len(ids) == _HEADS else None
+
+    async def entries(self, id: str, low: str, high: str, limit: int, *, reverse: bool) -> list[Entry]:
+        """See `IndexStore`."""
+        await asyncio.sleep(0)
+        page = self._items.get(id, _NO_ITEMS).between(low, high, limit, reverse=reverse)
+        found = ((key, row.decode(), self._rows.get(row.decode())) for key, row in page)
+        return [(key, name, row.schema, row.payload) for key, name, row in found if row is not None]
+
+    async def count_entries(self, id: str, low: str, high: str) -> int:
+        """See `IndexStore`."""
+        await asyncio.sleep(0)
+        return len(self._items.get(id, _NO_ITEMS).places(low, high))
 
     async def ids(self, prefix: str, limit: int = 1000) -> AsyncIterator[list[str]]:
         """See `ListingStore`."""

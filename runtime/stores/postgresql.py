@@ -42,7 +42,10 @@ from .interfaces import (
     FENCED,
     Claim,
     Claimed,
+    Entry,
+    Head,
     Outcome,
+    Row,
     Told,
     Write,
     Written,
@@ -84,6 +87,9 @@ PRUNE_SLICE = 2000
 
 SCAN = 10_000
 """Rows that one query looks at when it lists ids."""
+
+HEADS = 2000
+"""Rows that one query looks at when it lists heads."""
 
 
 class PostgreSQLStore:
@@ -317,6 +323,26 @@ class PostgreSQLStore:
         """See `ItemStore`."""
         await self._require_items()
         return dict(await self._fetch(sql.FIND_ITEMS, id, keys))
+
+    async def read_rows(self, ids: Sequence[str], item: str) -> list[Row]:
+        """See `IndexStore`."""
+        await self._require_items()
+        return [Row(*row) for row in await self._fetch(sql.READ_ROWS, ids, item)]
+
+    async def heads(self, prefix: str, after: str | None) -> tuple[list[Head], str | None]:
+        """See `IndexStore`."""
+        page = await self._fetch(sql.HEADS, prefix, after or "", HEADS)
+        return [tuple(row) for row in page if row[0].startswith(prefix)], page[-1][0] if page else None
+
+    async def entries(self, id: str, low: str, high: str, limit: int, *, reverse: bool) -> list[Entry]:
+        """See `IndexStore`."""
+        await self._require_items()
+        return list(map(tuple, await self._fetch(sql.ENTRIES.format("DESC" if reverse else ""), id, low, high, limit)))
+
+    async def count_entries(self, id: str, low: str, high: str) -> int:
+        """See `IndexStore`."""
+        await self._require_items()
+        return cast("int", (await self._fetch(sql.COUNT_ENTRIES, id, low, high))[0][0])
 
     async def _require_items(self) -> None:
         """Create the table of items on first use, or raise a `StoreError` that tells an administrator how."""

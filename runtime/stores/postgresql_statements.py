@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from .interfaces import Write
+from .interfaces import Write, item_changes
 from .postgresql_tables import DURABLY
 
 STORE_ID = "%STORE-ID%"
@@ -68,10 +68,24 @@ ITEMS = "SELECT key, value FROM ringcast_item WHERE id = $1 AND key > $2 ORDER B
 # LATERAL with LIMIT forces one index lookup per key. A plan cached while the table was small would scan all items.
 FIND_ITEMS = """SELECT one.key, found.value FROM unnest($2::text[]) AS one (key),
     LATERAL (SELECT value FROM ringcast_item WHERE id = $1 AND key = one.key LIMIT 1) AS found"""
+READ_ROWS = """SELECT s.*, (SELECT value FROM ringcast_item WHERE id = one.id COLLATE "C" AND key = $2)
+    FROM unnest($1::text[]) AS one (id),
+    LATERAL (SELECT id, ver, owner, op_id, schema, payload, due FROM ringcast_state WHERE id = one.id LIMIT 1) AS s"""
+# Like `IDS`, this walks all rows. The page's last row comes in any case, because the next page begins after it.
+HEADS = """SELECT id, ver, owner, op_id, size FROM (
+        SELECT *, lead(id) OVER (ORDER BY id) IS NULL AS is_last FROM (
+            SELECT id, ver, owner, op_id, coalesce(octet_length(payload), 0) AS size
+            FROM ringcast_state WHERE id > $2 ORDER BY id LIMIT $3) AS part) AS marked
+    WHERE is_last OR left(id, length($1::text)) = $1 ORDER BY id"""
+ENTRIES = """SELECT i.key, s.* FROM (
+        SELECT key, value FROM ringcast_item WHERE id = $1 AND key >= $2 AND key < $3 ORDER BY key {0} LIMIT $4) AS i,
+    LATERAL (SELECT id, schema, payload FROM ringcast_state
+        WHERE id = convert_from(i.value, 'UTF8') COLLATE "default" LIMIT 1) AS s ORDER BY i.key {0}"""
+COUNT_ENTRIES = "SELECT count(*) FROM ringcast_item WHERE id = $1 AND key >= $2 AND key < $3"
 _CHANGE_ITEMS = """,
     changed AS (
-        SELECT written.id, one.key, one.value
-        FROM written JOIN unnest(${}::bytea[], ${}::text[], ${}::bytea[]) AS one (op_id, key, value) USING (op_id)),
+        SELECT one.id, one.key, one.value FROM written
+        JOIN unnest(${}::bytea[], ${}::text[], ${}::text[], ${}::bytea[]) AS one (op_id, id, key, value) USING (op_id)),
     kept AS (
         INSERT INTO ringcast_item (id, key, value) SELECT id, key, value FROM changed WHERE value IS NOT NULL
         ON CONFLICT (id, key) DO UPDATE SET value = excluded.value)"""
@@ -111,9 +125,9 @@ def writing_all(writes: list[Write]) -> tuple[str, list[Any]]:
 
 def _item_steps(writes: list[Write], parts: list[Any]) -> str:
     """Return the steps that change the writes' items, if there are any, and append their parameters to `parts`."""
-    items = [(write.op_id, *item) for write in writes if write.items for item in dict(write.items).items()]
+    items = [(write.op_id, *item) for write in writes if write.items for item in item_changes(write)]
     if not items:
         return ""
     parts += zip(*items, strict=True)
-    steps = _CHANGE_ITEMS.format(len(parts) - 2, len(parts) - 1, len(parts))
+    steps = _CHANGE_ITEMS.format(len(parts) - 3, len(parts) - 2, len(parts) - 1, len(parts))
     return steps + _DELETE_ITEMS if None in parts[-1] else steps

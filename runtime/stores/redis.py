@@ -46,8 +46,11 @@ from .interfaces import (
     FENCED,
     Claim,
     Claimed,
+    Entry,
+    Head,
     Outcome,
     Reply,
+    Row,
     Write,
     Written,
     replaced_error,
@@ -257,8 +260,12 @@ class RedisStore:
             keys.append(scripts.reply_key(write.id, one.key))
             parts += [one.key, one.reply, str(max(ceil(one.expires * 1000), 1))]
         script = scripts.WRITE
+        if write.entries:
+            keys += [scripts.ITEMS + write.index_id, scripts.ITEM_KEYS + write.index_id]
+            for key, is_added in write.entries:
+                parts += [key, "1e" if is_added else "0e", write.id]
         if write.items:
-            script = scripts.WRITE_ITEMS
+            script = scripts.WRITE_ENTRIES if write.entries else scripts.WRITE_ITEMS
             keys += [scripts.ITEMS + write.id, scripts.ITEM_KEYS + write.id]
             for key, value in dict(write.items).items():
                 parts += [key, "0" if value is None else "1", value or b""]
@@ -313,9 +320,56 @@ class RedisStore:
         values = await self._repeatable(*self._script(scripts.FIND_ITEMS, scripts.ID, scripts.ITEMS + id), *keys)
         return {key: value for key, value in zip(keys, values, strict=True) if value is not None}
 
+    async def read_rows(self, ids: Sequence[str], item: str) -> list[Row]:
+        """See `IndexStore`."""
+        keys = (prefix + id for id in ids for prefix in (scripts.STATE, scripts.ITEMS))
+        found = await self._repeatable(*self._script(scripts.READ_ROWS, scripts.ID, *keys, scripts.DUE), item)
+        return [
+            Row(
+                _id_of(key),
+                int(ver),
+                (owner or b"").decode(),
+                op_id,
+                int(schema or 0),
+                payload,
+                due and float(due),
+                value,
+            )
+            for ver, owner, op_id, schema, payload, due, value, key in found
+        ]
+
+    async def heads(self, prefix: str, after: str | None) -> tuple[list[Head], str | None]:
+        """See `IndexStore`."""
+        cursor, keys = await self._repeatable("SCAN", after or "0", "MATCH", _pattern(prefix), "COUNT", "1000")
+        found = await self._repeatable(*self._script(scripts.HEADS, scripts.ID, *map(bytes.decode, keys)))
+        page = [(_id_of(key), int(ver), (owner or b"").decode(), op_id, size) for key, ver, owner, op_id, size in found]
+        return page, None if cursor == b"0" else cursor.decode()
+
+    async def entries(self, id: str, low: str, high: str, limit: int, *, reverse: bool) -> list[Entry]:
+        """See `IndexStore`. A script must name its keys, so a second one reads the rows of the entries that remain."""
+        found: list[Entry] = []
+        start, end, order = (f"({high}", f"[{low}", ["REV"]) if reverse else (f"[{low}", f"({high}", [])
+        while wanted := limit - len(found):
+            asked = self._script(scripts.LIST_ENTRIES, scripts.ID, scripts.ITEMS + id, scripts.ITEM_KEYS + id)
+            listed = await self._repeatable(*asked, start, end, *order, "LIMIT", "0", str(wanted))
+            page = [(key.decode(), row.decode()) for key, row in listed]
+            names = (scripts.STATE + row for _, row in page)
+            asked = self._script(scripts.ROWS_OF_ENTRIES, scripts.ID, scripts.ITEMS + id, *names)
+            rows = await self._repeatable(*asked, *(key for key, _ in page))
+            found += [(key, name, int(row[0] or 0), row[1]) for (key, name), row in zip(page, rows, strict=True) if row]
+            if len(page) < wanted:
+                break
+            start = f"({page[-1][0]}"
+        return found
+
+    async def count_entries(self, id: str, low: str, high: str) -> int:
+        """See `IndexStore`."""
+        asked = self._script(scripts.COUNT_ENTRIES, scripts.ID, scripts.ITEM_KEYS + id)
+        return cast("int", await self._repeatable(*asked, f"[{low}", f"({high}"))
+
     async def ids(self, prefix: str, limit: int = 1000) -> AsyncIterator[list[str]]:
         """See `ListingStore`. SCAN can repeat keys, so those seen are kept in memory until the end."""
-        pattern = re.sub(r"[][*?\\]", r"\\\g<0>", scripts.STATE + prefix) + "*"
+        pattern = _pattern(prefix)
         seen: set[bytes] = set()
         cursor = None
         while cursor != b"0":
@@ -466,6 +520,15 @@ class RedisStore:
 
     def _refusal(self, error: BaseException) -> StoreError:
         return StoreError(f"{self.name}: {advice(str(error) or type(error).__name__)}", certainty=NOT_SENT)
+
+
+def _pattern(prefix: str) -> str:
+    """Return the pattern that matches the keys of the rows with a prefix."""
+    return re.sub(r"[][*?\\]", r"\\\g<0>", scripts.STATE + prefix) + "*"
+
+
+def _id_of(key: bytes) -> str:
+    return key.decode().removeprefix(scripts.STATE)
 
 
 def _pool(address: str, name: str, connections: int) -> Any:

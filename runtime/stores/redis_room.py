@@ -35,7 +35,8 @@ _IF_IT_SHRINKS = f"""do
   local first_item = 11 + 3 * REPLIES
   for at = 11, first_item - 1, 3 do growth = growth + #ARGV[at] + #ARGV[at + 1] end
   for at = first_item, #ARGV, 3 do
-    growth = growth + (ARGV[at + 1] == '1' and #ARGV[at] + #ARGV[at + 2] or 0) - size(KEYS[#KEYS - 1], ARGV[at])
+    local items = KEYS[#KEYS - (#ARGV[at + 1] == 1 and 1 or 3)]
+    growth = growth + (ARGV[at + 1]:sub(1, 1) == '1' and #ARGV[at] + #ARGV[at + 2] or 0) - size(items, ARGV[at])
   end
   if growth <= 0 then {_PASS} end
 end"""

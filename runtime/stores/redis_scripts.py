@@ -22,28 +22,34 @@ from __future__ import annotations
 __all__ = [
     "CLAIM",
     "CLOCK",
+    "COUNT_ENTRIES",
     "DUE",
     "EXPIRE",
     "FIND_ITEMS",
     "FORGET",
     "GET_REPLY",
     "HALF",
+    "HEADS",
     "ID",
     "ITEMS",
     "ITEM_KEYS",
     "LIST_DUE",
+    "LIST_ENTRIES",
     "LIST_ITEMS",
     "OLDER",
     "OTHER",
+    "READ_ROWS",
     "REGISTER",
     "REPLIES",
     "REPLY",
+    "ROWS_OF_ENTRIES",
     "STATE",
     "SWAP",
     "UNDONE",
     "VERSIONS",
     "WITH_STATE",
     "WRITE",
+    "WRITE_ENTRIES",
     "WRITE_ITEMS",
     "reply_key",
 ]
@@ -103,12 +109,12 @@ local last_reply = #KEYS
 """
 
 _CHANGE_ITEMS = """
-last_reply = #KEYS - 2
-local items, index = KEYS[#KEYS - 1], KEYS[#KEYS]
+last_reply = #KEYS - 2 * PAIRS
 for at = 11 + 3 * (last_reply - 5), #ARGV, 3 do
-  local key = ARGV[at]
+  local key, last = ARGV[at], #ARGV[at + 1] == 1 and #KEYS or #KEYS - 2
+  local items, index = KEYS[last - 1], KEYS[last]
   local old = redis.call('HMGET', items, key)[1]
-  if ARGV[at + 1] == '1' then
+  if ARGV[at + 1]:sub(1, 1) == '1' then
     step({'HSET', items, key, ARGV[at + 2]}, old and {'HSET', items, key, old} or {'HDEL', items, key})
     step({'ZADD', index, 0, key}, not old and {'ZREM', index, key})
   elseif old then
@@ -164,8 +170,58 @@ WRITE = _BEGIN_WRITE + _END_WRITE
 there is a payload (1 or 0), payload, and each reply's name, value and expiry time in Unix milliseconds.
 """
 
-WRITE_ITEMS = _BEGIN_WRITE + _CHANGE_ITEMS + _END_WRITE
+WRITE_ITEMS = _BEGIN_WRITE + _CHANGE_ITEMS.replace("PAIRS", "1") + _END_WRITE
 """Like `WRITE`. Further `KEYS`: items, item keys. Further `ARGV`: each item's key, 1 or 0 (delete), and value."""
+
+WRITE_ENTRIES = _BEGIN_WRITE + _CHANGE_ITEMS.replace("PAIRS", "2") + _END_WRITE
+"""Like `WRITE_ITEMS`, with the index's two `KEYS` before those of the items. An entry has 1e or 0e in `ARGV`."""
+
+READ_ROWS = f"""{_SAME}
+local found = {{}}
+for at = 2, #KEYS - 1, 2 do
+  local row = redis.call('HMGET', KEYS[at], 'ver', 'owner', 'op_id', 'schema', 'payload')
+  if row[1] then
+    row[6] = redis.call('ZSCORE', KEYS[#KEYS], KEYS[at]:sub({len(STATE) + 1}))
+    row[7], row[8] = redis.call('HMGET', KEYS[at + 1], ARGV[3])[1], KEYS[at]
+    found[#found + 1] = row
+  end
+end
+return found
+"""
+"""Read rows. `KEYS`: id, each row and its items, reminder index. `ARGV`: store id, highest count seen, item key."""
+
+HEADS = f"""{_SAME}
+local found = {{}}
+for at = 2, #KEYS do
+  local row = redis.call('HMGET', KEYS[at], 'ver', 'owner', 'op_id', 'payload')
+  if row[1] then found[#found + 1] = {{KEYS[at], row[1], row[2], row[3], #(row[4] or '')}} end
+end
+return found
+"""
+"""Read rows, with the size in place of the payload. `KEYS`: id, and the rows. `ARGV`: store id."""
+
+LIST_ENTRIES = f"""{_SAME}
+local found = {{}}
+for at, key in ipairs(redis.call('ZRANGE', KEYS[3], ARGV[3], ARGV[4], 'BYLEX', unpack(ARGV, 5))) do
+  found[at] = {{key, redis.call('HMGET', KEYS[2], key)[1]}}
+end
+return found
+"""
+"""Read entries. `KEYS`: id, items, item keys. `ARGV`: store id, highest count seen, and the rest of ZRANGE's."""
+
+ROWS_OF_ENTRIES = f"""{_SAME}
+local found = {{}}
+for at = 3, #KEYS do
+  found[at - 2] = redis.call('HMGET', KEYS[2], ARGV[at])[1] and redis.call('HMGET', KEYS[at], 'schema', 'payload')
+end
+return found
+"""
+"""Read the rows whose entries still exist. `KEYS`: id, items, the rows. `ARGV`: store id, count, the entries' keys."""
+
+COUNT_ENTRIES = f"""{_SAME}
+return redis.call('ZLEXCOUNT', KEYS[2], ARGV[3], ARGV[4])
+"""
+"""Count entries. `KEYS`: id, item keys. `ARGV`: store id, highest count seen, and the bounds."""
 
 LIST_ITEMS = f"""{_SAME}
 local found = {{}}

@@ -33,6 +33,15 @@ class SortedItems:
         start = bisect_right(self._keys, after or "")
         return [(key, self._values[key]) for key in self._keys[start : start + limit]]
 
+    def between(self, low: str, high: str, limit: int, *, reverse: bool) -> list[tuple[str, bytes]]:
+        """Return the first `limit` items with ``low <= key < high``."""
+        places = self.places(low, high)[:: -1 if reverse else 1][:limit]
+        return [(self._keys[place], self._values[self._keys[place]]) for place in places]
+
+    def places(self, low: str, high: str) -> range:
+        """Return the positions of the items with ``low <= key < high``."""
+        return range(bisect_left(self._keys, low), bisect_left(self._keys, high))
+
     def find(self, keys: Iterable[str]) -> dict[str, bytes]:
         """Return the items that have one of these keys."""
         return {key: self._values[key] for key in keys if key in self._values}

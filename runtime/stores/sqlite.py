@@ -26,7 +26,7 @@ from typing import Any, TypeVar
 
 from ringcast.errors import NOT_SENT, StoreError
 
-from .interfaces import Claim, Claimed, Told, Write, Written, require_finished, settle
+from .interfaces import Claim, Claimed, Entry, Head, Row, Told, Write, Written, require_finished, settle
 from .sqlite_file import CHECKPOINT, SQLiteFile
 from .sqlite_jobs import (
     PRUNE_SLICE,
@@ -34,11 +34,15 @@ from .sqlite_jobs import (
     Answer,
     Job,
     claiming,
+    count_entries,
     due,
+    entries,
     find_items,
+    heads,
     ids,
     items,
     prune,
+    read_rows,
     reply,
     store_id,
     writing,
@@ -54,6 +58,9 @@ BUSY = 10.0
 
 GROUP_MAX = 1024
 """Maximum jobs per transaction, which bounds a group's latency."""
+
+HEADS = 1000
+"""Rows per page of `heads`. Saves wait while one is read."""
 
 
 class SQLiteStore:
@@ -145,6 +152,23 @@ class SQLiteStore:
     async def find_items(self, id: str, keys: Sequence[str]) -> dict[str, bytes]:
         """See `ItemStore`."""
         return await self._do(partial(find_items, id, keys))
+
+    async def read_rows(self, ids: Sequence[str], item: str) -> list[Row]:
+        """See `IndexStore`."""
+        return await self._do(partial(read_rows, ids, item))
+
+    async def heads(self, prefix: str, after: str | None) -> tuple[list[Head], str | None]:
+        """See `IndexStore`."""
+        page = await self._do(partial(heads, prefix, after or "", HEADS))
+        return page, page[-1][0] if len(page) == HEADS else None
+
+    async def entries(self, id: str, low: str, high: str, limit: int, *, reverse: bool) -> list[Entry]:
+        """See `IndexStore`."""
+        return await self._do(partial(entries, id, low, high, limit, reverse))
+
+    async def count_entries(self, id: str, low: str, high: str) -> int:
+        """See `IndexStore`."""
+        return await self._do(partial(count_entries, id, low, high))
 
     async def ids(self, prefix: str, limit: int = 1000) -> AsyncIterator[list[str]]:
         """See `ListingStore`."""

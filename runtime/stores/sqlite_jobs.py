@@ -12,7 +12,7 @@ from functools import cache
 from itertools import chain
 from typing import TYPE_CHECKING, Any, cast
 
-from .interfaces import COMMITTED, FENCED, Claim, Claimed, Outcome, Told, Write, Written
+from .interfaces import COMMITTED, FENCED, Claim, Claimed, Entry, Head, Outcome, Row, Told, Write, Written, item_changes
 from .sqlite_mark import PADDING_TABLE
 
 if TYPE_CHECKING:
@@ -25,11 +25,15 @@ __all__ = [
     "Answer",
     "Job",
     "claiming",
+    "count_entries",
     "due",
+    "entries",
     "find_items",
+    "heads",
     "ids",
     "items",
     "prune",
+    "read_rows",
     "reply",
     "store_id",
     "write_row",
@@ -80,7 +84,14 @@ _DUE = """SELECT due, id FROM ringcast_state WHERE due IS NOT NULL AND due < ? A
     ORDER BY due, id LIMIT ?"""
 _PRUNE = """DELETE FROM ringcast_reply WHERE (id, key) IN (
     SELECT id, key FROM ringcast_reply WHERE expires <= ? LIMIT ?)"""
-
+_READ_ROWS = """SELECT s.id, s.ver, s.owner, s.op_id, s.schema, s.payload, s.due, i.value
+    FROM (VALUES {}) AS asked CROSS JOIN ringcast_state AS s ON s.id = asked.column1
+    LEFT JOIN ringcast_item AS i ON i.id = s.id AND i.key = asked.column2"""
+_HEADS = """SELECT id, ver, owner, op_id, coalesce(length(payload), 0) FROM ringcast_state WHERE id >= ? AND id < ?
+    ORDER BY id LIMIT ?"""
+_ENTRIES = """SELECT i.key, s.id, s.schema, s.payload
+    FROM ringcast_item AS i CROSS JOIN ringcast_state AS s ON s.id = CAST(i.value AS TEXT)
+    WHERE i.id = ? AND i.key >= ? AND i.key < ? ORDER BY i.key {} LIMIT ?"""
 
 _ROWS = """INSERT INTO ringcast_state AS old (id, ver, op_id, schema, payload, due, lineage, view, owner) VALUES {}
     ON CONFLICT (id) DO UPDATE SET ver = ver + 1, op_id = excluded.op_id, schema = excluded.schema,
@@ -139,7 +150,7 @@ def writing(write: Write, callback: Told[Written]) -> Job:
     if write.items:
         size = sum(len(write.id) + len(key) + len(value or b"") for key, value in write.items)
         pages += min(len(write.items), 4) + 2 * size // _PAGE  # the keys of a large write are mostly adjacent
-    return Job(_write_rows, callback, pages + 3 * len(write.replies), _is_unknown, write)
+    return Job(_write_rows, callback, pages + 3 * len(write.replies) + len(write.entries), _is_unknown, write)
 
 
 def reply(id: str, key: str, now: float, connection: sqlite3.Connection) -> bytes | None:
@@ -183,6 +194,28 @@ def ids(first: str, limit: int, connection: sqlite3.Connection) -> list[tuple[st
     return connection.execute(statement, (first, limit)).fetchall()
 
 
+def read_rows(ids: Sequence[str], item: str, connection: sqlite3.Connection) -> list[Row]:
+    """Return the rows that exist, each with one of its items."""
+    cursors = _in_bulk(connection, _READ_ROWS, "(?,?)", [(id, item) for id in ids])
+    return [Row(*row) for cursor in cursors for row in cursor]
+
+
+def heads(prefix: str, after: str, limit: int, connection: sqlite3.Connection) -> list[Head]:
+    """Return a sorted page of the rows with a prefix."""
+    return connection.execute(_HEADS, (max(prefix, after + "\x01"), prefix + "\U0010ffff", limit)).fetchall()
+
+
+def entries(id: str, low: str, high: str, limit: int, reverse: bool, connection: sqlite3.Connection) -> list[Entry]:
+    """Return a page of an index's entries, with their rows."""
+    return connection.execute(_ENTRIES.format("DESC" if reverse else ""), (id, low, high, limit)).fetchall()
+
+
+def count_entries(id: str, low: str, high: str, connection: sqlite3.Connection) -> int:
+    """Count the entries in a range."""
+    statement = "SELECT count(*) FROM ringcast_item WHERE id = ? AND key >= ? AND key < ?"
+    return cast("int", connection.execute(statement, (id, low, high)).fetchone()[0])
+
+
 def _is_unknown(why: str) -> Written:
     return Written(Outcome.UNKNOWN, why)
 
@@ -223,7 +256,7 @@ def _remember(connection: sqlite3.Connection, writes: list[Write]) -> None:
 
 
 def _change_items(connection: sqlite3.Connection, writes: list[Write]) -> None:
-    changes = [(write.id, key, value) for write in writes for key, value in dict(write.items).items()]
+    changes = [change for write in writes for change in item_changes(write)]
     _insert(connection, _SET_ITEMS, "(?,?,?)", [change for change in changes if change[2] is not None])
     if deleted := [change[:2] for change in changes if change[2] is None]:
         connection.executemany("DELETE FROM ringcast_item WHERE id = ? AND key = ?", deleted)

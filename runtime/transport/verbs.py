@@ -151,6 +151,14 @@ DELIVER_TRACED: Verb[[str, Key, bytes | None, str, list[Parts], int, dict[str, s
 )
 SENDERS: Verb[[list[str]], list[str]] = Verb("senders")
 
+# ---- to a host of a class with indexes: `durable.indexes` -----------------------------------------------------------
+
+IndexStanding: TypeAlias = tuple[str, int, list[str], str]
+"""A node's lineage and view, the tokens that are whole in it, and how far the others are."""
+
+INDEXES: Verb[[str], IndexStanding] = Verb("indexes")
+QUERY: Verb[[str, str, Key, list[Any], bool], Any] = Verb("query")
+
 # ---- `tasks.service` and `tasks.exposed` ---------------------------------------------------------------------------
 
 DELIVER_PIECE: Verb[[str, str, int, bytes], bool] = Verb("tasks.deliver", feature=TASKS)

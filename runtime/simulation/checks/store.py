@@ -13,7 +13,8 @@ from dataclasses import dataclass
 
 from ringcast.errors import NOT_SENT, StoreError
 
-from ...stores import Claim, Claimed, MemoryStore, Outcome, Told, Write, Written
+from ...durable.indexes.stamps import is_repair
+from ...stores import Claim, Claimed, Entry, Head, MemoryStore, Outcome, Row, Told, Write, Written
 from ...stores.registers import RowRegister
 from ..world import World
 from .checkers import Checker
@@ -111,6 +112,26 @@ class SimulatedStore(MemoryStore):
         await self._reach()
         return await super().find_items(id, keys)
 
+    async def read_rows(self, ids: Sequence[str], item: str) -> list[Row]:
+        """See `IndexStore`."""
+        await self._reach()
+        return await super().read_rows(ids, item)
+
+    async def heads(self, prefix: str, after: str | None) -> tuple[list[Head], str | None]:
+        """See `IndexStore`."""
+        await self._reach()
+        return await super().heads(prefix, after)
+
+    async def entries(self, id: str, low: str, high: str, limit: int, *, reverse: bool) -> list[Entry]:
+        """See `IndexStore`."""
+        await self._reach()
+        return await super().entries(id, low, high, limit, reverse=reverse)
+
+    async def count_entries(self, id: str, low: str, high: str) -> int:
+        """See `IndexStore`."""
+        await self._reach()
+        return await super().count_entries(id, low, high)
+
     async def _write(self, write: Write) -> Written:
         written = await super().write(write)
         if self._version_of(write.id) != self.rows.version_of(write.id):  # what others did meanwhile is reported
@@ -139,7 +160,8 @@ class SimulatedStore(MemoryStore):
 class Rows(Checker):
     """Checks that versions grow by one, that only the newest claimant writes, and that no write is applied twice.
 
-    The `op_id`s of one activation differ only in their last six bytes.
+    The `op_id`s of one activation differ only in their last six bytes. The repair of a row's index entries fences
+    like a claim.
     """
 
     def __init__(self) -> None:
@@ -157,10 +179,13 @@ class Rows(Checker):
         """Check a claim that has taken effect."""
         self.claims += 1
         self._grows(now, claim.id, ver)
-        owner = self._owners.get(claim.id)
+        self._fence(claim.id)
+
+    def _fence(self, row: str) -> None:
+        owner = self._owners.get(row)
         if owner is not None:
-            self._past.setdefault(claim.id, set()).add(owner)
-        self._owners[claim.id] = None
+            self._past.setdefault(row, set()).add(owner)
+        self._owners[row] = None
 
     def wrote(self, now: float, write: Write, ver: int) -> None:
         """Check a write that has taken effect."""
@@ -172,6 +197,9 @@ class Rows(Checker):
         if (write.id, write.op_id) in self._seen:
             self.objections.append(f"{now:.6f}: version {ver} of {write.id} is a write that was there before")
         self._seen.add((write.id, write.op_id))
+        if is_repair(write.op_id, ver):
+            self._fence(write.id)
+            return
         writer, owner = write.op_id[:10], self._owners.get(write.id)
         if writer in self._past.get(write.id, ()) or owner not in (None, writer):
             self.objections.append(f"{now:.6f}: version {ver} of {write.id} is by an activation that is not the newest")

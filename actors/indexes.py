@@ -1,0 +1,157 @@
+"""`index`: finds durable actors by a value that is computed from their state."""
+
+from __future__ import annotations
+
+import inspect
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+
+if TYPE_CHECKING:
+    from .durable import DurableActor
+
+S = TypeVar("S")
+V = TypeVar("V")
+
+NAME_BYTES_MAX = 60
+
+
+@dataclass(frozen=True, slots=True)
+class Found(Generic[S, V]):
+    """One result of `Node.find`.
+
+    Attributes:
+        key: The actor's key.
+        value: What the index function gives for the state.
+        state: A copy of the saved state.
+        cursor: Continues the search behind this result, as ``after=``. It needs no quoting in a URL.
+    """
+
+    key: Any
+    value: V
+    state: S
+    cursor: str
+
+
+@dataclass(frozen=True, slots=True)
+class Index(Generic[S, V]):
+    """An index of one class, such as ``Device.by_customer``; see `index`."""
+
+    cls: type[DurableActor[S]]
+    name: str
+    version: int
+    function: Callable[[S], V | None]
+
+    def __repr__(self) -> str:
+        """Show the class and the attribute."""
+        return f"{self.cls.__qualname__}.{self.name}"
+
+
+class DeclaredIndex(Generic[V]):
+    """The result of `index`. As an attribute of a class it gives that class's `Index`."""
+
+    def __init__(self, function: Callable[[Any], V | None], version: int) -> None:
+        """Check the arguments of `index`."""
+        if not callable(function) or inspect.iscoroutinefunction(function):
+            raise TypeError(f"index({function!r:.100}): it takes a plain function of the state")
+        if type(version) is not int or not 0 < version < 1 << 31:
+            raise TypeError(f"index(…, version={version!r:.100}): it takes a whole number, at least 1")
+        self.name, self.function, self.version = "", function, version
+
+    def __set_name__(self, owner: type, attribute: str) -> None:
+        """Take the attribute's name."""
+        where = f"{owner.__qualname__}.{attribute}"
+        if not getattr(owner, "__is_durable__", True):
+            raise TypeError(f"{where} is an index of saved states: make {owner.__qualname__} a DurableActor[…]")
+        if len(attribute.encode()) > NAME_BYTES_MAX:
+            raise TypeError(f"{where}: the name of an index has at most {NAME_BYTES_MAX} bytes")
+        self.name = self.name or attribute
+
+    def __get__(self, actor: object, owner: type[DurableActor[S]], /) -> Index[S, V]:
+        """Return the index of this very class. A subclass has its own, as it has its own rows."""
+        return Index(owner, self.name, self.version, self.function)
+
+
+def index(function: Callable[[Any], V | None], *, version: int = 1) -> DeclaredIndex[V]:
+    """Declare an index in the body of a `DurableActor`: ``by_customer = index(lambda state: state.customer)``.
+
+    Its entries are saved with the state, so `Node.find` shows a change as soon as the call has returned.
+
+    Args:
+        function: Gives the value of a state, or None to leave the actor out. It must depend on the state alone. A value
+            is a str, bytes, number, bool, UUID, enum member, date, time, datetime, timedelta, or a tuple of these.
+        version: Raise it when the function changes. The index is then built again in the background.
+    """
+    return DeclaredIndex(function, version)
+
+
+def indexes_in(cls: type) -> tuple[DeclaredIndex[Any], ...]:
+    """Return the indexes that a class declares or inherits, sorted by name."""
+    attributes = {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items()}
+    found: dict[str, DeclaredIndex[Any]] = {}
+    for value in attributes.values():
+        if type(cast("object", value)) is DeclaredIndex and found.setdefault(value.name, value) is not value:
+            raise TypeError(f"class {cls.__qualname__} has two indexes named {value.name!r}")
+    return tuple(found[name] for name in sorted(found))
+
+
+class IndexAccess(ABC):
+    """Provides `find`, `count` and `read` to nodes, contexts and clients. None of them activates an actor."""
+
+    __slots__ = ()
+
+    @abstractmethod
+    def _open(self, what: str, /, *args: Any, **options: Any) -> Any:
+        """See `SharedAccess`."""
+
+    def find(
+        self,
+        index: Index[S, V],
+        equal: object = ...,
+        *,
+        start: object = None,
+        stop: object = None,
+        reverse: bool = False,
+        after: str | None = None,
+        limit: int | None = None,
+    ) -> AsyncIterator[Found[S, V]]:
+        """Iterate over the actors in an index, in the order of their values, and then of their keys.
+
+        Example::
+
+            async for found in node.find(Device.by_customer, ("acme", False), limit=50):
+                print(found.key, found.state.firmware)
+
+        Args:
+            index: An attribute that `index` has declared.
+            equal: Only this value. A shorter tuple matches all that begin with it.
+            start: The lowest value, inclusive.
+            stop: The highest value, exclusive.
+            reverse: Whether to begin with the highest.
+            after: The `Found.cursor` of the last result of the previous page.
+            limit: The most results.
+
+        Raises:
+            TypeError: If a bound is not a value that an index can hold.
+            ValueError: If the cursor is not from this index, or a bound is NaN or too long.
+            StoreError: If the store is unavailable, or the index is not whole within the ask timeout.
+            NotAllowed: If the class is closed to this client.
+        """
+        found = self._open("finder").find(index, equal, start, stop, reverse, after, limit)
+        return cast("AsyncIterator[Found[S, V]]", found)
+
+    async def count(
+        self, index: Index[Any, Any], equal: object = ..., *, start: object = None, stop: object = None
+    ) -> int:
+        """Return the number of actors that `find` would give. It reads no states."""
+        return cast("int", await self._open("finder").count(index, equal, start, stop))
+
+    async def read(self, ref: DurableActor[S], /) -> S | None:
+        """Return a copy of a keyed actor's saved state, or None if it has none.
+
+        Raises:
+            StoreError: If the store is unavailable, or the state does not load.
+            NotAllowed: If the class is closed to this client.
+        """
+        return cast("S | None", await self._open("finder").read(ref))

@@ -1,0 +1,186 @@
+"""Brings the indexes of one class to be whole on one node; see `wholeness` for the rules.
+
+The class's most senior host builds, and the other nodes ask it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import TYPE_CHECKING
+
+from ringcast.clock import monotonic
+from ringcast.errors import NOT_SENT, CallError, NodeStopped, NotAllowed, StoreError
+
+from ....actors.index_tokens import announced, tokens_of
+from ....discovery.member import INDEXES
+from ...transport import verbs
+from ..class_names import stored_name
+from ..row_names import row_prefix
+from .build import Build
+from .entries import Entries
+from .saved_states import SavedStates
+from .wholeness import Wholeness
+
+if TYPE_CHECKING:
+    from ....actors.actor import ActorType
+    from ....discovery.member import Member
+    from ...activation.host import Host
+    from ..node_store import NodeStore
+
+PAUSE = 1.0
+"""Seconds before a failed step is tried again, and for which the builder holds a question."""
+
+SOON = 0.05
+
+PROGRESS_INTERVAL = 10.0
+"""Seconds between a build's lines in the log."""
+
+
+class ClassIndexes:
+    """One node's view of the indexes of one version of a class.
+
+    Attributes:
+        left_out: How often a repair has left an actor out of an index.
+    """
+
+    def __init__(self, host: Host, store: NodeStore, actor: ActorType) -> None:
+        """Start to follow the views, and to build if that is needed."""
+        self.actor, self._host, self._store = actor, host, store
+        self.entries = Entries(actor, SavedStates(actor, store.form_of(actor), host.kinds.provided), self._report)
+        self.left_out = 0
+        self._of_set, self._tokens = tokens_of(actor)
+        self._known = Wholeness(self._of_set, self._tokens.values())
+        self._builder = host.node_id
+        self._build: Build | None = None
+        self._progress = "it is about to be checked"
+        self._changed = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+        self._log_at = 0.0
+        self._log = host.log.bind(actor_class=actor.name)
+        self.view_changed()
+
+    def view_changed(self) -> None:
+        """Follow the node's view."""
+        view, me = self._host.kinds.view, self._host.node_id
+        if view is None:
+            return
+        by_value = self.actor.by_value
+        hosts = [one for one in view.members if (one.hosts_by_value if by_value else self.actor.name in one.hosts)]
+        self._known.install(view.lineage, view.number, {one.id: self._tokens_at(one) for one in hosts if one.id != me})
+        self._builder = hosts[0].id if hosts and not by_value else me
+        self._wake()
+        if not self._known.is_settled and (self._task is None or self._task.done()):
+            self._task = self._host.background(self._settle())
+
+    def _tokens_at(self, member: Member) -> set[str]:
+        if self.actor.by_value and INDEXES in member.features:  # it runs the class that it is sent
+            return {self._of_set, *self._tokens.values()}
+        return announced(member.features)
+
+    def close(self) -> None:
+        """Stop building, because another version of the class has taken this one's place."""
+        if self._task is not None:
+            self._task.cancel()
+
+    def is_whole(self, name: str) -> bool:
+        """Return whether an index may answer now. A node without a lease may have missed a view."""
+        return self._tokens[name] in self._known.whole and self._host.gate.is_open
+
+    async def whole(self, name: str, end: float) -> None:
+        """Wait until an index is whole, or raise a `StoreError` at the monotonic time `end` that says how far it is."""
+        while not self.is_whole(name):
+            if self._host.ended is not None:
+                raise NodeStopped(self._host.ended, certainty=NOT_SENT, node=self._host.node_id)
+            if monotonic() >= end:
+                what = f"the index {self.actor.cls.__qualname__}.{name} is not whole yet: {self._why_not(name)}"
+                raise StoreError(f"{what}. Try again later", certainty=NOT_SENT, node=self._host.node_id)
+            await self._wait(min(end - monotonic(), PAUSE if self._host.gate.is_open else SOON))
+
+    def _why_not(self, name: str) -> str:
+        if not self._host.gate.is_open:
+            return "this node is cut off from its cluster"
+        if lacking := self._known.lacking.get(self._tokens[name]) or self._known.lacking.get(self._of_set):
+            return (
+                f"node {', '.join(lacking)} hosts the class with other indexes or another schema, and the build begins "
+                f"when all hosts run the same code"
+            )
+        return self._progress if self._build is None else f"node {self._host.node_id} builds it, and {self._build}"
+
+    def unfinished(self) -> list[str]:
+        """Describe the indexes that are not whole."""
+        names = (name for name, token in self._tokens.items() if token not in self._known.whole)
+        return [f"index {self.actor.cls.__qualname__}.{name} is not whole: {self._why_not(name)}" for name in names]
+
+    async def standing(self) -> verbs.IndexStanding:
+        """Answer another node, at once if there is nothing left to do."""
+        if not self._known.is_settled:
+            await self._wait(PAUSE)
+        known = self._known
+        return known.lineage, known.view, sorted(known.whole), self._why_not(next(iter(self._tokens)))[:200]
+
+    async def _settle(self) -> None:
+        while not self._known.is_settled:
+            try:
+                if self._builder != self._host.node_id:
+                    await self._ask()
+                elif (run := self._known.run) is not None:
+                    await self._run_build(run)
+                else:
+                    return  # only another view can help
+            except CallError as error:
+                self._progress = f"node {self._builder} builds it, and has not answered: {error}"
+                await self._wait(PAUSE)
+
+    async def _ask(self) -> None:
+        builder, known = self._builder, self._known
+        try:
+            lineage, view, whole, self._progress = await self._store.call(builder, verbs.INDEXES(self.actor.name))
+        except NotAllowed:  # this node is limited
+            self._builder = self._host.node_id
+            return
+        known.told(lineage, view, whole)
+        self._wake()
+        if not known.is_settled:
+            await self._wait(PAUSE if known.run is None else SOON)
+
+    async def _run_build(self, run: tuple[str, int]) -> None:
+        self._log_at = monotonic() + PROGRESS_INTERVAL
+        store = await self._store.index_store_for(self.actor)
+        self._build = build = Build(store, row_prefix(stored_name(self.actor)), self.entries)
+        try:
+            while self._known.run == run:
+                try:
+                    if await build.run(lambda: self._may_proceed(run)):
+                        self._known.built(run)
+                        if build.repaired:
+                            self._log.info("indexes are built", rows=build.checked, left_out=self.left_out)
+                        return
+                except StoreError as error:
+                    self._log.warning("the build of indexes waits for the store", error=str(error))
+                    await asyncio.sleep(PAUSE)
+        finally:
+            self._build = None
+            self._wake()
+
+    async def _may_proceed(self, run: tuple[str, int]) -> bool:
+        while not self._host.gate.is_open:  # the rows may have owners with other indexes by now
+            await self._wait(SOON)
+        if monotonic() > self._log_at:
+            self._log_at = monotonic() + PROGRESS_INTERVAL
+            self._log.info("indexes are being built", progress=str(self._build))
+        return self._known.run == run
+
+    def _report(self, error: StoreError) -> None:
+        self.left_out += 1
+        advice = "mend its state, or mend the function and raise the index's version="
+        self._log.error("an actor is left out of an index", error=error.args[0], advice=advice)
+
+    def _wake(self) -> None:
+        changed, self._changed = self._changed, asyncio.Event()
+        changed.set()
+
+    async def _wait(self, seconds: float) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._changed.wait()

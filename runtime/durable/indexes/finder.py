@@ -1,0 +1,102 @@
+"""`find`, `count` and `read`: checks their arguments, reads page by page, and decodes. Nodes and clients share it."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+
+from ....actors.actor import ActorType, actor_type
+from ....actors.indexes import Found, Index
+from ....actors.ref import is_spawned, require_ref
+from ..class_names import stored_name
+from .keys import Bounds, behind, bounds, cursor_of, key_of_cursor
+
+if TYPE_CHECKING:
+    from .saved_states import SavedStates
+
+PAGE = 200
+"""The most states that are read at once."""
+
+Hit: TypeAlias = tuple[str, Any, int, bytes]
+"""An entry's key without the index's name, and its actor's key, schema and `bare` payload."""
+
+
+class Source(Protocol):
+    """Where a `Finder` reads: a node's store, or the node to which a client is connected."""
+
+    def states(self, actor: ActorType) -> SavedStates:
+        """Return the decoder of a class's states."""
+        ...
+
+    async def page(
+        self, actor: ActorType, index: Index[Any, Any], within: Bounds, limit: int, *, reverse: bool
+    ) -> tuple[list[Hit], str | None]:
+        """Return at most `limit` hits of a whole index, and the key behind which more may follow, if any."""
+        ...
+
+    async def count(self, actor: ActorType, index: Index[Any, Any], within: Bounds) -> int:
+        """Count the entries of a whole index in a range."""
+        ...
+
+    async def read(self, actor: ActorType, key: Any) -> tuple[int, bytes] | None:
+        """Return the schema and the `bare` payload of an actor that has a state."""
+        ...
+
+
+class Finder:
+    """Implements `IndexAccess`."""
+
+    def __init__(self, source: Source) -> None:
+        """Read from `source`."""
+        self._source = source
+
+    def find(
+        self, index: Any, equal: object, start: object, stop: object, reverse: bool, after: object, limit: int | None
+    ) -> AsyncIterator[Found[Any, Any]]:
+        """See `IndexAccess.find`. Wrong arguments raise at once."""
+        actor, within = _query("find", index, equal, start, stop)
+        if limit is not None and (not isinstance(limit, int) or limit < 0):
+            raise ValueError(f"find({index!r}, limit={limit!r:.100}): it takes a whole number, at least 0, or None")
+        salt = zlib.crc32(f"{stored_name(actor)} {index.name} {index.version}".encode())
+        if after is not None:
+            if (key := key_of_cursor(after, salt)) is None:
+                raise ValueError(f"find({index!r}, after={after!r:.100}): that is not a cursor of this index")
+            within = behind(within, key, reverse=reverse)
+        return self._found(actor, index, within, bool(reverse), limit, salt)
+
+    async def _found(
+        self, actor: ActorType, index: Index[Any, Any], within: Bounds, reverse: bool, left: int | None, salt: int
+    ) -> AsyncIterator[Found[Any, Any]]:
+        load, function = self._source.states(actor).load, index.function
+        while left != 0:
+            hits, last = await self._source.page(actor, index, within, min(left or PAGE, PAGE), reverse=reverse)
+            for position, key, schema, payload in hits:
+                state = load(key, schema, payload)
+                yield Found(key, function(state), state, cursor_of(position, salt))
+            if last is None:
+                return
+            within, left = behind(within, last, reverse=reverse), left and left - len(hits)
+
+    async def count(self, index: Any, equal: object, start: object, stop: object) -> int:
+        """See `IndexAccess.count`."""
+        actor, within = _query("count", index, equal, start, stop)
+        return await self._source.count(actor, index, within)
+
+    async def read(self, ref: object) -> Any:
+        """See `IndexAccess.read`."""
+        target = require_ref(ref, "read")
+        actor, key = target._actor_type, target._key
+        if actor is None or not actor.cls.__is_durable__ or is_spawned(key):
+            raise TypeError(f"read({ref!r}): it takes the ref of a keyed DurableActor whose class is imported here")
+        saved = await self._source.read(actor, key)
+        return None if saved is None else self._source.states(actor).load(key, *saved)
+
+
+def _query(verb: str, index: Any, equal: object, start: object, stop: object) -> tuple[ActorType, Bounds]:
+    if type(index) is not Index:
+        raise TypeError(f"{verb}({index!r:.100}): it takes an attribute that index(…) has declared: Device.by_customer")
+    try:
+        return actor_type(index.cls), bounds(equal, start, stop)
+    except (TypeError, ValueError) as error:
+        raise (TypeError if isinstance(error, TypeError) else ValueError)(f"{verb}({index!r}): {error}") from None

@@ -1,0 +1,172 @@
+"""The keys of an index's entries, which sort like their values, and the cursors that stand for them. No I/O.
+
+The entries of all indexes of a class are items under the id ``["ringcast:Index",CLASS]``. An entry's value is the name
+of the actor's row, and its key is::
+
+    index name, ":", each part of the value, END, the actor's key
+
+A value that is no tuple counts as a tuple of one. Each part begins with a letter for its kind, and no part begins
+another, so a shorter tuple is a prefix. Numbers of all types are one kind. Parts of different kinds, such as texts and
+numbers, or naive and aware times, are never equal, and sort by that letter.
+
+The actor's own row lists the keys of its entries in the item `LIST`. Stored data depends on all of this.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import zlib
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from typing import Any, NamedTuple, cast
+from uuid import UUID
+
+LIST = "^"
+"""The key of the item in which a row lists its entries."""
+
+VALUE_BYTES_MAX = 800
+"""Maximum bytes of an encoded value. A store takes keys of 1,000."""
+
+END = "\x01"
+_ABOVE = "\x7f"
+"""Sorts after every letter that begins a part."""
+
+_KEY_CHARACTERS = 24
+"""Characters of a long actor's key that count for the order. A digest follows."""
+_KEY_BYTES_MAX = 130
+_EXACT_DIGITS = 120
+"""A float with more digits, which is tiny, is taken as its shortest decimal form."""
+
+_HEX = str.maketrans("0123456789abcdef", "fedcba9876543210")
+_DIGITS = str.maketrans("0123456789", "9876543210")
+_MICROSECOND = timedelta(microseconds=1)
+
+
+class Bounds(NamedTuple):
+    """The keys with ``low <= key < high``, without the index's name."""
+
+    low: str
+    high: str
+
+
+def entry_key(name: str, value: object, actor_key: str) -> str:
+    """Return the key of an entry. `actor_key` is the result of `key_part`.
+
+    Raises:
+        TypeError: If the value has a type without an order.
+        ValueError: If it is NaN or too long.
+    """
+    return f"{name}:{_parts(value)}{END}{actor_key}"
+
+
+def key_part(key: object) -> str:
+    """Return the end of the keys of one actor's entries."""
+    whole = _part(key).encode(errors="surrogatepass")
+    text = whole.decode(errors="replace")
+    if len(whole) <= _KEY_BYTES_MAX and text.encode() == whole:
+        return text
+    return text[:_KEY_CHARACTERS] + hashlib.blake2b(whole, digest_size=16).hexdigest()
+
+
+def bounds(equal: object, start: object, stop: object) -> Bounds:
+    """Return the range of a query; see `Node.find`. Raise as `entry_key` does."""
+    prefix = "" if equal is ... else _parts(equal)
+    low, high = prefix, prefix + _ABOVE
+    return Bounds(low if start is None else max(low, _parts(start)), high if stop is None else min(high, _parts(stop)))
+
+
+def behind(within: Bounds, key: str, *, reverse: bool) -> Bounds:
+    """Return what is left of a range behind a key."""
+    return Bounds(within.low, min(within.high, key)) if reverse else Bounds(max(within.low, key + END), within.high)
+
+
+def cursor_of(key: str, salt: int) -> str:
+    """Return the cursor of a key. Its checksum begins with `salt`, which stands for the index."""
+    data = key.encode()
+    return base64.urlsafe_b64encode(zlib.crc32(data, salt).to_bytes(4) + data).decode().rstrip("=")
+
+
+def key_of_cursor(cursor: object, salt: int) -> str | None:
+    """Return the key for which `cursor_of` has made a cursor, or None if it has not."""
+    if not isinstance(cursor, str) or len(cursor) > 2 * VALUE_BYTES_MAX:
+        return None
+    try:
+        key = base64.urlsafe_b64decode(cursor + "==")[4:].decode()
+    except ValueError:
+        return None
+    return key if END in key and "\x00" not in key and cursor_of(key, salt) == cursor else None
+
+
+def _parts(value: object) -> str:
+    text = "".join(map(_part, cast("tuple[object, ...]", value))) if isinstance(value, tuple) else _part(value)
+    if (size := len(text.encode())) > VALUE_BYTES_MAX:
+        raise ValueError(f"the value takes {size} bytes, and {VALUE_BYTES_MAX} is the most: use a part or a digest")
+    return text
+
+
+def _part(value: object) -> str:
+    match value:
+        case str():  # `END` is the lowest character, so that a text sorts before those that it begins
+            text = str.replace(value, "\x02", "\x02c").replace("\x01", "\x02b").replace("\x00", "\x02a")
+            return "s" + text + END
+        case int() | float() | Decimal():
+            return _number(value)
+        case tuple():
+            return f"t{''.join(map(_part, cast('tuple[object, ...]', value)))}{END}"
+        case Enum():
+            return _part(value.value)
+        case bytes():
+            return f"b{value.hex()}{END}"
+        case UUID():
+            return f"u{value.hex}"
+        case _:
+            return _moment(value)
+
+
+def _moment(value: object) -> str:
+    match value:
+        case datetime() if value.utcoffset() is None:
+            return "e" + _whole((value.replace(tzinfo=None) - datetime.min) // _MICROSECOND)
+        case datetime():
+            return "f" + _whole((value - datetime.min.replace(tzinfo=UTC)) // _MICROSECOND)
+        case date():
+            return "d" + _whole(value.toordinal())
+        case time():
+            offset = value.utcoffset()
+            since = datetime.combine(date.min, value, None) - datetime.min - (offset or timedelta())
+            return ("g" if offset is None else "h") + _whole(since // _MICROSECOND)
+        case timedelta():
+            return "c" + _whole(value // _MICROSECOND)
+        case _:
+            raise TypeError(
+                f"{value!r:.100} has no order: use str, bytes, number, bool, UUID, enum, date, time or a tuple of these"
+            )
+
+
+def _number(value: Any) -> str:
+    """Encode the sign, the exponent and the digits, the last two complemented below zero."""
+    if isinstance(value, int) and value.bit_length() > 4 * VALUE_BYTES_MAX:  # converting it would take long
+        raise ValueError(f"a number of {value.bit_length()} bits is too long")
+    number = Decimal.from_float(value) if isinstance(value, float) else Decimal(value)
+    if number.is_nan():
+        raise ValueError("NaN has no order")
+    if number.is_infinite():
+        return "l" if number < 0 else "p"
+    if not number:
+        return "n"
+    if isinstance(value, float) and abs(value) < 1 and len(number.as_tuple().digits) > _EXACT_DIGITS:
+        number = Decimal(float.__repr__(value))
+    digits = "".join(map(str, number.as_tuple().digits)).rstrip("0")
+    if number > 0:
+        return f"o{_whole(number.adjusted())}{digits}!"
+    return f"m{_whole(-number.adjusted())}{digits.translate(_DIGITS)}~"
+
+
+def _whole(number: int) -> str:
+    """Encode an integer of up to 25 hexadecimal digits, behind a letter for its sign and length."""
+    digits = f"{abs(number):x}"
+    if number >= 0:
+        return chr(ord("a") + len(digits)) + digits
+    return chr(ord("Z") - len(digits)) + digits.translate(_HEX)

@@ -1,0 +1,81 @@
+"""Keeps the index entries of one activation in step with its writes."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, cast
+
+from ringcast.errors import StaleActivation, StoreError, VersionConflict
+
+from ....actors.ref import is_spawned
+from ...stores import Claimed, Write
+from ..row_format import is_only_head
+from ..row_names import actor_of_row
+from . import stamps
+from .entries import Entries, Keys, listed_in, with_entries
+from .keys import LIST, key_part
+
+if TYPE_CHECKING:
+    from ..durable_cell import DurableCell
+
+
+class OwnEntries:
+    """The entries of one claimed row."""
+
+    __slots__ = ("_cell", "_end", "_entries", "_planned", "_saved")
+
+    def __init__(self, cell: DurableCell, entries: Entries) -> None:
+        """Start with none."""
+        self._cell, self._entries = cell, entries
+        self._saved: Keys = ()
+        self._planned: Keys = ()
+        self._end: str | None = None
+        """The end of the entries' keys; None if the row's name does not hold the actor's key."""
+
+    async def load(self, name: str, claimed: Claimed) -> Claimed | None:
+        """Read which entries a row has, and repair them if they are not kept. Return None if it needs a new claim."""
+        store, entries = self._cell.store, self._entries
+        self._end = None if (found := actor_of_row(name)) is None else key_part(found[1])
+        if claimed.schema == 0:  # it never had a state
+            return claimed
+        rows = await store.index_store().read_rows([name], LIST)
+        if not rows or (row := rows[0]).ver != claimed.ver:
+            return None
+        self._saved = listed_in(row)
+        if stamps.is_kept(entries.stamp, row.ver, row.owner, row.op_id):
+            return claimed
+        write, self._saved = entries.repair(row)
+        try:
+            await store.write(write)
+        except (StaleActivation, VersionConflict):
+            return None
+        return replace(claimed, ver=claimed.ver + 1)
+
+    def first_operation(self) -> int:
+        """Return the number from which the activation counts its `op_id`s."""
+        return stamps.first_operation(self._entries.stamp, os.urandom(11))
+
+    def planned(self, write: Write, *, is_same_state: bool) -> Write:
+        """Add the changes of entries to a write of the actor's present state.
+
+        Raises:
+            StoreError: If an index has no value that it can hold.
+        """
+        cell = self._cell
+        if is_only_head(write.payload) or is_spawned(cell.key):
+            self._planned = ()
+        elif is_same_state:
+            self._planned = self._saved
+        elif self._end is None:
+            raise cell.failure(f"{cell.name:.200} is not saved: its key is too long for a class with an index")
+        else:
+            try:
+                self._planned = self._entries.of(cell.key, self._end, cast("Any", cell.actor).state)
+            except StoreError as error:
+                raise cell.failure(f"{error.args[0]}. The change is not saved") from error.__cause__
+        return with_entries(write, self._entries.id, self._saved, self._planned)
+
+    def committed(self) -> None:
+        """Note that the last planned write is stored."""
+        self._saved = self._planned
