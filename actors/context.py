@@ -16,6 +16,7 @@ from ringcast.errors import ConfigError
 
 from .awaited import awaited
 from .dicts import DictAccess
+from .indexes import IndexAccess
 from .keys import ActorKey
 from .locks import LockAccess
 from .placement import Placement
@@ -119,7 +120,7 @@ class ActivationProvider(Protocol):
         ...
 
 
-class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, Generic[Me]):
+class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Generic[Me]):
     """An actor's interface to the runtime, available as ``self.context`` from ``__init__`` on."""
 
     __slots__ = ("_provider",)

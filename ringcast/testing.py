@@ -31,6 +31,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast, overload
 
 from .actors.durable import DurableActor
+from .actors.indexes import IndexAccess
 from .actors.keys import ActorKey
 from .actors.placement import Placement
 from .actors.props import ActorT, Props
@@ -48,6 +49,7 @@ from .runtime.simulation.checks.checkers import OneViewPerNumber
 from .runtime.simulation.checks.store import HEALTHY, Weather
 from .runtime.simulation.simulation import LIMIT, PORT
 from .runtime.simulation.skipping import Skip
+from .runtime.simulation.story_finder import StoryFinder
 from .runtime.simulation.story_refs import ForwardedStream, ForwardingCaller
 from .security.variables import variable
 
@@ -88,7 +90,7 @@ SKIP_MAX = 36_525 * 86_400
 _running: list[Simulation] = []
 
 
-class ClusterNode:
+class ClusterNode(IndexAccess):
     """One node of a simulated cluster, and the process that it runs in."""
 
     def __init__(self, sim: Simulation, name: str, options: dict[str, Any]) -> None:
@@ -212,11 +214,14 @@ class ClusterNode:
         """
         return await self._sim.ask(self.name, work)
 
+    def _open(self, what: str, /, *args: Any, **options: Any) -> StoryFinder:
+        return StoryFinder(self._forwarder(), self.node)
+
     def _forwarder(self) -> ForwardingCaller:
         return ForwardingCaller(self.node, self._sim.process(self.name))
 
 
-class ClusterClient:
+class ClusterClient(IndexAccess):
     """A `Client` of a simulated cluster, in a process on its own machine. Get one from `Cluster.client`.
 
     Attributes:
@@ -263,6 +268,9 @@ class ClusterClient:
         """
         return cast(T, await self._forwarder.do(lambda: work(self.client)))
 
+    def _open(self, what: str, /, *args: Any, **options: Any) -> StoryFinder:
+        return StoryFinder(self._forwarder, self.client)
+
     async def close(self) -> None:
         """Disconnect the client and end its process. Safe to call more than once."""
         if self.is_running:
@@ -275,7 +283,7 @@ Party = ClusterNode | ClusterClient | int
 """The target of a fault: a node, its index, or a client."""
 
 
-class Cluster:
+class Cluster(IndexAccess):
     """A simulated cluster, with methods that inject faults. Faults take effect at once.
 
     Attributes:
@@ -535,6 +543,9 @@ class Cluster:
         # Until its peers have connected to a new node, they would detect its kill only by timeout.
         until = self.sim.now + CONNECT_GRACE
         return took + await self.sim.until(is_connected, within, "connections that prove a death")
+
+    def _open(self, what: str, /, *args: Any, **options: Any) -> StoryFinder:
+        return self._any()._open(what)
 
     def _any(self) -> ClusterNode:
         if not self.running:

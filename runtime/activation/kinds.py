@@ -17,6 +17,7 @@ from ringcast.errors import NOT_SENT, CodecError, Unreachable
 from ringcast.logger import get_logger
 
 from ...actors.actor import Actor, ActorType, actor_type, imported_type
+from ...actors.index_tokens import announced_by, announcement
 from ...actors.keys import key_for, without_enums
 from ...actors.messages import HandlerOptions, Message
 from ...actors.naming import NAME_MAX, are_script_copies, class_blob, class_from_blob, is_of_hidden_script
@@ -48,8 +49,10 @@ LOOK_AGAIN = 0.05
 
 def hosting_features(names: frozenset[str], room: int) -> dict[str, str]:
     """Return the features that describe the hosted classes of these names, in at most `room` labels."""
-    actors = (imported_type(name) for name in sorted(names))
-    return describe(((_schema(one), one.messages) if one else (0, ()) for one in actors), room)
+    actors = [imported_type(name) for name in sorted(names)]
+    indexes = announcement((token for one in actors if one for token in announced_by(one)), room - 1)
+    classes = ((_schema(one), one.messages) if one else (0, ()) for one in actors)
+    return describe(classes, room - len(indexes)) | indexes
 
 
 def _schema(actor: ActorType) -> int:

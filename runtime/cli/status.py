@@ -65,9 +65,15 @@ async def _attention(inquiry: Inquiry, replies: Replies, agreed: bool) -> Answer
     answers += [(member, Load(one, one)) for member, one in reports if not isinstance(one, NoAnswerError)]
     ready = {member["id"] for member, answer in answered(replies) if answer["ready"]}
     findings = attention.of_cluster(answers, agreed) + _mixed_protocols(replies)
+    findings += _unfinished_indexes(replies)
     findings = [one for one in findings if one["rule"] != "not_ready" or one["node"] not in ready]
     shown = attention.ranked(findings)
     return {"attention": shown, "attention_omitted": len(findings) - len(shown)}
+
+
+def _unfinished_indexes(replies: Replies) -> list[attention.Attention]:
+    lines = (line.partition(": ") for _, answer in answered(replies) for line in answer.get("unfinished_indexes", ()))
+    return [attention.finding("index", f"The {what}", why) for what, why in {one[0]: one[2] for one in lines}.items()]
 
 
 def _mixed_protocols(replies: Replies) -> list[attention.Attention]:

@@ -30,6 +30,7 @@ from ..activation.carry import MARK
 from ..activation.kinds import Kind
 from ..codec.decoded_size import PART, weigh_slowly
 from ..flow.in_flight import LIGHT
+from ..links.authorization import is_query
 from ..links.calls import Parcel
 from ..links.link import Link
 from ..links.route import Route
@@ -405,10 +406,10 @@ class ClientLink(Link):
         asked = frame.number
         if asked in self._asked:
             raise CodecError(f"call number {asked} is already in use")
-        is_task = frame.key == TASK_KEY
+        is_own = frame.key == TASK_KEY or is_query(frame.key, frame.method)
         try:
             message = self._admitted(frame)
-            if is_task:  # it runs from this node, and nothing is remembered of its name
+            if is_own:  # it runs from this node, and nothing is remembered of its name
                 route = Route(Kind(frame.class_name, None), frame.key, None)
             else:
                 route = self._router.routes.to(frame.class_name, frame.key, frame.node)
@@ -431,10 +432,15 @@ class ClientLink(Link):
         self.budget.tells += not asked
         if asked:
             self._asked[asked] = call
-        if is_task:
+        if is_own:
             call.receipt.set_result(None)
             call.add_done_callback(lambda _: router.calls.pop(number, None))
-            self.gateway.tasks.run_for_client(call, self.client, f"{frame.class_name}:{frame.method}", frame.sealed)
+            if frame.key == TASK_KEY:
+                self.gateway.tasks.run_for_client(call, self.client, f"{frame.class_name}:{frame.method}", frame.sealed)
+            else:
+                from .queries import run_query  # imported on first use
+
+                run_query(self.gateway.host.shared.store, self.gateway.seals, call, self.client, frame)
             return
         if route.link is not None:
             self.spend(seconds)
@@ -463,7 +469,7 @@ class ClientLink(Link):
         """
         self._check_room(frame)
         self.gateway.guard.check(self.client, frame.class_name, frame.key, frame.method)
-        if frame.key == TASK_KEY:
+        if frame.key == TASK_KEY or is_query(frame.key, frame.method):
             return Message(frame.class_name, frame.method, None, False, PASSING.options, number=PASSING.number)
         kinds = self.gateway.host.kinds
         if not kinds.is_known(frame.class_name):

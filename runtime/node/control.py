@@ -10,6 +10,7 @@ other invalid request gets ``{"error": text}``.
     {"what": "report" | "actor" | "actors" | "tree", …}       see `reports.reports`
     {"what": "locate", "class": name, "kind": k, "key": text} the owner of a keyed actor
     {"what": "state" | "delete state", … as for locate}       a durable actor's row; see `durable.admin`
+    {"what": "find states" | "export states", "class": name}  see `durable.indexes.for_operators`
     {"what": "unsent" | "retry sent" | "drop sent", "ids": …} the messages that this node's actors have yet to send
     {"what": "queues" | "failed items" | "retry items" | …}   see `shared.queues.operator`
     {"what": "restart", "actor": name, "force": bool}         restart an actor; "restart outcome" asks again
@@ -70,6 +71,8 @@ LIMIT: Final = 5.0
 AUDITED: Final = {
     "state": "state shown",
     "delete state": "state deleted",
+    "find states": "states found",
+    "export states": "states exported",
     "unsent": "messages shown",
     "retry sent": "messages retried",
     "drop sent": "messages dropped",
@@ -215,6 +218,12 @@ class Control:
             case "queues" | "failed items" | "retry items" | "drop items" | "clear queue":
                 answer = await self._reports.shared.operate(request)
                 record(queue=request.get("queue"), count=answer.get("count"))
+            case "find states" | "export states":
+                from ..durable.indexes import for_operators
+
+                kind = self._reports.kind(request["class"])
+                answer = await for_operators.answer(self._reports.store.indexes, kind, request)
+                record(actor_class=kind.name, index=request.get("index"), count=len(answer.get("lines", ())))
             case "unsent" | "retry sent" | "drop sent":
                 answer = await self._reports.store.post.answer(request["what"], request.get("ids"))
                 record(ids=" ".join(answer.get("ids", ())) or None)
@@ -300,6 +309,7 @@ class Control:
             },
             "members": self._reports.member_rows(),
             "stats": node.stats(),
+            "unfinished_indexes": self._reports.store.unfinished_indexes(),
         }
 
     def _knock(self, address: str, token: object, times: int) -> dict[str, Any]:

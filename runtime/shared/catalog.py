@@ -39,6 +39,7 @@ SERVICES: dict[str, str] = {
 HANDLES: dict[str, str] = {
     "cache": "dicts.handles:CacheHandle",
     "dict": "dicts.handles:DictHandle",
+    "finder": ".durable.indexes.node_indexes:open_finder",
     "kept_topic": "queues.kept_topics:KeptTopic",
     "limiter": "locks.limiters:Limiter",
     "pool": "pools.supervisor:start_pool",
