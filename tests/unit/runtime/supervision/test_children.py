@@ -219,6 +219,14 @@ def test_the_root_counts_per_child_and_never_fails() -> None:
     assert root.failed("a", 58.0) == [Start("a", 1.0, "a", 1)]
 
 
+def test_the_root_lets_the_backoff_grow_after_a_task_has_failed_until_the_child_is_stable() -> None:
+    root = family(OneForOne(max_restarts=0, within=10.0, backoff=PLAIN), "a", is_root=True)
+    assert root.failed("a", 1.0, by_task=True) == [Start("a", 1.0, "a", 1, is_failing=True)]
+    assert root.failed("a", 2.0) == [Start("a", 2.0, "a", 2, is_failing=True)]
+    root.up("a", 4.0)
+    assert root.failed("a", 20.0) == [Start("a", 8.0, "a", 1, is_failing=True)]
+
+
 # ---- the supervisor's end and beginning ----------------------------------------------------------
 
 

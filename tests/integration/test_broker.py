@@ -1,0 +1,81 @@
+"""The guide's consumer, with aiomqtt, reads on after its broker was down."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.servers import free_port, program
+from tests.test_docs import DOCS, LIMIT, blocks, session
+
+pytestmark = pytest.mark.slow
+
+PROGRAM = """
+import asyncio, aiomqtt
+from bridge import Bridge, Device, open_client
+from ringcast import Node
+
+async def main():
+    async with Node(discovery=[], store="memory:", provide={aiomqtt.Client: open_client}) as node:
+        await node.ref(Bridge, "main").start()
+        while name := (await asyncio.to_thread(input)):
+            async with asyncio.timeout(60), open_client() as sender:
+                while not await node.ref(Device, name).is_online():
+                    await sender.publish(name)
+                    await asyncio.sleep(0.1)
+            print(name, flush=True)
+
+asyncio.run(main())
+"""
+
+
+@contextlib.contextmanager
+def broker(folder: Path, port: int) -> Iterator[None]:
+    (folder / "broker.conf").write_text(f"listener {port} 127.0.0.1\nallow_anonymous true\n")
+    command = [program("mosquitto", folder=Path("/usr/sbin")), "-c", str(folder / "broker.conf")]
+    with subprocess.Popen(command) as process:
+        try:
+            end = time.monotonic() + LIMIT
+            while not is_open(port):
+                assert time.monotonic() < end, "the broker has not started"
+                time.sleep(0.05)
+            yield
+        finally:
+            process.kill()
+
+
+def is_open(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+def test_the_bridge_reads_on_after_an_outage(tmp_path: Path) -> None:
+    port = free_port()
+    with session(tmp_path) as reader, contextlib.ExitStack() as stack:
+        for block in blocks(DOCS / "guides/running.md"):
+            if block.language == "python":
+                reader.save(block)
+        environment = reader.environment | {"MQTT_HOST": "127.0.0.1", "MQTT_PORT": str(port)}
+        with broker(tmp_path, port):
+            pipe = subprocess.PIPE
+            command = [sys.executable, "-c", PROGRAM]
+            node = subprocess.Popen(command, env=environment, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
+            stack.enter_context(node)
+            stack.callback(node.kill)
+            assert node.stdin is not None
+            assert node.stdout is not None
+            assert node.stderr is not None
+            print("devices/before", file=node.stdin, flush=True)
+            assert node.stdout.readline() == "devices/before\n"
+        failures = (line for line in node.stderr if "actor failed" in line)
+        assert all("Bridge._pump" in next(failures) for _ in range(3))
+        with broker(tmp_path, port):
+            assert node.communicate("devices/after\n\n", LIMIT)[0] == "devices/after\n"
+            assert node.returncode == 0
