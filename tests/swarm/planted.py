@@ -32,6 +32,7 @@ from ringcast import (
 )
 from ringcast.runtime.simulation.loop import VirtualLoop
 from ringcast.runtime.stores import MemoryStore, Outcome, Write, Written
+from ringcast.runtime.supervision.watch_handover import WatchHandover
 from ringcast.testing import Cluster
 
 from .record import Name, record
@@ -386,6 +387,25 @@ async def turn_is_rolled_back(real: Method, context: Context) -> AsyncIterator[N
 @bug("interrupt", "background", around(Context, "cancel"))
 def nothing_is_cancelled(*args: Any) -> int:
     return 0
+
+
+@bug("kept-stopped:Beacon", "kept kill", around(WatchHandover, "make"))
+async def backups_are_not_told(real: Method, *args: Any) -> None:
+    pass
+
+
+@bug("kept-stopped:SavedBeacon", "kept crashes", around(Context, "create_task"))
+def task_fails_unnoticed(real: Method, context: Context, work: Coroutine[Any, Any, None]) -> Any:
+    async def unnoticed() -> None:
+        with contextlib.suppress(actors.Planned):
+            await work
+
+    return real(context, unnoticed())
+
+
+@bug("kept-too-long", "kept", around(Context, "keep_running"))
+def keeping_never_ends(real: Method, context: Context, is_wanted: bool) -> Any:
+    return real(context, True)
 
 
 # ---- supervision ---------------------------------------------------------------------------------------------

@@ -356,6 +356,8 @@ class Record:
         self.calls: dict[int, Call] = {}
         self.lives: list[Life] = []
         self.ticks: dict[Name, float] = {}
+        self.beats: dict[tuple[str, int], float] = {}
+        """By class and key: when the task of a beacon last ran."""
         self.victims: dict[str, Victim] = {}
         self.children: dict[str, bool | None] = {}
         """By name: whether a child has to run, or None if its parent's answer was lost."""

@@ -14,7 +14,7 @@ from . import checks
 from .checks.promises import Violation
 from .faults import STORE_DELAY, Faults, first_size
 from .record import record
-from .workload import accounts, actors, calls, chats, long_work, supervision, traces
+from .workload import accounts, actors, beacons, calls, chats, long_work, supervision, traces
 from .workload.load import start_load
 from .workload.operations import TIMEOUT
 from .workload.survey import survey
@@ -26,7 +26,7 @@ REST_MAX = 90.0
 LIMIT = 600.0
 LETTERS = 100_000
 """Dead letters that each process keeps: all of them, for the checks count them."""
-HOSTS = [module.__name__ for module in (accounts, actors, calls, chats, long_work)]
+HOSTS = [module.__name__ for module in (accounts, actors, beacons, calls, chats, long_work)]
 
 Verdict = dict[str, list[str]]
 """The evidence of each kind of violation."""
@@ -100,6 +100,8 @@ async def _load(c: Cluster, seconds: float) -> None:
     for node in c.nodes if "trees" in record.on else ():
         await node.run(supervision.find_tree)
     await c.node(0).run(_wake_targets)
+    if "kept" in record.on:
+        await c.node(0).run(beacons.light)
     record.began = c.now
     for node in c.nodes:
         await node.run(start_load)
@@ -124,7 +126,7 @@ async def _wake_targets(node: Node) -> None:
 
 async def _rest(c: Cluster) -> None:
     """Wait until every call has timed out, the backlog is worked off, and the last reminder is due."""
-    has_due_rows = {"reminders", "durable"} <= record.on or "transfers" in record.on
+    has_due_rows = {"reminders", "durable"} <= record.on or bool({"transfers", "kept"} & record.on)
     end, quiet = c.now + REST_MAX, 11.0 if has_due_rows else 5.0
 
     def is_busy() -> bool:

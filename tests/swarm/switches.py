@@ -50,6 +50,7 @@ FEATURES = {
     "callers": 0.2,  # one node hosts nothing, and does not vote
     "long": 0.35,  # work with a timeout of its own
     "background": 0.35,  # handlers, with context.turn and context.cancel
+    "kept": 0.4,  # keep_running and create_task
     "enter": 0.3,  # activations hold a context manager
     "carry": 0.3,
     "middleware": 0.3,

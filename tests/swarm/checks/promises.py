@@ -49,6 +49,8 @@ PROMISES = {
     "resource": "What an activation has entered exits when it ends, after on_stop and in the same task.",
     "background-turn-lost": "A background call's turns are saved, also the one in its `finally` after an interruption.",
     "interrupt": "context.cancel ends the running calls, and their callers get a CallError.",
+    "kept-stopped": "An actor that keeps running runs again after every fault, without a message.",
+    "kept-too-long": "After keep_running(False) an actor goes idle, and its tasks end.",
     # supervision
     "child-count": "A child runs exactly once until it is removed, and not afterwards.",
     "watcher-not-told": "A watcher learns that the actor has ended.",
