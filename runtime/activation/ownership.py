@@ -86,7 +86,7 @@ class Ownership:
         if boot_time() >= self._gate.until:
             if not self._lease_watch.hold(self):
                 self._refuse(cell)
-                if cell.spawn_state is None:
+                if cell.spawn_state is None and not cell.is_kept:
                     return False
         elif cell.spawn_state is not None or cell.partition != NOT_ADMITTED or self.enter(cell):
             return True

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from ringcast import Actor, CallError, DurableActor, handler, props
+from ringcast.runtime.reports.rows import describe_cell
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
 
 beats: Counter[Any] = Counter()
@@ -207,6 +208,36 @@ async def test_a_loop_is_back_within_about_the_length_of_the_outage(cls: type[Be
         failure = next(entry.values for entry in c.sim.log if entry.event == "actor failed")
         assert failure["task"] == "Beating._beat"
         assert "the broker is down" in failure["exc_info"]
+
+
+@both
+@simulated
+async def test_one_that_fails_while_no_node_has_a_lease_starts_when_they_have(cls: type[Beating]) -> None:
+    async with cluster(2, hosts=HOSTS) as c:
+        await c.ref(cls, "a").keep()
+        await c.partition([0], [1])
+        await asyncio.sleep(12)
+        trouble.add("task")
+        await asyncio.sleep(1)
+        trouble.clear()
+        await c.heal()
+        await c.settled()
+        await asyncio.sleep(1)
+        assert await is_beating()
+
+
+@simulated
+async def test_the_listing_shows_it() -> None:
+    async with cluster(1, hosts=HOSTS) as c:
+        await c.ref(Plain, "a").keep()
+        await c.ref(Plain, "b").keep(False)
+        node = c.node(0).node
+
+        async def describe(_: object) -> dict[str, bool]:
+            cells = node._host.cells()
+            return {cell.key: "keeps_running" in describe_cell(cell, node._parts.lifecycle) for cell in cells}
+
+        assert await c.node(0).run(describe) == {"a": True, "b": False}
 
 
 @simulated
