@@ -78,6 +78,10 @@ both = pytest.mark.parametrize("cls", [Plain, Durable])
 HOSTS = [__name__]
 
 
+def slow(value: object) -> object:
+    return pytest.param(value, marks=pytest.mark.slow)
+
+
 @pytest.fixture(autouse=True)
 def fresh() -> None:
     beats.clear()
@@ -119,9 +123,7 @@ async def roll(c: Cluster, owner: ClusterNode) -> None:
 
 
 @both
-@pytest.mark.parametrize(
-    "fault", [leave, kill_twice, *(pytest.param(one, marks=pytest.mark.slow) for one in (partition, roll))]
-)
+@pytest.mark.parametrize("fault", [leave, *(slow(one) for one in (kill_twice, partition, roll))])
 @simulated
 async def test_it_runs_again_without_a_message(
     cls: type[Beating], fault: Callable[[Cluster, ClusterNode], Awaitable[None]]
@@ -137,7 +139,7 @@ async def test_it_runs_again_without_a_message(
 
 
 @both
-@pytest.mark.parametrize("how", ["keep(False)", "stop", "stop itself", "stop in backoff"])
+@pytest.mark.parametrize("how", ["keep(False)", "stop", slow("stop itself"), slow("stop in backoff")])
 @simulated
 async def test_it_ends_for_good(cls: type[Beating], how: str) -> None:
     async with cluster(2, hosts=HOSTS) as c:
@@ -191,7 +193,7 @@ async def test_a_durable_one_outlives_all_nodes_rolls_back_and_writes_nothing_me
 
 
 @pytest.mark.parametrize("cls", [Plain, Durable, None])
-@pytest.mark.parametrize("outage", [4, 10])
+@pytest.mark.parametrize("outage", [4, slow(10)])
 @simulated
 async def test_a_loop_is_back_within_about_the_length_of_the_outage(cls: type[Beating] | None, outage: float) -> None:
     async with cluster(1, hosts=HOSTS) as c:
@@ -210,7 +212,7 @@ async def test_a_loop_is_back_within_about_the_length_of_the_outage(cls: type[Be
         assert "the broker is down" in failure["exc_info"]
 
 
-@both
+@pytest.mark.parametrize("cls", [Plain, slow(Durable)])
 @simulated
 async def test_one_that_fails_while_no_node_has_a_lease_starts_when_they_have(cls: type[Beating]) -> None:
     async with cluster(2, hosts=HOSTS) as c:

@@ -43,7 +43,7 @@ def fresh() -> None:
     tries.clear()
 
 
-@pytest.mark.parametrize("schedule", SCHEDULES)
+@pytest.mark.parametrize("schedule", ["at", *(pytest.param(one, marks=pytest.mark.slow) for one in ("after", "every"))])
 @simulated
 async def test_a_tick_keeps_its_id_through_a_failure_and_a_kill_and_the_next_has_another(schedule: str) -> None:
     async with cluster(2, hosts=[__name__]) as c:

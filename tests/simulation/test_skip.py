@@ -58,7 +58,7 @@ def warnings_of(c: Cluster) -> list[str]:
     return [entry.event for entry in c.sim.log if entry.level != "info" and "date" in entry.event]
 
 
-@pytest.mark.parametrize("is_active", [True, False])
+@pytest.mark.parametrize("is_active", [pytest.param(True, marks=pytest.mark.slow), False])
 @simulated(limit=60)
 async def test_reminders_fire_in_order_each_at_its_date(is_active: bool) -> None:
     async with cluster(3, hosts=[__name__]) as c:
