@@ -93,6 +93,7 @@ class Actor:
     context: Context[Self]
     __class_options__: ClassVar[ClassOptions] = ClassOptions()
     __is_durable__: ClassVar[bool] = False
+    __shares_commit__: ClassVar[bool] = False
 
     def __init_subclass__(cls, **keywords: Unpack[ClassKeywords]) -> None:
         """Check the body and the keywords of a new actor class."""
@@ -183,6 +184,8 @@ def _check_body(cls: type[Actor]) -> None:
             what = f"{where} is no message, so only the actor itself can call it: make it private (`_{name}`)"
             warnings.warn(what, DeprecationWarning, stacklevel=3)
         elif (method := method_of(name, value)) is not None:
+            if method.options.shares_commit and not cls.__is_durable__:
+                raise TypeError(f"{where} has shares_commit=True, but only a DurableActor[…] commits anything")
             _declared.setdefault(cls, {})[name] = method.streams, method.options
             if name in HOOKS:
                 _check_hook(where, name, method.function)
@@ -274,8 +277,10 @@ def _read(cls: type[Actor]) -> ActorType:
                 is_exposed = handles.expose
                 if is_exposed is None:  # a static helper is easily overlooked, so it has to be exposed by itself
                     is_exposed = class_exposes and not method.is_static
+                is_shared = cls.__shares_commit__ if handles.shares_commit is None else handles.shares_commit
+                is_shared &= is_saved and not (handles.read_only or handles.resumable)
                 messages[attribute] = Message(
-                    name, attribute, method.function, method.streams, handles, is_exposed, is_saved, value
+                    name, attribute, method.function, method.streams, handles, is_exposed, is_saved, value, is_shared
                 )
     required: tuple[str, ...] = ()
     if cls.__init__ is not object.__init__:

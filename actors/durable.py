@@ -33,6 +33,8 @@ class DurableActor(Actor, Generic[S]):
     Asks are sent immediately and are not rolled back. Data that grows belongs in a `stored_list` or `stored_dict`, and
     a message that must survive a crash is sent with `Context.send`; both are saved with the state.
 
+    Beside the class keywords of `Actor`, ``shares_commit=True`` gives that option of `handler` to all that save.
+
     Attributes:
         state: The state, loaded before ``__init__`` runs. Mutate it or assign a new value.
         schema: The schema version of the state. Increase it when `migrate` must convert stored state.
@@ -45,8 +47,14 @@ class DurableActor(Actor, Generic[S]):
     __state_type__: ClassVar[Any] = None
     __state_parameter__: ClassVar[Any] = _STATE
 
-    def __init_subclass__(cls, **keywords: Unpack[ClassKeywords]) -> None:
+    def __init_subclass__(cls, *, shares_commit: bool | None = None, **keywords: Unpack[ClassKeywords]) -> None:
         """Validate the state type, schema and handlers of a new subclass."""
+        if shares_commit not in (None, True, False):
+            raise TypeError(
+                f"class {cls.__qualname__}: shares_commit={shares_commit!r}; it takes True or False"
+            )
+        if shares_commit is not None:
+            cls.__shares_commit__ = bool(shares_commit)
         super().__init_subclass__(**keywords)
         _find_state_type(cls)
         _check(cls)

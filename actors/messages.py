@@ -34,6 +34,7 @@ class HandlerOptions:
     expose: bool | None = None
     background: ClassVar[bool] = False
     resumable: ClassVar[bool] = False
+    shares_commit: ClassVar[bool | None] = None
 
 
 class BackgroundOptions(HandlerOptions):
@@ -50,6 +51,20 @@ class ResumableOptions(HandlerOptions):
     resumable = True
 
 
+class SharingOptions(HandlerOptions):
+    """The options of a handler with ``shares_commit=True``."""
+
+    __slots__ = ()
+    shares_commit = True
+
+
+class UnsharingOptions(HandlerOptions):
+    """The options of a handler with ``shares_commit=False``, whatever its class says."""
+
+    __slots__ = ()
+    shares_commit = False
+
+
 @dataclass(frozen=True, slots=True, eq=False)
 class Message:
     """One message of one actor class.
@@ -63,6 +78,7 @@ class Message:
         is_exposed: Whether clients may send the message.
         is_transaction: Whether the actor is durable, so that each turn is committed or rolled back.
         attribute: The class attribute from which `function` was made; None for hooks and the runtime's own messages.
+        is_shared: Whether its turn may share a commit with others.
         number: A process-local id, sent on links instead of the class and method names.
         is_side: Whether the handler runs as a side turn, beside others: it is `read_only` or `background`.
         may_begin: Whether a turn may start inline on delivery. Streams, background calls and runs start from the
@@ -79,6 +95,7 @@ class Message:
     is_exposed: bool = False
     is_transaction: bool = False
     attribute: Any = None
+    is_shared: bool = False
     number: int = field(default_factory=lambda: next(_numbers))
     is_side: bool = field(init=False)
     may_begin: bool = field(init=False)
@@ -110,6 +127,7 @@ def handler(
     read_only: bool = False,
     background: bool = False,
     resumable: Literal[False] = False,
+    shares_commit: bool | None = None,
     reentrant: bool = False,
     cancellable: bool = False,
     expose: bool | None = None,
@@ -122,6 +140,7 @@ def handler(
     read_only: bool = False,
     background: bool = False,
     resumable: bool = False,
+    shares_commit: bool | None = None,
     reentrant: bool = False,
     cancellable: bool = False,
     expose: bool | None = None,
@@ -142,6 +161,9 @@ def handler(
         resumable: In a durable actor, save the call and run it in the background, until it has ended: after a crash or
             a move it starts again, and its recorded steps return their outcomes; see `Context.step`. Its `timeout`
             cancels nothing. It is the default of an ask, and makes a move wait for a running step.
+        shares_commit: In a durable actor, promise that the handler changes nothing but its own actor: the state,
+            collections, sent messages, tells and reminders. Such messages that wait then run one after the other, and
+            are written once. Defaults to the ``shares_commit`` keyword of the class.
         reentrant: Allow a call chain that returns to this waiting actor to run the handler, instead of raising
             `CallCycle`.
         cancellable: Cancel the running handler when the call is cancelled.
@@ -164,8 +186,15 @@ def handler(
             "@handler(resumable=True) holds no turn and outlives its caller, so read_only, reentrant and cancellable "
             "do not apply: remove them, and end a run with context.cancel()"
         )
+    if shares_commit not in (None, True, False):
+        raise TypeError(f"@handler(shares_commit={shares_commit!r}): give True or False, or leave it to the class")
+    if shares_commit and (read_only or background or resumable):
+        raise TypeError(
+            "@handler(shares_commit=True) is for a turn that saves: remove it, or the other option"
+        )
     limit = None if timeout is None else min(timeout, TIMEOUT_MAX)
-    kind = ResumableOptions if resumable else BackgroundOptions if background else HandlerOptions
+    kind = {None: HandlerOptions, True: SharingOptions, False: UnsharingOptions}[shares_commit]
+    kind = ResumableOptions if resumable else BackgroundOptions if background else kind
     options = kind(limit, read_only, reentrant, cancellable, expose)
 
     def mark(function: F) -> F:

@@ -61,6 +61,12 @@ def refuse_between_steps(
         raise turn.refusal(what, remedy)
 
 
+def holding_back() -> Any:
+    """Return the shared commit for whose earlier turns the running code must wait before it asks, if there is one."""
+    shared = None if (turn := running_turn()) is None else turn.cell.shared
+    return shared if shared is not None and shared.holds_back() else None
+
+
 current_turn: ContextVar[Turn | None] = ContextVar("ringcast_turn", default=None)
 
 running_turn = current_turn.get

@@ -16,7 +16,7 @@ from .actor import Actor, ActorType
 from .messages import HOOKS, Message
 from .method_names import message_name
 from .ref import ActorRef, CallOptions, checked_timeout, require_ref
-from .turn import current_turn, new_chain, refuse_between_steps
+from .turn import current_turn, holding_back, new_chain, refuse_between_steps
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -119,6 +119,13 @@ def submit(method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwar
     context = copy_context()
     context.run(current_turn.set, None)
     context.run(new_chain.set, True)
+    if (shared := holding_back()) is not None:
+
+        async def later() -> R:
+            await shared.earlier_saved()
+            return await method(*args, **kwargs)
+
+        return asyncio.get_running_loop().create_task(later(), context=context)
     caller = ref._caller
     call = context.run(caller.ask, ref, message, args, cast(dict[str, Any], kwargs))
 

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from .explicit_turn import TurnRequest
     from .host import Host
     from .idempotency import Remembered
-    from .interfaces import Children, SpawnState, Transaction
+    from .interfaces import Children, SharedCommit, SpawnState, Transaction
     from .keyed_queue import Queue
     from .kinds import Kind
 
@@ -72,12 +72,14 @@ class Cell(Mailbox):
     Attributes:
         transaction: The running turn of a durable actor; None for other actors.
         is_saving: Whether the running turn is being saved, and can no longer be cancelled.
+        shared: The commit that the running turn shares with others, if it does.
         is_dormant: Whether only the store's leftovers have activated it. Its hooks then wait for a first message,
             because what `on_stop` leaves over would cause the next activation, for ever.
         page: Its page in `Kind.pages`, set by the host.
     """
 
     transaction: Transaction | None = None
+    shared: SharedCommit | None = None
     is_saving: bool = False
     is_dormant: bool = False
     page: list[Cell]
@@ -445,9 +447,12 @@ class Cell(Mailbox):
             if self.parked or self.deferred:
                 self.room()
             if now > envelope.deadline:
-                self._expire(envelope)
+                self.expire(envelope)
             elif message.is_side:
                 self.start_side_turn(envelope)
+            elif message.is_shared and mailbox and self._can_share(envelope, mailbox[0]):
+                if await self._share(envelope):
+                    return
             else:
                 self.number = self.turn = turn = self.number + 1
                 self.current = envelope
@@ -461,12 +466,20 @@ class Cell(Mailbox):
                         if envelope.sink is not None:
                             envelope.sink.reply(envelope.number, value)
                 except BaseException as error:
-                    if self._handle_error(envelope, error):
+                    if self.handle_error(envelope, error):
                         return
             if self.charged is not None:
                 self.uncharge_current()
             if (self.conditions is not None and not message.is_side and self._has_woken()) or self.requests:
                 return
+
+    def _can_share(self, envelope: Envelope, following: Envelope) -> bool:
+        """Return whether two messages can share a commit. Only those of a durable actor can."""
+        return False
+
+    async def _share(self, envelope: Envelope) -> bool:
+        """Run a message in one commit with some that follow it; return whether the actor has failed."""
+        raise AssertionError("only the cell of a durable actor has transactions")
 
     def uncharge_current(self) -> None:
         """Take a large message off its peer's account when its turn has ended."""
@@ -482,7 +495,7 @@ class Cell(Mailbox):
             if sink is not None:
                 sink.reply(number, value)
         except BaseException as error:
-            return self._handle_error(envelope, error)
+            return self.handle_error(envelope, error)
         return False
 
     def _run_handler(self, envelope: Envelope) -> Awaitable[Any]:
@@ -493,7 +506,7 @@ class Cell(Mailbox):
     # A queued call that is cancelled or expires has certainly not run. A running one is cancelled only if its handler
     # allows that. `blame` decides whether an error fails the actor.
 
-    def _handle_error(self, envelope: Envelope, error: BaseException) -> bool:
+    def handle_error(self, envelope: Envelope, error: BaseException) -> bool:
         """Handle an exception from a handler; return whether the actor has failed."""
         if isinstance(error, asyncio.CancelledError):
             task = asyncio.current_task()
@@ -557,7 +570,7 @@ class Cell(Mailbox):
             uncharge(envelope)
             self.room()
             if expired:
-                self._expire(envelope)
+                self.expire(envelope)
             return True
         current = self.current
         if current is not None and current.sink == sink and current.number == number:
@@ -569,7 +582,7 @@ class Cell(Mailbox):
             return True
         return False
 
-    def _expire(self, envelope: Envelope) -> None:
+    def expire(self, envelope: Envelope) -> None:
         """Fail a message whose deadline passed while it was queued."""
         message, sink = envelope.message, envelope.sink
         place = where(self, "queued")
@@ -653,7 +666,7 @@ class Cell(Mailbox):
                 set_turn(Turn(self, turn, envelope))
                 await request.run(self._run_handler(envelope))
         except BaseException as error:
-            self._handle_error(envelope, error)
+            self.handle_error(envelope, error)
         finally:
             request.close()
             self.current = None

@@ -46,6 +46,8 @@ class Delivery:
         number: Greater than the numbers of the sender's earlier messages.
         is_giving_up: Whether the message will not take effect, and the turn only records that.
         has_receipt: Whether the target has stored that it handled the message.
+        follows: The sender's message before it, if that was begun at the same time.
+        is_staged: Whether its turn has ended well, and waits for a shared commit.
         is_over: Whether the attempt has ended.
         failure: None unless it has ended without taking effect.
     """
@@ -55,9 +57,11 @@ class Delivery:
         "_on_end",
         "_waiters",
         "failure",
+        "follows",
         "has_receipt",
         "is_giving_up",
         "is_over",
+        "is_staged",
         "message_id",
         "number",
         "peer",
@@ -75,10 +79,18 @@ class Delivery:
     ) -> None:
         """Describe the attempt. `judge` is called at the moment when it fails, and `on_end` when it ends."""
         self.peer, self.message_id, self.sender, self.number = node_id, message_id, sender, number
-        self.is_giving_up = self.has_receipt = self.is_over = False
+        self.is_giving_up = self.has_receipt = self.is_staged = self.is_over = False
+        self.follows: Delivery | None = None
         self.failure: Failure | None = None
         self._judge, self._on_end = judge, on_end
         self._waiters: list[asyncio.Future[None]] = []
+
+    def is_held_up(self) -> bool:
+        """Return whether it must not run, because the message that it follows has not taken effect."""
+        before, self.follows = self.follows, None
+        if before is None:
+            return False
+        return before.failure is not None or before.is_giving_up or not (before.is_over or before.is_staged)
 
     def ended(self) -> asyncio.Future[None]:
         """Return a new future that resolves when the attempt ends. Cancelling it does not affect the attempt."""

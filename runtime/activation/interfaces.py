@@ -50,6 +50,18 @@ class Instrument(Protocol):
         ...
 
 
+class SharedCommit(Protocol):
+    """The turns of a durable actor that are written together."""
+
+    def holds_back(self) -> bool:
+        """Return whether the running code must wait for `earlier_saved` before it asks."""
+        ...
+
+    async def earlier_saved(self) -> None:
+        """Wait until the turns before the running one are written, or raise `StoreError`."""
+        ...
+
+
 class Transaction(Protocol):
     """The running turn of a durable actor, which holds its effects back until its state is saved."""
 

@@ -40,6 +40,7 @@ from .reminders import KEEP_RUNNING, Reminders
 from .row_claim import RowClaim
 from .row_items import RowItems
 from .runs.runs import Runs
+from .shared_commit import SharedCommit
 from .stored_collections import open_collection
 from .transaction import Transaction, load, transact
 from .upkeep import Upkeep
@@ -64,6 +65,7 @@ class DurableCell(Cell):
 
     # Narrows the protocol that `Cell` declares. That is safe, because only `Transaction` assigns it.
     transaction: Transaction | None
+    shared: SharedCommit | None
 
     __slots__ = (
         "_claimed",
@@ -77,6 +79,7 @@ class DurableCell(Cell):
         "reminders",
         "row",
         "runs",
+        "shared",
         "state",
         "store",
         "transaction",
@@ -86,6 +89,7 @@ class DurableCell(Cell):
         """Make an empty cell."""
         super().__init__(host, kind, key)
         self.transaction = None  # pyright: ignore[reportIncompatibleVariableOverride]
+        self.shared = None  # pyright: ignore[reportIncompatibleVariableOverride]
         self.store = store
         self.row = RowClaim(self)
         self.state = KeptState(self)
@@ -208,6 +212,18 @@ class DurableCell(Cell):
             return run_keyed(self, sink, envelope)
         return transact(self, super()._run_handler(envelope), envelope)
 
+    run_transaction = _run_handler
+
+    def may_share(self, envelope: Envelope) -> bool:
+        """Return whether a message may share a commit. A reminder's tick has its own."""
+        return envelope.message.is_shared and not (self.reminders.ticks and self.reminders.name_of(envelope))
+
+    def _can_share(self, envelope: Envelope, following: Envelope) -> bool:
+        return self.may_share(following) and self.may_share(envelope)
+
+    async def _share(self, envelope: Envelope) -> bool:
+        return await SharedCommit(self).run(envelope)
+
     async def _call_run(self, envelope: Envelope) -> Any:
         return await self.open_runs().call(envelope)
 
@@ -254,7 +270,8 @@ class DurableCell(Cell):
 
     def require_change(self, what: str) -> None:
         """Raise `RuntimeError` unless a change of items that is made now would be saved."""
-        if self.require_transaction(what).is_over or self.is_saving:
+        is_own_save = self.is_saving and not (self.shared is not None and self.shared.writing)
+        if self.require_transaction(what).is_over or is_own_save:
             raise RuntimeError(
                 f"{what} was called while the turn of {self.name} is being saved: let the handler wait for this task, "
                 f"or give the task a turn of its own with `async with self.context.turn():`"

@@ -15,8 +15,15 @@ if TYPE_CHECKING:
 LEAST: Final = 2
 """Sent messages that a mailbox takes in any case: one that runs, and one that keeps the actor busy after it."""
 
+SHARED_MAX: Final = 128
+"""The most turns that share a commit. So many such messages hold up a caller no longer than one of another kind."""
+
 OTHERS: Final = 4
 """A mailbox takes one more for so many other messages in it, so that callers do not starve the senders either."""
+
+
+def _room(envelope: Envelope) -> int:
+    return SHARED_MAX if envelope.message.is_shared else LEAST
 
 
 class _Door:
@@ -59,7 +66,7 @@ class Intake:
     def _let_in(self, cell: Cell) -> None:
         if (door := self._doors.get(cell)) is None:
             return
-        while door.waiting and door.inside < LEAST + max(cell.waiting - door.inside, 0) // OTHERS:
+        while door.waiting and door.inside < _room(door.waiting[0][1]) + max(cell.waiting - door.inside, 0) // OTHERS:
             delivery, envelope = door.waiting.popleft()
             if cell.life.is_ending or not cell.is_registered:
                 delivery.end_with((f"{cell.name} is moving, or has ended on node {cell.host.node_id}", False))

@@ -198,13 +198,17 @@ class KeptState:
                 cell.host.log.warning(what, actor=cell.name, attribute=name)
                 cell.renew()
 
-    def restore(self, payload: bytes) -> None:
-        """Go back to `last_saved`, or to a `snapshot` that was taken since then outside a transaction."""
+    def decoded(self, payload: bytes) -> Any:
+        """Return a new state from a `snapshot`."""
+        return self.form.unpack(payload, self.form.schema, self._actor)[0]
+
+    def restore(self, payload: bytes, *, is_savepoint: bool = False) -> None:
+        """Go back to `last_saved`, or to a later `snapshot`: one from outside a transaction, or a savepoint."""
         cell, actor = self._cell, self._actor
         if cell.actor is None or cell.row.is_stale:
             return  # the actor never started, or is about to end
         try:
-            cell.reminders.roll_back(cell.store)
+            cell.reminders.roll_back(cell.store, is_savepoint=is_savepoint)
             saved, _ = self._unpack(payload, self.form.schema, actor)
             parts, self.parts = self.parts or StateParts(None, 1), None
             if cell.kind.name.startswith(BUILT_IN):

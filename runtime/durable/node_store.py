@@ -14,6 +14,7 @@ import functools
 import random
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Sequence
+from contextvars import Context
 from dataclasses import replace
 from itertools import chain
 from typing import TYPE_CHECKING, Any
@@ -416,6 +417,18 @@ class NodeStore:
         found = await self._made.reply(row, key, self._host.dates.earliest())
         self._counts["state_replays"] += found is not None
         return found
+
+    async def replies(self, row: str, keys: Sequence[str]) -> dict[str, bytes | None]:
+        """Return what `reply` would for each key. A store with the method ``replies`` is asked only once."""
+        store, now = self._made, self._host.dates.earliest()
+        assert store is not None, "a claim has opened the store"
+        found: list[bytes | None]
+        if (read := getattr(store, "replies", None)) is not None:
+            found = await read(row, keys, now)
+        else:  # the tasks must not belong to the running turn
+            found = await Context().run(asyncio.gather, *(store.reply(row, key, now) for key in keys))
+        self._counts["state_replays"] += len(found) - found.count(None)
+        return dict(zip(keys, found, strict=True))
 
     def item_store(self) -> ItemStore:
         """Return the store, to read the items of a claimed row; see `with_items`."""

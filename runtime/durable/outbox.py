@@ -421,6 +421,24 @@ class Outbox:
             self._staged, self._added = {}, {}
             self._added_count = self._added_bytes = 0
 
+    def draft(self) -> Any:
+        """Return a copy of the changes since the last write, for `restore`."""
+        counts = dict(self._added), self._added_count, self._added_bytes
+        return dict(self._staged), counts, self._planned, self._planned_marks
+
+    def restore(self, draft: Any) -> None:
+        """Replace the changes since the last write by a `draft`, or by none."""
+        staged, counts, self._planned, self._planned_marks = draft or ({}, ({}, 0, 0), {}, {})
+        added, self._added_count, self._added_bytes = counts
+        self._staged, self._added = dict(staged), dict(added)
+
+    def subtract(self, draft: Any) -> None:
+        """Forget the messages of a `draft`, which were written."""
+        self._staged = {number: sent for number, sent in self._staged.items() if number not in draft[0]}
+        self._planned, self._planned_marks = {}, {}
+        if not self._staged:
+            self.restore(None)
+
     # ---- delivering --------------------------------------------------------------------------------
 
     async def _deliver(self, name: Name, line: _Line) -> None:

@@ -1,8 +1,9 @@
 """Carries the messages of `Context.send` between nodes, and runs them on the target's node; see `outbox`.
 
 A batch travels as the node call ``deliver``. The target's node runs its messages one after the other, each as an
-ordinary turn, and stops at the first that does not take effect. It never forwards one: the sender repeats it at the new
-owner. A node of an earlier release refuses the call, so the messages wait.
+ordinary turn, and stops at the first that does not take effect. Those that share a commit are queued together. It
+never forwards one: the sender repeats it at the new owner. A node of an earlier release refuses the call, so the
+messages wait.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import asyncio
 import contextlib
 import enum
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextvars import Context
 from dataclasses import replace
 from itertools import chain, islice
@@ -264,10 +265,13 @@ class Post:
     ) -> list[Any]:
         kind = self._host.kinds.learn(name, blob)
         end = monotonic() + min(self._system.timeout / 2, ANSWER)  # the sender's next call finds what still runs
+        begun: dict[str, Delivery] = {}
         for done, (number, id, method, packed) in enumerate(messages):
             if id in self._recent:
                 continue
-            delivery = self._running.get(id)
+            if id not in begun and not how and len(messages) > done + 1:
+                begun = self._begin_shared(kind, key, sender, islice(messages, done, None), traces or {})
+            delivery = begun.get(id) or self._running.get(id)
             outcome: Outcome | None
             if delivery is None and how == Try.NO_MORE and not done and kind.is_here:
                 outcome, why = Outcome.FAILED, ""
@@ -281,6 +285,21 @@ class Post:
             if outcome is not None:
                 return [done, outcome.value, why]
         return [len(messages), Outcome.GOES_ON.value, ""]
+
+    def _begin_shared(
+        self, kind: Kind, key: Any, sender: str, messages: Iterable[list[Any]], traces: dict[str, str]
+    ) -> dict[str, Delivery]:
+        """Start the first messages of a batch together, as far as they can share a commit."""
+        begun: dict[str, Delivery] = {}
+        before = None
+        for number, id, method, packed in messages:
+            if (message := kind.message(method)) is None or not message.is_shared or id in self._recent:
+                break
+            if (delivery := self._running.get(id)) is None:
+                delivery = self._begin(kind, key, id, sender, number, method, packed, traces.get(id))
+                delivery.follows = before
+            before = begun[id] = delivery
+        return begun
 
     async def _outcome(self, delivery: Delivery, end: float) -> tuple[Outcome | None, str]:
         """Wait for a delivery until the monotonic time `end`. The outcome is None if it has taken effect."""

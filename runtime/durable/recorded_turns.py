@@ -50,7 +50,11 @@ def stored_failure(cell: DurableCell, method: str, key: str, arguments: bytes | 
 
 async def stored_reply(cell: DurableCell, sink: Remembered, envelope: Envelope) -> tuple[Any] | None:
     """Return the stored result of a call with an idempotency key, if there is one, or raise its stored failure."""
-    found = await cell.store.reply(cell.row.name, reply_key(envelope.message.name, sink.key))
+    key = reply_key(envelope.message.name, sink.key)
+    if cell.shared is not None and key in cell.shared.stored_replies:
+        found = cell.shared.stored_replies[key]
+    else:
+        found = await cell.store.reply(cell.row.name, key)
     if found is None:
         return None
     arguments, value, *failure = cell.store.codec.unpack_stored(found, value_at=1)
@@ -70,6 +74,9 @@ async def run_sent(cell: DurableCell, delivery: Delivery, envelope: Envelope) ->
     """Run a sent message unless its sender's receipt covers it, and save the new receipt with its effect."""
     if not delivery.sender:  # the work of `Upkeep.run`
         await transact(cell, envelope.args[0](), envelope)
+        return
+    if delivery.is_held_up():
+        delivery.end_with(("the message before it has not taken effect", False))
         return
     items, sender = cell.open_items(), delivery.sender
     receipt = await items.take_receipt(sender)

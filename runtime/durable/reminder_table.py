@@ -162,9 +162,17 @@ class ReminderTable(dict[str, Reminder]):
         """Make the table as of the last call of `changes` the target of later rollbacks."""
         self._replaced.clear()
 
-    def roll_back(self, unpack: Callable[[bytes], Any]) -> None:
-        """Undo the changes since the last `commit`, including those that a handler made to a tick's arguments."""
-        for name, encoded in ({name: self.encodings.get(name) for name in self._touched} | self._replaced).items():
+    def touched(self) -> dict[str, Reminder | None]:
+        """Return the reminders that were set, or else deleted, since the last call of `changes`."""
+        return {name: self.get(name) for name in self._touched}
+
+    def roll_back(self, unpack: Callable[[bytes], Any], *, is_savepoint: bool = False) -> None:
+        """Undo the changes since the last `commit`, including those that a handler made to a tick's arguments.
+
+        With `is_savepoint`, undo only those since the last call of `changes`.
+        """
+        replaced = {} if is_savepoint else self._replaced
+        for name, encoded in ({name: self.encodings.get(name) for name in self._touched} | replaced).items():
             if encoded is not None:
                 self[name] = Reminder.from_parts(unpack(encoded))
                 self.encodings[name] = encoded
@@ -173,7 +181,7 @@ class ReminderTable(dict[str, Reminder]):
                 if name in self:
                     del self[name]
         self._touched.clear()
-        self.commit()
+        replaced.clear()
 
     def encoded(self, pack: Callable[[object], bytes]) -> bytes:
         """Return the stored forms as one msgpack array."""

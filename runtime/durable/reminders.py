@@ -18,6 +18,7 @@ import math
 from collections.abc import Callable
 from contextvars import Context
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from ringcast.errors import CodecError
@@ -154,9 +155,10 @@ class Reminders:
             if self.pages.is_empty:
                 self.pages = None
 
-    def roll_back(self, store: NodeStore) -> None:
-        """Undo the changes since the last write."""
-        self.known.roll_back(lambda data: store.codec.unpack_stored(data, spare=lambda parts: parts))
+    def roll_back(self, store: NodeStore, *, is_savepoint: bool = False) -> None:
+        """Undo the changes since the last write, or since the savepoint of a shared commit."""
+        unpack = partial(store.codec.unpack_stored, spare=lambda parts: parts)
+        self.known.roll_back(unpack, is_savepoint=is_savepoint)
         if self.pages is not None and self.pages.is_empty:
             self.pages = None
 

@@ -215,6 +215,11 @@ class RowClaim:
             return write
         return self._entries.planned(write, is_same_state=self.is_stored and packed == state.last_saved)
 
+    def check_entries(self) -> None:
+        """Raise `StoreError` if the present state has no value for an index."""
+        if self._entries is not None and self._cell.spawn_state is None:
+            self._entries.present()
+
     @property
     def _has_sent(self) -> bool:
         """Whether a handler or hook has sent a message in the running turn, or a run has made a record."""

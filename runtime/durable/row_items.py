@@ -178,8 +178,29 @@ class RowItems:
         """Forget the changes since the last write."""
         self.extents, self._garbage, self.changes = self.committed, self._committed_garbage, {}
         self._replaced, self._staged_bytes = {}, 0
+        self.note_rollback()
+
+    def note_rollback(self) -> None:
+        """Tell the open iterations that changes were undone."""
         for reader in self._readers or ():
             reader.rolled_back()
+
+    def draft(self) -> Any:
+        """Return a copy of the changes since the last write, for `restore`."""
+        return dict(self.changes), None if self.extents is self.committed else dict(self.extents), self._garbage
+
+    def restore(self, draft: Any) -> None:
+        """Replace the changes since the last write by a `draft`, or by none."""
+        changes, extents, self._garbage = draft or ({}, None, self._committed_garbage)
+        self.changes, self.extents = dict(changes), self.committed if extents is None else dict(extents)
+
+    def subtract(self, draft: Any) -> None:
+        """Forget the changes of a `draft`, which were written."""
+        written = draft[0]
+        self.changes = {key: new for key, new in self.changes.items() if key not in written or written[key] is not new}
+        if self.extents is not self.committed:
+            self.resize(OUTBOX, self.committed.get(OUTBOX, Extent("")))
+            self.extents = self.committed if self.extents == self.committed else self.extents
 
     # ---- changing ----------------------------------------------------------------------------------
 
@@ -294,6 +315,20 @@ class RowItems:
         found = await self.find(f"~{sender}", is_own=False) if self._may_have_receipts else None
         self._may_have_receipts = True
         return (0, False) if found is None else tuple(decode(found))
+
+    async def load_receipts(self, senders: list[str]) -> None:
+        """Bring some receipts into the cache, with one request."""
+        self._may_have_receipts = True
+        missing = [sender for sender in senders if sender not in self._receipts]
+        found = await self._store.find_items(self._row, [f"~{sender}" for sender in missing]) if missing else {}
+        known = {sender: self._receipts.pop(sender) for sender in senders if sender in self._receipts}
+        for sender in senders:
+            stored = found.get(f"~{sender}")
+            self.cache_receipt(sender, known.get(sender) or ((0, False) if stored is None else tuple(decode(stored))))
+
+    def forget_receipts(self) -> None:
+        """Empty the cache, which has receipts that were not written."""
+        self._receipts, self._may_have_receipts = {}, True
 
     def cache_receipt(self, sender: str, receipt: tuple[int, bool]) -> None:
         """Remember a committed receipt."""

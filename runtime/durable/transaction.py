@@ -65,7 +65,8 @@ async def transact(
     """Run a coroutine that has not started as the transaction of the cell's current turn; see `Transaction.finish`."""
     if cell.state.has_unchecked_reads:
         cell.read_guard.before_transaction()
-    return await Transaction(cell, envelope).finish(running, reply_of)
+    transaction = Transaction(cell, envelope) if cell.shared is None else cell.shared.open(envelope)
+    return await transaction.finish(running, reply_of)
 
 
 class Transaction:
@@ -162,7 +163,7 @@ class Transaction:
             await self._save()
         except BaseException as error:
             cell.transaction = None
-            self._roll_back()
+            self.roll_back()
             if not (isinstance(error, StoreError) and error.actor in (None, cell.name)):
                 raise
             if self.is_partly_saved and error.certainty is NOT_SENT:
@@ -182,14 +183,14 @@ class Transaction:
         has_reminders = reminders.known is not NO_REMINDERS
         if has_reminders and reminders.outgrow_row and await cell.store.allows_reminder_pages(cell.row.name):
             reminders.pages = ReminderPages()
-        write, packed = self._plan(state.last_saved if is_same else None)
+        write, packed = self.plan(state.last_saved if is_same else None)
         if write is not None:
             await self.commit(write, packed)
             self.has_saved, self.is_in_doubt = True, False
         self.deleted = None
         reminders.saved()
         if self.effects:
-            await self._release()
+            await self.release()
 
     def save_inline(self, runner: Runner) -> Any:
         """Save a turn whose handler has returned inline, by a callback of the store and without a task.
@@ -210,7 +211,7 @@ class Transaction:
         ):
             return NOT_NOW
         try:
-            write, packed = self._plan(None)
+            write, packed = self.plan(None)
         except (CodecError, TypeError, StoreError):
             return NOT_NOW  # `finish` hits the same error, and reports it
         value = cell.host.runners.release(runner)
@@ -219,7 +220,7 @@ class Transaction:
             return value
         return InlineSave(self, value, write, packed).start(begin)
 
-    def _plan(self, packed: bytes | None) -> tuple[Write | None, bytes]:
+    def plan(self, packed: bytes | None) -> tuple[Write | None, bytes]:
         """Return the write, or None if nothing has changed, and the encoded state. `packed` is that, if it is known."""
         cell, state = self.cell, self.cell.state
         if self.spoiled_by is not None:
@@ -250,12 +251,16 @@ class Transaction:
         Raises:
             StoreError: If the write failed; see `RowClaim.commit`.
         """
+        await self.write(write, first)
+        self.committed(write, packed)
+
+    async def write(self, write: Write, first: Awaitable[Written] | None = None) -> None:
+        """Wait until the store has taken a write; see `commit`."""
         try:
             await self.cell.row.commit(write, first)
         except StoreError as error:
             self.has_failed_save = True
             raise self._unsaved(error) from error
-        self.committed(write, packed)
 
     async def save_early(self) -> None:
         """See `Context.save`."""
@@ -296,7 +301,7 @@ class Transaction:
         if cell.reminders.known is not NO_REMINDERS:
             cell.reminders.written()
 
-    async def _release(self) -> None:
+    async def release(self) -> None:
         """Run the effects in order. Errors are only logged, because the turn is already saved."""
         effects, self.effects, self.has_saved = self.effects, None, True
         for effect, _ in effects or ():
@@ -317,11 +322,17 @@ class Transaction:
 
     # ---- or else: roll back ----------------------------------------------------------------------
 
-    def _roll_back(self) -> None:
-        cell, effects, self.effects = self.cell, self.effects, None
+    def drop_effects(self) -> None:
+        """Revert the bookkeeping of the effects that wait."""
+        effects, self.effects = self.effects, None
         for _, undo in reversed(effects or ()):
             if undo is not None:
                 undo()
+
+    def roll_back(self) -> None:
+        """Undo all that is not saved."""
+        cell = self.cell
+        self.drop_effects()
         if cell.items is not None:
             cell.items.roll_back()
         if cell.outbox is not None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import copy
 import weakref
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.errors import EXECUTED, MAYBE_EXECUTED, NOT_SENT, CallError, CodecError, StoreError
@@ -177,6 +177,27 @@ class Call(asyncio.Future[Any]):
     def reader(self) -> Reader | None:
         """Return the stream's consumer, or None if there is none."""
         return None
+
+
+class HeldCall:
+    """An ask of a turn that shares a commit. Awaiting it sends it, once the turns before that one are written."""
+
+    __slots__ = ("_ask", "_shared")
+
+    number = 0
+
+    def __init__(self, shared: Any, ask: Callable[[], Any]) -> None:
+        """Hold `ask` back for a `SharedCommit`."""
+        self._shared, self._ask = shared, ask
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        """Return the reply."""
+        yield from self._shared.earlier_saved().__await__()
+        return (yield from self._ask().__await__())
+
+    def done(self) -> bool:
+        """Return True."""
+        return True
 
 
 class Answered(tuple[Any]):

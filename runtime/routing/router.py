@@ -14,7 +14,7 @@ from asyncio import _get_running_loop as running_loop
 from collections.abc import Awaitable, Callable
 from contextvars import copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from ringcast.clock import boot_time, monotonic
 from ringcast.errors import (
@@ -38,7 +38,7 @@ from ..activation.envelope import Envelope
 from ..activation.ownership import check_not_fenced
 from ..codec.exceptions import error_from_wire, error_to_wire, is_control_flow
 from ..flow.in_flight import InFlight
-from ..links.calls import PLAIN, SCALARS, Answered, Call, Parcel, StreamCall, cannot_travel, unencodable
+from ..links.calls import PLAIN, SCALARS, Answered, Call, HeldCall, Parcel, StreamCall, cannot_travel, unencodable
 from ..links.outbound import FLUSH_AT
 from ..links.route import Route
 from ..transport import frames as wire
@@ -120,6 +120,8 @@ class Router:
         stream: StreamReader | None = None,
     ) -> Call | tuple[Any]:
         """Send an ask at once, or open a stream; see `Caller.ask`."""
+        if (turn := running_turn()) is not None and (shared := turn.cell.shared) is not None and shared.holds_back():
+            return cast("Call", HeldCall(shared, partial(getattr(ref, message.name), *args, **kwargs)))
         route: Route | None = ref._route
         if route is None or route.version != self.this_thread.version:
             route = self.aim(ref, message)
@@ -132,7 +134,7 @@ class Router:
         if self.tracer is not None and (span := self.tracer.call(message, route.key, route.link)):
             trace = span.field
         try:
-            if (turn := running_turn()) is not None:
+            if turn is not None:
                 cell: Cell = turn.cell
                 check_not_fenced(cell)
                 trace = trace or self.trace_of(turn)

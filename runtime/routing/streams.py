@@ -11,6 +11,7 @@ from ringcast.errors import MAYBE_EXECUTED, CallError
 
 from ...actors.messages import Message
 from ...actors.ref import ActorRef
+from ...actors.turn import holding_back
 from ..activation.streams import WINDOW
 
 if TYPE_CHECKING:
@@ -56,6 +57,8 @@ class StreamReader(AsyncIterator[Any]):
             CallTimeout: If the handler yields nothing within the call's timeout.
             CallError: If the stream was lost.
         """
+        if not self._number and not self._ended and (shared := holding_back()) is not None:
+            await shared.earlier_saved()
         if not self._number and not self._ended:
             self._number = self._router.open_stream(self, *self._call)
         while not self._items:

@@ -292,6 +292,13 @@ class PostgreSQLStore:
         """See `Store`."""
         return await self._replies.ask((id, key, now))
 
+    async def replies(self, id: str, keys: Sequence[str], now: float) -> list[bytes | None]:
+        """Return what `reply` would for each key."""
+        found = await self._reply_all([(id, key, now) for key in keys])
+        if (error := next((one for one in found if isinstance(one, Exception)), None)) is not None:
+            raise error
+        return cast("list[bytes | None]", found)
+
     async def _reply_all(self, asked: list[tuple[str, str, float]]) -> list[bytes | Exception | None]:
         ids, keys = [id for id, _, _ in asked], [key for _, key, _ in asked]
         earliest = min(now for _, _, now in asked)

@@ -67,14 +67,19 @@ class OwnEntries:
             self._planned = ()
         elif is_same_state:
             self._planned = self._saved
-        elif self._end is None:
-            raise cell.failure(f"{cell.name:.200} is not saved: its key is too long for a class with an index")
         else:
-            try:
-                self._planned = self._entries.of(cell.key, self._end, cast("Any", cell.actor).state)
-            except StoreError as error:
-                raise cell.failure(f"{error.args[0]}. The change is not saved") from error.__cause__
+            self._planned = self.present()
         return with_entries(write, self._entries.id, self._saved, self._planned)
+
+    def present(self) -> Keys:
+        """Return the entries of the actor's present state; see `planned` for errors."""
+        cell = self._cell
+        if self._end is None:
+            raise cell.failure(f"{cell.name:.200} is not saved: its key is too long for a class with an index")
+        try:
+            return self._entries.of(cell.key, self._end, cast("Any", cell.actor).state)
+        except StoreError as error:
+            raise cell.failure(f"{error.args[0]}. The change is not saved") from error.__cause__
 
     def committed(self) -> None:
         """Note that the last planned write is stored."""

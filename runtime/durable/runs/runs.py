@@ -394,6 +394,14 @@ class Runs:
         """Forget the changes since the last write."""
         self._heads, self._records, self._settled_at = {}, [], None
 
+    def draft(self) -> Any:
+        """Return a copy of what handlers have changed since the last write, for `restore`."""
+        return dict(self._heads)
+
+    def restore(self, draft: Any) -> None:
+        """Replace those changes by a `draft`, or by none."""
+        self._heads = dict(draft or {})
+
     def _add(self, run: Run) -> None:
         self._runs[run.id] = run
         if run.head.key is not None:
