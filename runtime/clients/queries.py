@@ -7,8 +7,6 @@ from typing import TYPE_CHECKING, Any
 from ...actors.keys import plain_key
 from ...actors.ref import UnknownRef, unknown_messages
 from ..durable.indexes.saved_states import SavedStates
-from ..durable.row_format import RowFormat
-from ..durable.state_format import StateForm
 from ..links.authorization import QUERY
 
 if TYPE_CHECKING:
@@ -40,10 +38,7 @@ class ClientSource:
     def states(self, actor: ActorType) -> SavedStates:
         """See `Source`."""
         if actor not in self._states:
-            cls: Any = actor.cls
-            self._states[actor] = SavedStates(
-                actor, RowFormat(self._codec, StateForm(cls.__state_type__, cls.schema)), {}
-            )
+            self._states[actor] = SavedStates(actor, self._codec, {})
         return self._states[actor]
 
     async def page(

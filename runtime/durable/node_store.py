@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import json
 import random
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Sequence
@@ -487,7 +488,7 @@ class NodeStore:
         if self._indexes is None:
             from .indexes.node_indexes import NodeIndexes
 
-            self._indexes = NodeIndexes(self._host, self, self.index_patience, {})
+            self._indexes = NodeIndexes(self._host, self, self.index_patience)
         return self._indexes
 
     def _follow_indexes(self) -> None:
@@ -528,7 +529,10 @@ class NodeStore:
     async def keys_in(self, actor: ActorType, rows: Sequence[str]) -> list[Any]:
         """Return the keys of the actors whose rows have these names, none of which holds a digest."""
         name, store, may_be_former = self._known(actor)[0], self.index_store(), self._former_keys.may_be_former
-        keys = (key for _, key in tuple_key(f"[{','.join(rows)}]"))  # one parse for all
+        named = json.loads(f"[{','.join(rows)}]")  # one parse for all
+        keys = (
+            key if type(key) in (str, int) else tuple_key(row)[1] for row, (_, key) in zip(rows, named, strict=True)
+        )
         return [await self._key_of(store, name, key) if may_be_former(key) else key for key in keys]
 
     async def rows_of(self, actor: ActorType, key: Any) -> list[str]:

@@ -115,8 +115,8 @@ async def prepare_items(connection: Any, store: str) -> str:
         return next((str(one) for one in secured if one.name == "ringcast_item" and one.sees_none), "")
     role = await connection.fetchval("SELECT quote_ident(current_user)")
     return (
-        f"queues, dicts and kept topics need the table {table}, which the role {role} may not create or use. Let an "
-        f"administrator run:\n{create}GRANT SELECT, INSERT, UPDATE, DELETE ON {table} TO {role};"
+        f"indexes, queues, dicts and kept topics need the table {table}, which the role {role} may not create or use. "
+        f"Let an administrator run:\n{create}GRANT SELECT, INSERT, UPDATE, DELETE ON {table} TO {role};"
     )
 
 

@@ -10,7 +10,7 @@ import contextlib
 from typing import TYPE_CHECKING
 
 from ringcast.clock import monotonic
-from ringcast.errors import NOT_SENT, CallError, NodeStopped, NotAllowed, StoreError
+from ringcast.errors import NOT_SENT, NodeStopped, NotAllowed, RingcastError, StoreError
 
 from ....actors.index_tokens import announced, tokens_of
 from ....discovery.member import INDEXES
@@ -19,7 +19,6 @@ from ..class_names import stored_name
 from ..row_names import row_prefix
 from .build import Build
 from .entries import Entries
-from .saved_states import SavedStates
 from .wholeness import Wholeness
 
 if TYPE_CHECKING:
@@ -47,7 +46,7 @@ class ClassIndexes:
     def __init__(self, host: Host, store: NodeStore, actor: ActorType) -> None:
         """Start to follow the views, and to build if that is needed."""
         self.actor, self._host, self._store = actor, host, store
-        self.entries = Entries(actor, SavedStates(actor, store.form_of(actor), host.kinds.provided), self._report)
+        self.entries = Entries(actor, store.indexes.states(actor), self._report)
         self.left_out = 0
         self._of_set, self._tokens = tokens_of(actor)
         self._known = Wholeness(self._of_set, self._tokens.values())
@@ -128,8 +127,8 @@ class ClassIndexes:
                     await self._run_build(run)
                 else:
                     return  # only another view can help
-            except CallError as error:
-                self._progress = f"node {self._builder} builds it, and has not answered: {error}"
+            except RingcastError as error:
+                self._progress = f"node {self._builder} should build it, and cannot: {error}"
                 await self._wait(PAUSE)
 
     async def _ask(self) -> None:

@@ -86,17 +86,25 @@ class Entries:
                 failed(error)
         return tuple(keys)
 
-    def repair(self, row: Row) -> tuple[Write, Keys]:
-        """Return the write that makes a row kept, and the entries that it then has."""
+    def repair(self, row: Row, *, is_starting: bool = False) -> tuple[Write, Keys]:
+        """Return the write that gives a row the right entries, and these entries.
+
+        A row that is left out gets no stamp, so the next build tries it again. An actor that `is_starting` and will run
+        needs the stamp, because a build would fence it.
+        """
         keys: Keys = ()
+        errors: list[StoreError] = []
         if (payload := bare(row.payload)) is not None:
             if (found := actor_of_row(row.id)) is None:
-                self._report(StoreError(f"{row.id}: its key is too long for an index", certainty=NOT_SENT))
+                errors.append(StoreError(f"{row.id}: its key is too long for an index", certainty=NOT_SENT))
             elif not is_spawned(key := found[1]):
                 try:
-                    keys = self.of(key, key_part(key), self._states.load(key, row.schema, payload), self._report)
+                    keys = self.of(key, key_part(key), self._states.load(key, row.schema, payload), errors.append)
                 except StoreError as error:
-                    self._report(error)
-        op_id = stamps.repair_operation(self.stamp, os.urandom(6), row.ver + 1)
+                    errors, is_starting = [error], False
+        for error in errors:
+            self._report(error)
+        stamp = bytes(stamps.STAMP_BYTES) if errors and not is_starting else self.stamp
+        op_id = stamps.repair_operation(stamp, os.urandom(6), row.ver + 1)
         write = Write(row.id, row.ver, op_id, row.schema, row.payload, row.due)
         return with_entries(write, self.id, listed_in(row), keys), keys

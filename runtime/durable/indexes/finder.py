@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, cast
 
 from ....actors.actor import ActorType, actor_type
 from ....actors.indexes import Found, Index
@@ -97,6 +97,6 @@ def _query(verb: str, index: Any, equal: object, start: object, stop: object) ->
     if type(index) is not Index:
         raise TypeError(f"{verb}({index!r:.100}): it takes an attribute that index(…) has declared: Device.by_customer")
     try:
-        return actor_type(index.cls), bounds(equal, start, stop)
+        return actor_type(cast("Any", index).cls), bounds(equal, start, stop)
     except (TypeError, ValueError) as error:
         raise (TypeError if isinstance(error, TypeError) else ValueError)(f"{verb}({index!r}): {error}") from None

@@ -15,6 +15,7 @@ The actor's own row lists the keys of its entries in the item `LIST`. Stored dat
 from __future__ import annotations
 
 import base64
+import binascii
 import hashlib
 import zlib
 from datetime import UTC, date, datetime, time, timedelta
@@ -41,6 +42,7 @@ _EXACT_DIGITS = 120
 
 _HEX = str.maketrans("0123456789abcdef", "fedcba9876543210")
 _DIGITS = str.maketrans("0123456789", "9876543210")
+_URL_SAFE = bytes.maketrans(b"+/", b"-_")
 _MICROSECOND = timedelta(microseconds=1)
 
 
@@ -85,7 +87,7 @@ def behind(within: Bounds, key: str, *, reverse: bool) -> Bounds:
 def cursor_of(key: str, salt: int) -> str:
     """Return the cursor of a key. Its checksum begins with `salt`, which stands for the index."""
     data = key.encode()
-    return base64.urlsafe_b64encode(zlib.crc32(data, salt).to_bytes(4) + data).decode().rstrip("=")
+    return binascii.b2a_base64(zlib.crc32(data, salt).to_bytes(4) + data).translate(_URL_SAFE, b"=\n").decode()
 
 
 def key_of_cursor(cursor: object, salt: int) -> str | None:
@@ -147,8 +149,11 @@ def _moment(value: object) -> str:
 
 def _number(value: Any) -> str:
     """Encode the sign, the exponent and the digits, the last two complemented below zero."""
-    if isinstance(value, int) and value.bit_length() > 4 * VALUE_BYTES_MAX:  # converting it would take long
-        raise ValueError(f"a number of {value.bit_length()} bits is too long")
+    if isinstance(value, int):
+        if value.bit_length() > 2 * VALUE_BYTES_MAX:  # converting it would take long
+            raise ValueError(f"a number of {value.bit_length()} bits is too long")
+        digits = int.__repr__(abs(value))
+        return _signed(value < 0, len(digits) - 1, digits) if value else "n"
     number = Decimal.from_float(value) if isinstance(value, float) else Decimal(value)
     if number.is_nan():
         raise ValueError("NaN has no order")
@@ -158,10 +163,13 @@ def _number(value: Any) -> str:
         return "n"
     if isinstance(value, float) and abs(value) < 1 and len(number.as_tuple().digits) > _EXACT_DIGITS:
         number = Decimal(float.__repr__(value))
-    digits = "".join(map(str, number.as_tuple().digits)).rstrip("0")
-    if number > 0:
-        return f"o{_whole(number.adjusted())}{digits}!"
-    return f"m{_whole(-number.adjusted())}{digits.translate(_DIGITS)}~"
+    return _signed(number < 0, number.adjusted(), "".join(map(str, number.as_tuple().digits)))
+
+
+def _signed(is_negative: bool, exponent: int, digits: str) -> str:
+    if is_negative:
+        return f"m{_whole(-exponent)}{digits.rstrip('0').translate(_DIGITS)}~"
+    return f"o{_whole(exponent)}{digits.rstrip('0')}!"
 
 
 def _whole(number: int) -> str:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import copy
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, NodeStopped
 
+from ....actors.index_tokens import tokens_of
 from ...transport import verbs
 from ..class_names import stored_name
 from .class_indexes import ClassIndexes
@@ -24,18 +26,23 @@ if TYPE_CHECKING:
 class NodeIndexes:
     """A `Source` that reads the node's store."""
 
-    def __init__(self, host: Host, store: NodeStore, patience: float, classes: dict[str, ClassIndexes]) -> None:
-        """Wait `patience` seconds for an index to be whole. `classes` has those in use, by their names in rows."""
-        self.host, self.store, self.patience, self._classes = host, store, patience, classes
+    def __init__(self, host: Host, store: NodeStore, patience: float) -> None:
+        """Wait `patience` seconds for an index to be whole."""
+        self.host, self.store, self.patience = host, store, patience
+        self._classes: dict[str, ClassIndexes] = {}
+        """The classes in use that have indexes, by their names in rows."""
+        self._states: dict[ActorType, SavedStates] = {}
 
     def within(self, patience: float) -> NodeIndexes:
         """Return the same source for a caller that can wait only `patience` seconds."""
-        return NodeIndexes(self.host, self.store, min(patience, self.patience), self._classes)
+        hasty = copy.copy(self)
+        hasty.patience = patience if patience < self.patience else self.patience  # not `min`: a client may send NaN
+        return hasty
 
     def of(self, actor: ActorType) -> ClassIndexes:
         """Return the indexes of a class that has some, and follow them from now on."""
         found = self._classes.get(stored_name(actor))
-        if found is None or found.actor is not actor:
+        if found is None or (found.actor is not actor and tokens_of(found.actor) != tokens_of(actor)):
             self.forget(actor)
             found = self._classes[stored_name(actor)] = ClassIndexes(self.host, self.store, actor)
         return found
@@ -64,7 +71,9 @@ class NodeIndexes:
 
     def states(self, actor: ActorType) -> SavedStates:
         """See `Source`."""
-        return SavedStates(actor, self.store.form_of(actor), self.host.kinds.provided)
+        if actor not in self._states:
+            self._states[actor] = SavedStates(actor, self.store.codec, self.host.kinds.provided)
+        return self._states[actor]
 
     async def page(
         self, actor: ActorType, index: Index[Any, Any], within: Bounds, limit: int, *, reverse: bool

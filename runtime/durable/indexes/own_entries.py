@@ -45,7 +45,7 @@ class OwnEntries:
         self._saved = listed_in(row)
         if stamps.is_kept(entries.stamp, row.ver, row.owner, row.op_id):
             return claimed
-        write, self._saved = entries.repair(row)
+        write, self._saved = entries.repair(row, is_starting=True)
         try:
             await store.write(write)
         except (StaleActivation, VersionConflict):

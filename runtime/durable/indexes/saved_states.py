@@ -9,14 +9,23 @@ from ringcast.errors import NOT_SENT, CodecError, StoreError
 
 from ....actors.context import Context
 from ....actors.ref import display
-from ..row_format import RowFormat, pages_of, split_head
+from ...codec.adapters import DumpedField
+from ...codec.extensions import Code
+from ...codec.records import kind_of
+from ..row_format import FORMAT, RowFormat, pages_of, split_head
+from ..state_format import StateForm
 
 if TYPE_CHECKING:
     from ....actors.actor import ActorType
+    from ...codec.codec import Codec
+
+_BARE = bytes([0x93, FORMAT])
 
 
 def bare(payload: bytes | None) -> bytes | None:
     """Return the part of a row's payload that `RowFormat` reads, or None if the row has no state."""
+    if payload is None or payload.startswith(_BARE):
+        return payload
     payload = split_head(payload)[0]
     return paged[0] if (paged := pages_of(payload)) else payload
 
@@ -34,12 +43,30 @@ class _Absent:
 class SavedStates:
     """The states of one class."""
 
-    def __init__(self, actor: ActorType, form: RowFormat, provided: Mapping[str, object]) -> None:
-        """Decode with `form`. A `migrate` can use ``context.key`` and the values in `provided`."""
-        self.form, self._actor, self._provided = form, actor, provided
+    def __init__(self, actor: ActorType, codec: Codec, provided: Mapping[str, object]) -> None:
+        """Decode with the store's codec. A `migrate` can use ``context.key`` and the values in `provided`."""
+        cls: Any = actor.cls
+        self.form = RowFormat(codec, StateForm(cls.__state_type__, cls.schema))
+        self._actor, self._codec, self._provided = actor, codec, provided
+        kind = kind_of(cls.__state_type__)
+        self._build = kind.builder(lambda _: None) if kind is not None and kind.code is Code.DATACLASS else None
+        """Makes a dataclass of exactly its fields, and returns None for any other content."""
+
+    def _as_it_is(self, payload: bytes) -> object:
+        """Return a dataclass that is stored with just its fields, or else None. This takes a third of the time."""
+        if self._build is None:
+            return None
+        try:
+            version, content, _ = self._codec.unpack_stored(payload, value_at=1)
+            is_plain = version == FORMAT and DumpedField not in map(type, content.values())
+        except (CodecError, TypeError, ValueError, AttributeError):
+            return None
+        return self._build(content) if is_plain else None
 
     def load(self, key: Any, schema: int, payload: bytes) -> Any:
         """Return the state in the result of `bare`, or raise a `StoreError` that names the actor."""
+        if schema == self.form.schema and (state := self._as_it_is(payload)) is not None:
+            return state
         migrates: Any = None
         if schema < self.form.schema:
             cls = self._actor.cls
