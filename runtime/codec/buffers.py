@@ -13,7 +13,7 @@ import itertools
 import math
 import re
 import sys
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.errors import CodecError
@@ -49,17 +49,16 @@ def has_large_buffer(frame: object) -> bool:
     """Guess whether `frame` holds a buffer to send out of band, by looking at its top two levels."""
     if not isinstance(frame, (list, tuple)):
         return True
-    for item in cast("Sequence[object]", frame):
+    items: Any = frame
+    for item in items:
         kind = type(item)
-        if kind in _SCALARS:
-            continue
-        if kind is dict:
-            inner: Collection[object] = cast("dict[object, object]", item).values()
-        else:
-            inner = cast("Sequence[object]", item) if kind is list or kind is tuple else (item,)
-        for part in inner if len(inner) <= _SAMPLE else itertools.islice(inner, _SAMPLE):
-            if type(part) not in _SCALARS and _size(part) >= OUT_OF_BAND:
-                return True
+        if kind is list or kind is tuple or kind is dict:
+            inner = item.values() if kind is dict else item
+            for part in inner if len(inner) <= _SAMPLE else itertools.islice(inner, _SAMPLE):
+                if type(part) not in _SCALARS and _size(part) >= OUT_OF_BAND:
+                    return True
+        elif kind not in _SCALARS and _size(item) >= OUT_OF_BAND:
+            return True
     return False
 
 

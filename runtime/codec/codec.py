@@ -4,8 +4,8 @@
   codec packs as an extension's payload. Each nesting level has its own msgpack Packer, because a Packer is not
   reentrant.
 * The fast path is one Packer call. Two cases need a second pass, which replaces the value in copies of its containers.
-  msgpack writes bytearray and memoryview as bytes, so output that contains a bin marker is checked again. msgpack also
-  rejects a str with lone surrogates.
+  msgpack writes bytearray and memoryview as bytes, so output that contains a bin marker is checked again, unless all
+  its markers lie in inner extensions, as that of a UUID does. msgpack also rejects a str with lone surrogates.
 * `pack_parts` keeps large buffers out of the frame, so that the transport can send them in pieces.
 * Other types are `registered`, or pickled where that is allowed, or else written by `adapters`. Codecs for stored state
   never allow pickle.
@@ -148,6 +148,7 @@ class Codec(Decoder):
         self._pack = self._packer()
         self._packers: list[Callable[[object], bytes]] = []  # for the payloads of extensions, by depth
         self._depth = 0
+        self._markers = 0  # the least number of `_BIN_8` in the finished extensions of the payload that is being packed
         self._is_deep = False  # whether a large payload was packed at a depth where `check_nested_bytes` may fail
         self._defined: set[tuple[type, int]] = set()  # script classes whose definition is in this frame, by depth
         self._out_of_band: list[memoryview] | None = None  # collects out-of-band buffers during `pack_parts`
@@ -544,7 +545,7 @@ class Codec(Decoder):
 
     def _extension(self, value: object) -> Any:
         """Encode a value as an extension, using the packer of the next nesting level."""
-        depth = self._depth
+        depth, markers = self._depth, self._markers
         if depth == len(self._packers):
             if depth == MAX_DEPTH:
                 raise CodecError(TOO_DEEP)
@@ -575,13 +576,17 @@ class Codec(Decoder):
                     parts = [name, self.with_dumped_fields(value, content, name), *extras]
                 data = pack(self._plain(parts))
             else:
+                self._markers = 0
                 data = pack(parts)
-                may_have_bytes = _BIN_8 in data or (len(data) > 255 and (_BIN_16 in data or _BIN_32 in data))
+                found = data.count(_BIN_8)
+                may_have_bytes = found > self._markers or (len(data) > 255 and (_BIN_16 in data or _BIN_32 in data))
                 if may_have_bytes and type(parts) is not bytes and has_view(parts):
                     self._defined.clear()  # the discarded bytes may have held a definition
                     data = pack(self._plain(parts))
+                else:
+                    markers += found
         finally:
-            self._depth = depth
+            self._depth, self._markers = depth, markers
         if len(data) > LEVELS:
             self._check_payload(parts, data)
         return _new_tuple(_ExtType, (code, data))

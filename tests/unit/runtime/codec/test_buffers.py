@@ -7,6 +7,7 @@ import dataclasses
 import functools
 import sys
 import threading
+import uuid
 from typing import Any, cast
 
 import numpy as np
@@ -42,6 +43,14 @@ def test_frozen_records_of_what_cannot_change_are_not_copied(codec: Codec) -> No
     assert cast("Any", codec.copy(other)).b is not other.b
     with pytest.raises(CodecError, match="cannot travel"):
         codec.copy(dataclasses.make_dataclass("Unknown", ["x"], frozen=True)(1))
+
+
+@pytest.mark.parametrize("length", range(170, 200))  # at one of them, an extension's length is the marker of bytes
+def test_a_bytearray_keeps_its_type_beside_extensions_that_hold_bytes(codec: Codec, length: int) -> None:
+    marked = uuid.UUID(bytes=b"\xc4" * 16)
+    for inner in (marked, (marked, b"a"), (bytearray(length), marked), ((marked,), bytes(length))):
+        for value in ((inner, bytearray(1)), (bytearray(1), inner), ((inner,), (inner, [bytearray(1)]), inner)):
+            assert repr(codec.unpack(codec.pack(value))) == repr(value)
 
 
 def test_large_buffers_travel_apart_and_are_copied_only_if_they_can_change(codec: Codec) -> None:
