@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import msgpack
 
@@ -39,8 +38,7 @@ _ARRAY, _FIELDS = 0x90, 9
 """The first byte of an empty msgpack array, and the length of a CALL frame that carries no variables."""
 
 
-@dataclass(frozen=True, slots=True)
-class CallFrame:
+class CallFrame(NamedTuple):
     """A validated CALL frame.
 
     Attributes:

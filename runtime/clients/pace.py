@@ -133,11 +133,11 @@ class Pace:
         """Run the waiting clients' steps for up to `seconds`, and return the seconds left."""
         now = monotonic()
         until = now + seconds
+        zero = thread_time() - now  # read once, because it takes a system call
         self._is_running = True
         try:
             while self._waiting and now < until:
-                self._step(self._waiting.popleft(), now)
-                now = monotonic()
+                now = self._step(self._waiting.popleft(), now, zero)
         finally:
             self._is_running = False
         unheld, self._unheld = self._unheld, {}
@@ -145,21 +145,24 @@ class Pace:
             client.hold()
         return until - now
 
-    def _step(self, client: Stepper, now: float) -> None:
+    def _step(self, client: Stepper, now: float, zero: float) -> float:
+        """Run one step, and return the time after it. The thread's CPU time is at most ``zero + now`` before it."""
         self._unheld.pop(client, None)
         quota = client.quota  # read first: the last handshake step switches to the credential's quota
         wait = quota.wait(now)
         if wait > 0:
             client.hold()
             asyncio.get_running_loop().call_later(wait, self.enter, client)
-            return
+            return monotonic()
         young = gc.get_count()[-1]
-        began = thread_time()
         if client.step():
             self._enqueue(client)
-        took = thread_time() - began
-        if took > LONG and gc.get_count()[-1] >= young:  # a lower count means that a full collection ran
-            quota.spend(took, monotonic())
+        end = monotonic()
+        if end - now > LONG and gc.get_count()[-1] >= young:  # a lower count means that a full collection ran
+            took = thread_time() - zero - now
+            if took > LONG:
+                quota.spend(took, end)
+        return end
 
 
 class PacedTunnel(Tunnel):

@@ -289,7 +289,9 @@ class Decoder:
         """
         bounds = self._bounds
         if bounds.levels < LEVELS:
-            check_msgpack(data, max(bounds.levels - self._decode_depth, 0))
+            levels = max(bounds.levels - self._decode_depth, 0)
+            if len(data) > levels:  # each level takes a byte
+                check_msgpack(data, levels)
         elif len(data) > SMALL and may_declare_long_list(data):
             check_msgpack(data)
         limit = bounds.decoded_bytes
