@@ -268,3 +268,19 @@ async def test_a_blocking_client_and_a_restored_backup(tmp_path: Path) -> None:
     assert (await invoke("store", "restore", tmp_path / "backup", "--store", restored)).exit_code == 0
     async with Node(discovery=[], hosts=[__name__], store=restored) as node:
         assert await keys(node) == list(range(1100))
+
+
+@simulated(tls=True)
+async def test_a_class_that_is_sent_by_value_and_turns_that_share_a_commit() -> None:
+    class Score(DurableActor[int], name="tests.Score", shares_commit=True):
+        by_share = index(lambda points: 12 // points)
+
+        async def set(self, points: int) -> None:
+            self.state = points
+
+    async with cluster(2) as c:
+        calls = [c.ref(Score, key).set(points) for key in range(8) for points in (1, 0, 3 + key % 2)]
+        outcomes = await asyncio.gather(*calls, return_exceptions=True)
+        assert [isinstance(one, StoreError) for one in outcomes] == [False, True, False] * 8
+        for node in c.nodes:
+            assert await keys(node, by=Score.by_share) == [1, 3, 5, 7, 0, 2, 4, 6]
