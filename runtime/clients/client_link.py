@@ -16,7 +16,7 @@ import secrets
 from collections import deque
 from collections.abc import Generator, Iterable
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.clock import monotonic, unix_time
 from ringcast.errors import NOT_SENT, CallError, CodecError, MailboxFull, NotAllowed, RingcastError, Unreachable
@@ -440,7 +440,7 @@ class ClientLink(Link):
             else:
                 from .queries import run_query  # imported on first use
 
-                run_query(self.gateway.host.shared.store, self.gateway.seals, call, self.client, frame)
+                run_query(cast("Any", self.gateway.host.shared).store, self.gateway.seals, call, self.client, frame)
             return
         if route.link is not None:
             self.spend(seconds)
