@@ -103,7 +103,7 @@ class RowClaim:
         if claimed is not None:
             self.version, self.is_stored = claimed.ver, claimed.payload is not None
             # Write ids are a random prefix plus a counter, which avoids a system call per write.
-            self._operation = int.from_bytes(os.urandom(10), "big") << 48
+            self._operation = int.from_bytes(os.urandom(10) + b"\x80", "big") << 40  # the counter is no version
             if self._entries is not None:
                 self._operation = self._entries.first_operation()
         return claimed
