@@ -35,12 +35,13 @@ _REMEMBER_AND_FORGET = f"""{_REMEMBER},
         AND ver <= coalesce((
             SELECT ver FROM ringcast_reply WHERE id = $1 AND NOT key = ANY ($7::text[])
             ORDER BY ver DESC LIMIT 1 OFFSET greatest($10::int - cardinality($7::text[]), 0)), -1))"""
+# ANY rules out a hash join, which would scan all rows if its plan was cached while the table was small.
 _ALL_WRITES = f"""WITH written AS (
         UPDATE ringcast_state AS s SET ver = s.ver + 1, op_id = a.op_id, schema = a.schema, payload = a.payload,
             due = a.due
         FROM unnest($1::text[], $2::bigint[], $3::bytea[], $4::integer[], $5::bytea[], $6::float8[])
             AS a (id, ver, op_id, schema, payload, due)
-        WHERE s.id = a.id AND s.ver = a.ver AND {_IS_OURS} RETURNING s.id, s.ver, s.op_id)"""
+        WHERE s.id = ANY (ARRAY[a.id]) AND s.ver = ANY (ARRAY[a.ver]) AND {_IS_OURS} RETURNING s.id, s.ver, s.op_id)"""
 _REMEMBER_ALL = """,
     remembered AS (
         INSERT INTO ringcast_reply (id, key, ver, reply, expires)
@@ -52,8 +53,8 @@ FOUND_WRITES = f"""UPDATE ringcast_state SET op_id = op_id WHERE id = ANY ($1::t
     RETURNING op_id, {DURABLY}"""
 VERSIONS = """SELECT (SELECT id FROM ringcast_store) AS store, a.id, s.ver
     FROM unnest($1::text[]) AS a (id) LEFT JOIN ringcast_state AS s ON s.id = a.id"""
-ALL_REPLIES = """SELECT r.id, r.key, r.expires FROM unnest($1::text[], $2::text[]) AS a (id, key)
-    JOIN ringcast_reply AS r ON r.id = a.id AND r.key = a.key"""
+ALL_REPLIES = """SELECT r.id, r.key, r.expires FROM unnest($1::text[], $2::text[]) AS a (id, key),
+    LATERAL (SELECT id, key, expires FROM ringcast_reply WHERE id = a.id AND key = a.key LIMIT 1) AS r"""
 FOUND_REPLIES = f"""UPDATE ringcast_reply AS r SET expires = r.expires
     FROM unnest($1::text[], $2::text[]) AS a (id, key) WHERE r.id = a.id AND r.key = a.key
     RETURNING r.id, r.key, r.reply, r.expires, {DURABLY}"""

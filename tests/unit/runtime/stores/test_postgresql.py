@@ -15,6 +15,7 @@ import pytest_asyncio
 
 from ringcast.errors import NOT_SENT, StoreError
 from ringcast.runtime.stores import Claim, Outcome, Reply, Store, Write, commit, store_at
+from ringcast.runtime.stores import postgresql_statements as sql
 from tests.servers import Server
 from tests.unit.runtime.stores.conftest import empty
 
@@ -271,3 +272,13 @@ async def test_an_unsendable_write_fails_alone(store: Store) -> None:
     assert isinstance(refused, StoreError)
     assert refused.certainty is NOT_SENT
     assert [one for one in found if isinstance(one, BaseException) or one.outcome is not Outcome.COMMITTED] == []
+
+
+@pytest.mark.usefixtures("store")
+async def test_a_plan_that_is_made_for_an_empty_table_scans_no_rows(admin: Any) -> None:
+    ids = [f"r{number}" for number in range(32)]
+    writes, columns = sql.writing_all([write(1, id=id) for id in ids])
+    for statement, parts in ((writes, columns), (sql.ALL_REPLIES, [ids, ids])):
+        plan = "\n".join(row[0] for row in await admin.fetch(f"EXPLAIN {statement}", *parts))
+        assert "Seq Scan on ringcast_state" not in plan
+        assert "Seq Scan on ringcast_reply" not in plan
