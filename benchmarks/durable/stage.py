@@ -37,11 +37,11 @@ class DurableStage(Stage):
         return [*callers, host]
 
     async def _start_restate(self) -> list[Process]:
-        """Its server looks for a newer release, and has no switch for that. Hence the namespace."""
+        """Its server looks for a newer release, and has no switch for that. Hence the namespace, where that fails."""
         peer = DURABLE_PEERS["restate"]
         local = ["--bind-ip", "127.0.0.1", "--advertised-host", "127.0.0.1", "--listen-mode", "tcp"]
         server = subprocess.Popen(  # noqa: ASYNC220
-            [peer.server, *local, "--log-filter", "error"],
+            [peer.server, *local, "--log-filter", "error,octocrab=off"],
             cwd=self.enter_context(TemporaryDirectory()),
             env={"PATH": os.environ["PATH"], "DO_NOT_TRACK": "1"},
             stdout=subprocess.DEVNULL,

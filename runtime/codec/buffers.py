@@ -13,7 +13,7 @@ import itertools
 import math
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.errors import CodecError
@@ -49,9 +49,8 @@ def has_large_buffer(frame: object) -> bool:
     """Guess whether `frame` holds a buffer to send out of band, by looking at its top two levels."""
     if not isinstance(frame, (list, tuple)):
         return True
-    items: Any = frame
-    for item in items:
-        kind = type(item)
+    for item in cast("Sequence[Any]", frame):
+        kind: object = type(item)  # pyright: ignore[reportUnknownVariableType]
         if kind is list or kind is tuple or kind is dict:
             inner = item.values() if kind is dict else item
             for part in inner if len(inner) <= _SAMPLE else itertools.islice(inner, _SAMPLE):

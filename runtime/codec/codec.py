@@ -148,7 +148,7 @@ class Codec(Decoder):
         self._pack = self._packer()
         self._packers: list[Callable[[object], bytes]] = []  # for the payloads of extensions, by depth
         self._depth = 0
-        self._markers = 0  # the least number of `_BIN_8` in the finished extensions of the payload that is being packed
+        self._markers: int = 0  # at most the number of `_BIN_8` in the finished extensions of the open payload
         self._is_deep = False  # whether a large payload was packed at a depth where `check_nested_bytes` may fail
         self._defined: set[tuple[type, int]] = set()  # script classes whose definition is in this frame, by depth
         self._out_of_band: list[memoryview] | None = None  # collects out-of-band buffers during `pack_parts`
