@@ -50,9 +50,7 @@ class DurableActor(Actor, Generic[S]):
     def __init_subclass__(cls, *, shares_commit: bool | None = None, **keywords: Unpack[ClassKeywords]) -> None:
         """Validate the state type, schema and handlers of a new subclass."""
         if shares_commit not in (None, True, False):
-            raise TypeError(
-                f"class {cls.__qualname__}: shares_commit={shares_commit!r}; it takes True or False"
-            )
+            raise TypeError(f"class {cls.__qualname__}: shares_commit={shares_commit!r}; it takes True or False")
         if shares_commit is not None:
             cls.__shares_commit__ = bool(shares_commit)
         super().__init_subclass__(**keywords)

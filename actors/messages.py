@@ -189,9 +189,7 @@ def handler(
     if shares_commit not in (None, True, False):
         raise TypeError(f"@handler(shares_commit={shares_commit!r}): give True or False, or leave it to the class")
     if shares_commit and (read_only or background or resumable):
-        raise TypeError(
-            "@handler(shares_commit=True) is for a turn that saves: remove it, or the other option"
-        )
+        raise TypeError("@handler(shares_commit=True) is for a turn that saves: remove it, or the other option")
     limit = None if timeout is None else min(timeout, TIMEOUT_MAX)
     kind = {None: HandlerOptions, True: SharingOptions, False: UnsharingOptions}[shares_commit]
     kind = ResumableOptions if resumable else BackgroundOptions if background else kind

@@ -1,11 +1,11 @@
 """The actors: one `Chat` for each conversation, and one `Account` for each user."""
 
 from collections.abc import AsyncIterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
-from ringcast import DurableActor, handler, provided, stored_list
+from ringcast import DurableActor, StepInterrupted, handler, provided, stored_list
 
-from .models import LanguageModel, Message
+from .models import MAIL, LanguageModel, Message
 
 
 class Account(DurableActor[int], name="assistant.Account"):
@@ -17,33 +17,82 @@ class Account(DurableActor[int], name="assistant.Account"):
         return self.state
 
 
+async def send_mail(text: str) -> str:
+    """The model's tool. It stands for a service that takes no idempotency key, so it must not be called twice."""
+    print(f"mail: {text!r}", flush=True)
+    return "The mail was sent."
+
+
 @dataclass
 class Settings:
     owner: str = "guest"
+    unanswered: list[int] = field(default_factory=list[int])
+    """The numbers of the questions whose answers are under way."""
 
 
 class Chat(DurableActor[Settings], name="assistant.Chat"):
     model = provided(LanguageModel)
     history = stored_list(Message)
 
-    @handler(background=True, timeout=300)
-    async def reply(self, text: str) -> AsyncIterator[str]:
-        async with self.context.turn():
-            await self.history.append(Message("user", text))
-            recent = await self.history.last(50)
-        parts: list[str] = []
+    def __init__(self) -> None:
+        self.drafts: dict[int, str] = {}  # not saved: after a crash, the model is asked again
+
+    async def ask(self, text: str) -> int:
+        number = await self.history.count()
+        await self.history.append(Message("user", text))
+        self.state.unanswered.append(number)
+        await self.context.send(self.answer, number)
+        return number
+
+    @handler(resumable=True, timeout=300)
+    async def answer(self, number: int) -> None:
+        """Let the model speak and use its tool, whether or not anybody listens."""
+
+        async def think() -> str:  # a function holds no turn, so the chat answers other calls meanwhile
+            self.drafts[number] = ""
+            async for token in self.model.stream(await self.history.last(50)):
+                async with self.context.turn():  # after each turn, `follow` looks again
+                    self.drafts[number] += token
+            return self.drafts[number]
+
+        step = self.context.step
         try:
-            async for token in self.model.stream(recent):
-                parts.append(token)
-                yield token
-        finally:
-            async with self.context.turn():
-                await self.history.append(Message("assistant", "".join(parts)))
-                await self.context.send(self.context.ref(Account, self.state.owner).charge, len(parts))
+            text = await step("think", think, tries=3)
+            if text.startswith(MAIL):
+                try:
+                    text += "\n" + await step("mail", send_mail, text.removeprefix(MAIL), once=True)
+                except StepInterrupted:
+                    text += "\nThe mail may or may not have been sent."
+        except Exception as error:  # the model has failed, or `interrupt` was called
+            await step("close", self._close, number, self.drafts.get(number, ""), str(error))
+        else:
+            await step("close", self._close, number, text, None)
+
+    async def _close(self, number: int, text: str, error: str | None) -> None:
+        await self.history.append(Message("assistant", text, number, error))
+        await self.context.send(self.context.ref(Account, self.state.owner).charge, len(text.split()))
+        self.state.unanswered.remove(number)
+        self.drafts.pop(number, None)
+
+    @handler(read_only=True, timeout=300)
+    async def follow(self, number: int) -> AsyncIterator[Message]:
+        """Yield the whole answer so far, each time that it changes."""
+        shown = ""
+
+        def has_news() -> bool:
+            return number not in self.state.unanswered or self.drafts.get(number, "") != shown
+
+        while await self.context.until(has_news) and number in self.state.unanswered:
+            yield Message("assistant", shown := self.drafts.get(number, ""), number)
+        for message in await self.history.last(50):
+            if message.question == number:
+                yield message
 
     async def interrupt(self) -> int:
-        return self.context.cancel(self.reply)
+        return self.context.cancel(self.answer)
 
     @handler(read_only=True)
     async def recent(self) -> list[Message]:
-        return await self.history.last(50)
+        """Return the last messages, and an empty one for each answer that is under way."""
+        waiting = [Message("draft", "", number) for number in self.state.unanswered]
+        return await self.history.last(50) + waiting

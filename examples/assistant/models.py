@@ -11,12 +11,19 @@ import httpx
 
 from ringcast import named
 
+MAIL = "@mail "
+"""Begins an answer with which the model sends a mail."""
+
 
 @named("assistant.Message")
 @dataclass
 class Message:
     role: str
     text: str
+    question: int | None = None
+    """For an answer, the number of its question."""
+    error: str | None = None
+    """Why an answer is incomplete."""
 
 
 class LanguageModel(Protocol):
@@ -24,10 +31,11 @@ class LanguageModel(Protocol):
 
 
 class Scripted:
-    """Repeats the last message, five words a second."""
+    """Repeats the last message, five words a second. It sends one that begins with "mail" as a mail."""
 
     async def stream(self, messages: list[Message]) -> AsyncIterator[str]:
-        for word in f"You said: {messages[-1].text}".split():
+        said = next(message.text for message in reversed(messages) if message.role == "user")
+        for word in (f"@{said}" if f"@{said}".startswith(MAIL) else f"You said: {said}").split():
             await asyncio.sleep(0.2)
             yield f"{word} "
 
@@ -38,8 +46,9 @@ class OpenAICompatible:
     name: str
 
     async def stream(self, messages: list[Message]) -> AsyncIterator[str]:
+        tools = {"role": "system", "content": f"To send the user a mail, answer only with: {MAIL}TEXT"}
         said = [{"role": message.role, "content": message.text} for message in messages]
-        body = {"model": self.name, "messages": said, "stream": True}
+        body = {"model": self.name, "messages": [tools, *said], "stream": True}
         async with self.http.stream("POST", "chat/completions", json=body) as response:
             response.raise_for_status()
             async for line in response.aiter_lines():

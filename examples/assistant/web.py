@@ -2,13 +2,14 @@
 
 import json
 from collections.abc import AsyncIterator
+from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated
 
 from fastapi import Body, FastAPI
 from fastapi.responses import FileResponse, StreamingResponse
 
-from ringcast import Node
+from ringcast import CallError, Node
 
 from .chats import Account, Chat
 from .models import LanguageModel, Message, open_model
@@ -26,13 +27,17 @@ def create_app(node: Node) -> FastAPI:
         return await node.ref(Chat, name).recent()
 
     @app.post("/chats/{name}")
-    async def say(name: str, text: Annotated[str, Body(embed=True, max_length=10_000)]) -> StreamingResponse:
+    async def say(name: str, text: Annotated[str, Body(embed=True, max_length=10_000)]) -> int:
+        return await node.ref(Chat, name).ask(text)
+
+    @app.get("/chats/{name}/answers/{number}")
+    async def follow(name: str, number: int) -> StreamingResponse:
         async def lines() -> AsyncIterator[str]:
             try:
-                async for token in node.ref(Chat, name).reply(text):
-                    yield json.dumps({"text": token}) + "\n"
-            except Exception as error:  # the status line has been sent, so the stream itself must say it
-                yield json.dumps({"error": str(error)}) + "\n"
+                async for message in node.ref(Chat, name).follow(number):
+                    yield json.dumps(asdict(message)) + "\n"
+            except CallError:  # the status line has been sent, so the stream itself must say that the chat has moved
+                yield json.dumps({"again": True}) + "\n"
 
         return StreamingResponse(lines(), media_type="application/x-ndjson")
 

@@ -20,6 +20,7 @@ import pytest
 from playwright.sync_api import expect
 
 from ringcast import Node
+from ringcast.testing import cluster, simulated
 from tests.integration.web.processes import browser_page
 from tests.servers import free_port
 
@@ -41,9 +42,34 @@ async def test_a_test_replaces_the_model_through_provide(tmp_path: Path) -> None
     node = Node(cluster=tmp_path.name, discovery=[], store="memory:", provide={LanguageModel: Counting})
     app = httpx.ASGITransport(create_app(node))
     async with node, httpx.AsyncClient(transport=app, base_url="http://chat") as web:
-        answers = [(await web.post("/chats/a", json={"text": text})).json() for text in ("one", "two")]
-        assert answers == [{"text": "1 so far"}, {"text": "3 so far"}]
+        for text, answer in (("one", "1 so far"), ("two", "3 so far")):
+            number = (await web.post("/chats/a", json={"text": text})).json()
+            lines = (await web.get(f"/chats/a/answers/{number}")).text.splitlines()
+            assert json.loads(lines[-1])["text"] == answer
         assert [said["text"] for said in (await web.get("/chats/a")).json()] == ["one", "1 so far", "two", "3 so far"]
+
+
+@pytest.mark.parametrize(("dies_in_tool", "end"), [(False, "was sent."), (True, "may or may not have been sent.")])
+@simulated
+async def test_the_tool_is_called_once(dies_in_tool: bool, end: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    from examples.assistant import chats, models
+
+    mails: list[str] = []
+
+    async def send_mail(text: str) -> str:
+        mails.append(text)
+        await asyncio.sleep(5)
+        return "The mail was sent."
+
+    monkeypatch.setattr(chats, "send_mail", send_mail)
+    async with cluster(3, provide={models.LanguageModel: models.Scripted}) as c:
+        number = await c.ref(chats.Chat, "a").ask("mail hello there")
+        await asyncio.sleep(2 if dies_in_tool else 0.3)
+        await c.kill(c.owner(c.ref(chats.Chat, "a")))
+        await c.settled()
+        answers = [message.text async for message in c.ref(chats.Chat, "a").follow(number)]
+        assert answers[-1].endswith(end)
+        assert mails == ["hello there "]
 
 
 async def test_the_model_speaks_openais_protocol(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -128,12 +154,16 @@ async def stream_during(change: Callable[[], None], url: str) -> None:
     async with httpx.AsyncClient(base_url=url, timeout=LIMIT, limits=limits, trust_env=False) as web:
 
         async def listen(chat: int) -> None:
-            async with web.stream("POST", f"/chats/{chat}", json={"text": text}) as response:
+            number = (await web.post(f"/chats/{chat}", json={"text": text})).json()
+            async with web.stream("GET", f"/chats/{chat}/answers/{number}") as response:
                 async for line in response.aiter_lines():
-                    heard[chat] += json.loads(line).get("text") or f"[{line}]"
+                    answer = json.loads(line)
+                    assert answer["text"].startswith(heard[chat]), "a move must not start the answer again"
+                    heard[chat] = answer["text"] + (f"[{answer['error']}" if answer["error"] else "")
 
         async def history(chat: int) -> list[str]:
-            return [said["text"] for said in (await web.get(f"/chats/{chat}")).raise_for_status().json()]
+            messages = (await web.get(f"/chats/{chat}")).raise_for_status().json()
+            return [said["text"] for said in messages if said["role"] != "draft"]
 
         answers = asyncio.gather(*map(listen, heard))
         while not all(heard.values()):  # noqa: ASYNC110
@@ -162,6 +192,10 @@ def use_page(url: str) -> None:
             page.get_by_label("Message").fill(text)
             page.keyboard.press("Enter")
             expect(page.locator("li.assistant").last).to_contain_text(f"You said: {text[:19]}")
+        page.reload()
+        answer = page.locator("li.assistant").last
+        expect(answer).to_contain_text("You said: long")
+        expect(answer).to_contain_text(f"{answer.text_content()}long long")
         page.get_by_role("button", name="Stop").click()
         expect(page.get_by_role("status")).to_contain_text("cancelled")
         shown = page.locator("li").all_text_contents()
