@@ -137,7 +137,8 @@ const TABLES = {
       text("message", "target", (target, row) => [link(target), code(`.${row.method}`), soft(row.error)]),
       text("from", "actor", name => link(name)),
       text("id", "id", code),
-      short("state", "is_put_aside", isAside => flagged(isAside ? "put aside" : "retried", isAside)),
+      short("state", "is_put_aside", (isAside, row) =>
+        flagged(isAside ? `${row.is_run ? "run " : ""}put aside` : "retried", isAside)),
       number("tries", "tries"),
     ],
   },

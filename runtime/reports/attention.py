@@ -123,7 +123,10 @@ def of_node(node: str, address: str, report: Report, *, is_leaving: bool) -> Ite
 
 def _of_outbox(node: str, outbox: OutboxReport) -> Iterator[Attention]:
     if count := outbox["put_aside"]:
-        what = f"Node {node} has put aside {counted(count, 'sent message')} whose handler kept failing"
+        runs = outbox.get("runs_put_aside", 0)
+        kinds = [f"{counted(count - runs, 'sent message')} whose handler kept failing"] if count > runs else []
+        kinds += [f"{counted(runs, 'run')} that cannot go on"] if runs else []
+        what = f"Node {node} has put aside {', and '.join(kinds)}"
         detail = "`ringcast state unsent` lists them. Then run `ringcast state retry ID` or `ringcast state drop ID`."
         yield finding("put_aside", what, detail, node)
     if row := next((one for one in outbox["undelivered"] if not one["is_put_aside"]), None):

@@ -11,10 +11,11 @@ from ...actors.placement import Labels, LeastLoaded, Near
 from ...actors.ref import display, is_spawned
 from ...discovery.partitions.ring import key_hash, partition_of
 from ...discovery.partitions.table import PARTITIONS
+from ..durable.durable_cell import DurableCell
 from ..registry.host_choice import placement_from_wire
 from ..supervision.child_side import supervisor_of
 from ..supervision.spawn_state import require_spawn_state
-from . import rows
+from . import rows, runs
 from .awaits import LISTED_MAX, activities, awaited
 from .names import parse_actor
 from .shapes import ActorDetail
@@ -76,6 +77,10 @@ async def describe(node: Reports, meter: Meter, name: str) -> ActorDetail:
         for row, why in node.lifecycle.registry.waiting():
             if row.id == (kind.name, key[1]):
                 found["state"], found["why_there"] = "nowhere", why
+    if kind.is_here and any(message.options.resumable for message in kind.actor.messages.values()):
+        its = cell.runs if isinstance(cell, DurableCell) else None
+        found["runs"] = [] if its is None else [runs.run_row(run) for run in its.describe(runs.LISTED)]
+        found["run_count"] = len(its or ())
     if cell is not None:
         _add_activation(found, cell, node, meter.mean_seconds(kind.name))
     if (member := kinds.members.get(found["node"] or "")) is not None:

@@ -167,6 +167,7 @@ class Reporter:
             "delivered": int(stats.get("messages_sent", 0)),
             "waiting": waiting,
             "put_aside": put_aside,
+            "runs_put_aside": sum(len(runs.aside) for runs in self._parts.store.post.runs),
             "undelivered": [
                 {
                     "id": row["id"],
@@ -177,6 +178,7 @@ class Reporter:
                     "tries": row["tries"],
                     "waiting": row["waiting"],
                     "is_put_aside": row["is_put_aside"],
+                    "is_run": row.get("is_run", False),
                 }
                 for row in rows
             ],

@@ -179,6 +179,8 @@ class UndeliveredRow(TypedDict):
     tries: int
     waiting: int
     is_put_aside: bool
+    is_run: NotRequired[bool]
+    """Whether it is the run of a resumable handler, and no message."""
 
 
 class OutboxReport(TypedDict):
@@ -187,6 +189,8 @@ class OutboxReport(TypedDict):
     delivered: int
     waiting: int
     put_aside: int
+    runs_put_aside: NotRequired[int]
+    """How many of `put_aside` are runs."""
     undelivered: list[UndeliveredRow]
 
 
@@ -255,6 +259,29 @@ class Activity(TypedDict):
     at: str | None
 
 
+class StepRow(TypedDict):
+    """A recorded step of a run; see `durable.runs.records.Record`."""
+
+    name: str
+    kind: str
+    status: str
+    tries: int
+    due: float | None
+    error: str | None
+
+
+class RunRow(TypedDict):
+    """A run of a resumable handler. `steps` has those that are open, and the latest of the others."""
+
+    id: str
+    method: str
+    began: float
+    is_cancelled: bool
+    error: str | None
+    step_count: int
+    steps: list[StepRow]
+
+
 class ActorDetail(TypedDict):
     """Where one actor is, why, and what it is doing."""
 
@@ -278,4 +305,7 @@ class ActorDetail(TypedDict):
     supervisor: str | None
     restarts: int
     keeps_running: NotRequired[bool]
+    runs: NotRequired[list[RunRow]]
+    """The oldest runs of an active actor. Only a class with resumable handlers has this."""
+    run_count: NotRequired[int]
     failure: str | None

@@ -10,6 +10,7 @@ from .cluster import Cluster, ask_all
 from .detail import unknown
 from .errors import NoAnswerError, RefusedError
 from .names import parse_actor
+from .runs import run_text, step_text
 from .shapes import ActorDetail, Awaited, MemberRow
 from .wording import counted, duration, messages_wait
 
@@ -126,6 +127,8 @@ def _lines(path: list[ActorDetail]) -> Iterator[list[str]]:
     found = path[0]
     if found["why_there"]:
         yield ["why there" if found["node"] else "why", found["why_there"]]
+    if found["state"] == "inactive" and "runs" in found:
+        yield ["runs", "any that it has only wait; `ringcast state show` lists them"]
     if found["state"] in (*_ABSENT, "nowhere"):
         return
     yield ["doing", _doing(found)]
@@ -146,6 +149,11 @@ def _lines(path: list[ActorDetail]) -> Iterator[list[str]]:
         yield ["keeps running", "it does not go idle, and starts again by itself"]
     if found["failure"] is not None:
         yield ["last failure", found["failure"]]
+    for run in (runs := found.get("runs", [])):
+        yield ["run", run_text(run)]
+        yield from (["step", step_text(step)] for step in run["steps"])
+    if (more := found.get("run_count", 0) - len(runs)) > 0:
+        yield ["and", counted(more, "later run")]
 
 
 def _doing(found: ActorDetail) -> str:

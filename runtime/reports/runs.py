@@ -1,0 +1,72 @@
+"""Describes the runs of resumable handlers for operators: in the dashboard, `ringcast why` and `ringcast state`."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+from .shapes import RunRow, StepRow
+from .wording import clipped, counted
+
+LISTED = 5
+"""The oldest runs of an actor that its description has."""
+
+_LAST_DATE = 253_402_300_799.0
+"""The end of the year 9999."""
+
+
+def run_row(described: dict[str, Any]) -> RunRow:
+    """Return what `durable.runs.records.describe` says of a run, with bounded texts and dates."""
+    return {
+        "id": described["id"],
+        "method": clipped(described["method"]),
+        "began": _bounded(described["began"]),
+        "is_cancelled": described["is_cancelled"],
+        "error": described["error"] and clipped(described["error"]),
+        "step_count": described["step_count"],
+        "steps": [
+            {
+                "name": clipped(step["name"]),
+                "kind": step["kind"],
+                "status": step["status"],
+                "tries": step["tries"],
+                "due": step["due"] and _bounded(step["due"]),
+                "error": step["error"] and clipped(step["error"]),
+            }
+            for step in described["steps"]
+        ],
+    }
+
+
+def run_text(run: RunRow) -> str:
+    """Return a run's id, handler and condition."""
+    part = f", the last {len(run['steps'])} shown" if len(run["steps"]) < run["step_count"] else ""
+    text = f"{run['id']}  {run['method']}, since {_date(run['began'])}, {counted(run['step_count'], 'step')}{part}"
+    text += ", cancelled" if run["is_cancelled"] else ""
+    return text if run["error"] is None else f"{text}, put aside: {run['error']}"
+
+
+def step_text(step: StepRow) -> str:
+    """Return a step's name, and its outcome or what it waits for."""
+    until = "" if step["due"] is None else f" until {_date(step['due'])}"
+    tries = counted(step["tries"], "try", "tries")
+    match step["status"], step["kind"]:
+        case "waiting", "sleep":
+            how = f"sleeps{until}"
+        case "waiting", "until":
+            how = f"waits for its condition{until}"
+        case "waiting", _:
+            how = f"has failed {tries}, and waits for the next{until}"
+        case "begun", _:
+            how = "has begun, and runs only once"
+        case status, _:
+            how = f"{status} after {tries}" if step["tries"] else status
+    return f"{step['name']!r}: {how}" + ("" if step["error"] is None else f": {step['error']}")
+
+
+def _bounded(date: float) -> float:
+    return min(max(float(date), 0.0), _LAST_DATE)
+
+
+def _date(date: float) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(_bounded(date)))
