@@ -4,6 +4,7 @@ Each process writes to all actors, retries with idempotency keys, and prints eac
 new node reads every actor: each acknowledged operation must be there exactly once, and epochs must never decrease.
 
 Each reply also gives the operation's position in its actor. Positions must be unique, and must grow for each writer.
+Half of the operations go to a few actors with `shares_commit`.
 """
 
 from __future__ import annotations
@@ -29,6 +30,8 @@ from .figures import Figure
 __all__ = ["durable"]
 
 PROCESSES, ACTORS, HANDS = 5, 200, 24
+HOT = 3
+"""The first keys, which get half of all operations."""
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -55,13 +58,21 @@ class Ledger(DurableActor[Journal], name="chaos.Ledger"):
         return self.state
 
 
+class SharedLedger(Ledger, name="chaos.SharedLedger", shares_commit=True):
+    """The same for the `HOT` keys, whose waiting operations are written together."""
+
+
+def _ledger(node: Node, key: int) -> Ledger:
+    return node.ref(SharedLedger if key < HOT else Ledger, key)
+
+
 async def _write(node: Node, name: str) -> None:
     chance = random.Random(name)
     number = 0
     while True:
         number += 1
-        operation, key = f"{name}.{number}", chance.randrange(ACTORS)
-        ref = using(node.ref(Ledger, key), idempotency_key=operation, timeout=5.0)
+        operation, key = f"{name}.{number}", chance.randrange(chance.choice([HOT, ACTORS]))
+        ref = using(_ledger(node, key), idempotency_key=operation, timeout=5.0)
         while True:
             try:
                 place = await ref.apply(operation)
@@ -124,14 +135,26 @@ async def _judge(store: str, said: list[tuple[int, str, int]]) -> tuple[int, int
     lost = twice = wrong = claims = 0
     async with Node(cluster=f"judge-{os.getpid()}", discovery=[], store=store) as node:
         for key in range(ACTORS):
-            journal = await node.ref(Ledger, key).journal()
+            journal = await _ledger(node, key).journal()
             place_of = {operation: place for place, operation in enumerate(journal.applied, 1)}
             twice += len(journal.applied) - len(place_of)
             lost += sum(operation not in place_of for operation, _ in by_key[key])
             wrong += sum(place_of.get(operation, place) != place for operation, place in by_key[key])
+            wrong += _out_of_order(by_key[key])
             wrong += journal.epochs != sorted(set(journal.epochs))
             claims += len(journal.epochs)
     return lost, twice, wrong, claims
+
+
+def _out_of_order(said: list[tuple[str, int]]) -> int:
+    """Count the operations that lie before an earlier one of their writer."""
+    last: dict[str, int] = {}
+    count = 0
+    for operation, place in said:
+        writer = operation.rpartition(".")[0]
+        count += place <= last.get(writer, 0)
+        last[writer] = place
+    return count
 
 
 async def durable(seconds: int) -> AsyncGenerator[Figure, None]:
@@ -167,6 +190,8 @@ async def _on(store: str, name: str, seconds: int) -> AsyncGenerator[Figure, Non
     lost, twice, wrong, claims = await _judge(store, said)
     what = f"durable actors on {name}, {kills} kills and {stops} stops"
     yield Figure(f"{what}: acknowledged operations", f"{len(said):,}", "some", bool(said))
+    shared = sum(key < HOT for key, _, _ in said)
+    yield Figure("  those of them with shared commits", f"{shared:,}", "some", bool(shared))
     yield Figure(
         "  acknowledged and lost; applied twice; answered wrongly",
         f"{lost}; {twice}; {wrong}",
