@@ -1,6 +1,6 @@
 """Deliberate bugs that show that each of the swarm's checks can fire.
 
-The swarm sees ringcast only through its public API, its store and its clock, so the bugs are planted there. They keep
+The swarm sees ringcast only through its public API, its store and its clock, so most bugs are planted there. They keep
 working when the runtime behind that API changes.
 """
 
@@ -30,6 +30,8 @@ from ringcast import (
     StoreError,
     Unreachable,
 )
+from ringcast.runtime.durable.runs.runs import Runs
+from ringcast.runtime.durable.shared_commit import SharedCommit
 from ringcast.runtime.simulation.loop import VirtualLoop
 from ringcast.runtime.stores import MemoryStore, Outcome, Write, Written
 from ringcast.runtime.supervision.watch_handover import WatchHandover
@@ -340,6 +342,42 @@ async def message_is_a_plain_ask(real: Method, context: Context, method: Method,
 @bug("collection", "collections", in_store)
 async def items_are_not_deleted(real: Method, store: MemoryStore, write: Write) -> Any:
     return await real(store, write._replace(items=tuple(item for item in write.items if item[1] is not None)))
+
+
+@bug("shared-commit", "shares_commit", around(SharedCommit, "rolls_back"))
+def failed_turn_undoes_the_earlier_ones(real: Method, *args: Any) -> bool:
+    real(*args)
+    return False
+
+
+@bug("shared-commit", "shares_commit store", around(SharedCommit, "_fail"))
+def turns_are_answered_although_their_write_has_failed(real: Method, *args: Any) -> None:
+    pass
+
+
+@bug("index", "indexes", in_store)
+async def old_entries_stay(real: Method, store: MemoryStore, write: Write) -> Any:
+    return await real(store, write._replace(entries=tuple(entry for entry in write.entries if entry[1])))
+
+
+# ---- resumable handlers --------------------------------------------------------------------------------------
+
+
+@bug("run-stopped", "runs leave", around(Runs, "resume"))
+def runs_are_not_resumed(real: Method, *args: Any) -> None:
+    pass
+
+
+@bug("run-not-cancelled", "runs", around(Context, "cancel"))
+def cancel_only_counts(real: Method, *args: Any) -> int:
+    return 1
+
+
+@bug("step-count", "runs", around(Context, "step"))
+@bug("step-repeated", "runs", around(Context, "step"))
+@bug("once-twice", "runs", around(Context, "step"))
+def step_has_a_new_name_in_each_pass(real: Method, context: Context, name: str, *args: Any, **options: Any) -> Any:
+    return real(context, f"{name} in {context.epoch}", *args, **options)
 
 
 # ---- activations ---------------------------------------------------------------------------------------------

@@ -299,6 +299,37 @@ class Answer(Operation):
     has_shared_a_turn: bool = False
 
 
+@dataclass(eq=False, kw_only=True)
+class Errand(Operation):
+    """A run of a resumable handler."""
+
+    plan: list[list[str]]
+    """The names of its steps, each beginning with its kind. Those of one group go side by side."""
+    seconds: float
+    """The length of each wait."""
+    key: str = ""
+    result: int | None = None
+    is_cancelled: bool = False
+    calls: dict[str, list[str | None]] = field(default_factory=dict[str, list[str | None]])
+    """By step: the message id of each call."""
+    passed: set[str] = field(default_factory=set[str])
+    """The steps that have returned to the handler."""
+    repeated: list[str] = field(default_factory=list[str])
+    interrupted: set[str] = field(default_factory=set[str])
+    marks: list[str] = field(default_factory=list[str])
+    """What the survey has found of it, in its own actor and in another."""
+
+
+@dataclass(eq=False, kw_only=True)
+class Addition(Operation):
+    """The addition of its own id to a tally, which answers with the new length."""
+
+    key: str
+    fails: bool
+    position: int = 0
+    is_cleared: bool = False
+
+
 class Fault(NamedTuple):
     at: float
     kind: str
@@ -321,6 +352,9 @@ class Survey:
     statements: dict[int, Statement] = field(default_factory=dict[int, Statement])
     copies: defaultdict[str, list[int]] = field(default_factory=lambda: defaultdict(list))
     """The ids of the transfers in the queue and in the topic."""
+    has_marks: bool = False
+    """Whether the marks of the runs were read."""
+    tallies: dict[str, list[int]] = field(default_factory=dict[str, list[int]])
     at: float = 0.0
     """When the survey began."""
 
@@ -379,6 +413,11 @@ class Record:
         self.answers: dict[int, Answer] = {}
         self.edits: list[Edit] = []
         self.long_work: dict[int, LongWork] = {}
+
+        self.errands: dict[int, Errand] = {}
+        self.additions: list[Addition] = []
+        self.findings: list[tuple[str, object, object]] = []
+        """Each query of an index, with what it has found and what it had to find."""
 
         self.open_spans: dict[int, OpenSpan] = {}
         self.traces_with_spans: set[int] = set()

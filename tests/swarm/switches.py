@@ -46,6 +46,9 @@ FEATURES = {
     "tasks": 0.3,
     "transfers": 0.35,  # context.send
     "collections": 0.3,  # stored_list and stored_dict
+    "runs": 0.35,  # resumable handlers
+    "shares_commit": 0.4,  # for the durable actors
+    "indexes": 0.3,
     "provided": 0.3,  # one node lacks a dependency
     "callers": 0.2,  # one node hosts nothing, and does not vote
     "long": 0.35,  # work with a timeout of its own

@@ -40,8 +40,16 @@ PROMISES = {
     "sent-lost": "A sent message takes effect, without anybody calling its sender again.",
     "sent-too-often": "A sent message takes effect once, and not at all if its turn was not saved.",
     "sent-order": "Sent messages take effect in order, from one sender to one target.",
-    "message-id": "A sent message has an id of its own, which is the same in each delivery.",
+    "message-id": "A sent message and a step have an id of their own, which is the same in each try.",
     "money": "Transfers neither make nor destroy money.",
+    "shared-commit": "Turns that share a commit give the replies and the state of the same calls one at a time.",
+    "index": "An index agrees with the states as soon as a call has returned, and after every fault.",
+    # resumable handlers
+    "run-stopped": "A run reaches its end after every fault, without a call.",
+    "run-not-cancelled": "After context.cancel a run's next step raises RunCancelled.",
+    "step-count": "A step that is a method, or a handler of another durable actor, takes effect exactly once.",
+    "step-repeated": "A step that has returned does not run again.",
+    "once-twice": "A step with once=True runs at most once.",
     # activations
     "two-activations": "One activation of an actor acts at a time.",
     "work-cut-short": "A join or a leave does not cut work short that is within its handler's timeout.",

@@ -37,7 +37,7 @@ class Account(DurableActor[Balance], name="swarm.Account", idle_after=0.5, super
         transfer, context = record.transfers[id], self.context
         self.state.cents -= transfer.cents
         self.state.sent.append(id)
-        await context.send(context.ref(Account, transfer.target).deposit, id, transfer.cents)
+        await context.send(account(context, transfer.target).deposit, id, transfer.cents)
         if transfer.copy_to == "actor":
             await context.send(context.ref(Auditor, 0).note, id)
         elif transfer.copy_to == "queue":
@@ -65,6 +65,13 @@ class Account(DurableActor[Balance], name="swarm.Account", idle_after=0.5, super
         return self.state.cents, self.state.sent, self.state.received
 
 
+class SharedAccount(Account, name="swarm.SharedAccount", shares_commit=True): ...
+
+
+def account(origin: Node | Context, key: int) -> Account:
+    return origin.ref(SharedAccount if "shares_commit" in record.on else Account, key)
+
+
 class Auditor(Actor):
     async def note(self, id: int) -> None:
         record.transfers[id].message_ids.append(self.context.message_id)
@@ -85,14 +92,14 @@ async def transfer(node: Node, rng: Random) -> None:
         )
         record.transfers[made.id] = made
         with attempt(made, Planned), traces.traced(made, 3):
-            await node.ref(Account, source).transfer(made.id)
+            await account(node, source).transfer(made.id)
 
     source, target = rng.choice(ACCOUNTS), rng.choice(ACCOUNTS)
     await asyncio.gather(*(one(source, target) for _ in range(rng.choice([1, 1, 5]))))
 
 
 async def read_statement(node: Node, key: int) -> Statement:
-    return Statement(*await node.ref(Account, key).statement())
+    return Statement(*await account(node, key).statement())
 
 
 @dataclass
@@ -157,12 +164,16 @@ class Archive(DurableActor[Model], name="swarm.Archive", idle_after=0.5, supervi
         )
 
 
+class SharedArchive(Archive, name="swarm.SharedArchive", shares_commit=True): ...
+
+
 STEPS = {"append": 8, "extend": 3, "trim": 2, "set": 8, "pop": 3, "clear": 1, "save": 1, "delete": 0.5}
 
 
 async def edit(node: Node, rng: Random) -> None:
     steps = rng.choices(list(STEPS), list(STEPS.values()), k=rng.choice([0, 1, 1, 3]))
     record.edits.append(made := Edit(key=rng.choice(ARCHIVES), steps=steps))
-    archive, fails = node.ref(Archive, made.key), rng.random() < 0.15
+    archive = node.ref(SharedArchive if "shares_commit" in record.on else Archive, made.key)
+    fails = rng.random() < 0.15
     with attempt(made, Planned, PlannedFatal):
         made.expected, made.found = await (archive.edit(made.id, steps, fails) if steps else archive.contents())

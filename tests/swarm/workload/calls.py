@@ -40,6 +40,8 @@ def choose_targets() -> None:
     on = record.on
     kinds = ["Plain", *["Tiny"] * ("tiny" in on), *["Sleepy"] * ("idle" in on)]
     kinds += [f"Saved{kind.removeprefix('Plain')}" for kind in kinds if "durable" in on]
+    if "shares_commit" in on:
+        kinds = [{"Saved": "SavedShared", "SavedSleepy": "SavedSharedSleepy"}.get(kind, kind) for kind in kinds]
     kinds += ["Needy"] * ("provided" in on) + ["SavedChat"] * ("background" in on)
     record.targets = [Name(kind, key) for kind in kinds for key in range(2)]
     record.targets += [Name("Child", name) for name in LEAVES if "trees" in on]

@@ -10,7 +10,7 @@ from typing import Any
 from ringcast import Client, Node, ViewChanged
 
 from ..record import record
-from . import accounts, calls, chats, long_work, shared, supervision, tasks
+from . import accounts, calls, chats, long_work, runs, shared, supervision, tallies, tasks
 from .operations import ERRORS
 
 Activity = Callable[[Any, Random], Coroutine[Any, Any, None]]
@@ -34,6 +34,10 @@ REPEATED: list[tuple[str, Activity, float]] = [
     ("collections", accounts.edit, 2.0),
     ("long", long_work.long_work, 0.4),
     ("background", chats.chat, 1.0),
+    ("runs", runs.errand, 0.8),
+    ("shares_commit", tallies.crowd, 1.0),
+    ("indexes", tallies.crowd_and_count, 0.5),
+    ("indexes", tallies.look_up, 0.5),
 ]
 """The switch of each activity, and how often a process starts it in a second."""
 

@@ -10,7 +10,7 @@ from ringcast import Client, Node, tell
 from ringcast.testing import Cluster, Quality
 
 from ..record import record
-from . import accounts, chats, shared
+from . import accounts, chats, runs, shared, tallies
 from .calls import ref_of
 from .operations import ERRORS
 from .supervision import find_tree
@@ -110,6 +110,13 @@ async def _read(node: Node) -> None:
         with _asking("the accounts"):
             await _read_copies(node)
             found.statements = {key: await accounts.read_statement(node, key) for key in accounts.ACCOUNTS}
+    if "runs" in record.on:
+        with _asking("the runs"):
+            await runs.read_marks(node)
+            found.has_marks = True
+    if record.additions:
+        with _asking("the tallies"):
+            await tallies.read_tallies(node)
     for name, places in shared.LOCKS.items() if "locks" in record.on else ():
         with _asking(name):
             async with contextlib.AsyncExitStack() as stack:
