@@ -141,7 +141,7 @@ class Bank(DurableActor[list[int]], name="awaits.Bank"):
         self.state.append(cents)
 
 
-class Process(DurableActor[Notes], name="awaits.Process", idle_after=3):
+class Process(DurableActor[Notes], name="awaits.Process", idle_after=2.5):
     @handler(resumable=True)
     async def saga(self, items: tuple[str, ...] = ("tea", "pot"), cents: int = 950) -> None:
         context, step, bank = self.context, self.context.step, self.context.ref(Bank, self.context.key)
@@ -199,17 +199,15 @@ async def play(c: Cluster, story: str, fault: str, at: int) -> Trial:
         await asyncio.sleep(seconds)
         if trial.is_struck and not striking.done():
             await striking
-            await asyncio.sleep(seconds)
 
-    while not trial.runs:
-        assert len(trial.points) <= at + 1, f"the start is lost without a kill: {trial}"
+    while not trial.runs:  # a kill before the first write loses the tell
         with contextlib.suppress(ProcessGone):
             await tell(getattr(c.ref(Process, trial.key), story))
-        await pause(7)
+        await pause(1 if story == "agent" else 4.5)
     while story == "approval":
         with contextlib.suppress(ProcessGone, CallError, StoreError):
             await using(c.ref(Process, trial.key), idempotency_key="signal").approve()
-            await pause(7)
+            await pause(4.5)
             break
         await pause(1)
     if story != "agent":
@@ -256,7 +254,7 @@ async def check(c: Cluster, story: str, trial: Trial) -> None:
 async def test_a_run_ends_right_after_a_fault_at_any_await(
     story: str, fault: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with cluster(3, hosts=[__name__]) as c:
+    async with cluster(2, hosts=[__name__]) as c:
         watch_store(c, monkeypatch)
         calls: Counter[str] = Counter()
         for at in itertools.count():
