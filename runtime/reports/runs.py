@@ -59,6 +59,8 @@ def step_text(step: StepRow) -> str:
             how = f"has failed {tries}, and waits for the next{until}"
         case "begun", _:
             how = "has begun, and runs only once"
+        case "running", _:
+            how = f"is running, in try {step['tries']}"
         case status, _:
             how = f"{status} after {tries}" if step["tries"] else status
     return f"{step['name']!r}: {how}" + ("" if step["error"] is None else f": {step['error']}")

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from ringcast import (
+    NOT_SENT,
     Actor,
     At,
     CallTimeout,
@@ -23,6 +24,7 @@ from ringcast import (
     DurableActor,
     RunCancelled,
     StepInterrupted,
+    StoreError,
     Unreachable,
     WrongArguments,
     handler,
@@ -31,6 +33,7 @@ from ringcast import (
     tell,
     using,
 )
+from ringcast.runtime.stores import Write, Written
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
 
 calls: Counter[str] = Counter()
@@ -60,6 +63,12 @@ class Till(DurableActor[int], name="runs.Till"):
         await asyncio.sleep(1)
         self.state += amount
         return self.state
+
+    async def add_at_last(self, amount: int) -> int:
+        calls["till"] += 1
+        if calls["till"] < 3:
+            raise CarrierError("not yet")
+        return await self.add(amount)
 
 
 class Job(DurableActor[State], name="runs.Job", idle_after=5):
@@ -319,6 +328,37 @@ async def test_a_cancelled_run_compensates(kill_after: float | None) -> None:
         with pytest.raises(RunCancelled, match="was cancelled by its actor"):
             await ask
         assert (calls["long"], await job.notes()) == (1, ["undone"])
+
+
+@simulated()
+async def test_a_compensating_method_waits_for_a_store_that_is_away() -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        await tell((job := c.ref(Job, "one")).run, compensated)
+        await asyncio.sleep(1)
+        await job.abort()
+        await c.until(lambda: calls["undo"] == 1, 5, "the run compensates")
+        store, refusals = c.sim.store, [StoreError("away", certainty=NOT_SENT)] * 20
+        real = store.write
+
+        async def write(write: Write) -> Written:
+            if refusals and b"undone" in (write.payload or b""):
+                raise refusals.pop()
+            return await real(write)
+
+        store.write = write  # type: ignore[method-assign]
+        await asyncio.sleep(60)
+        assert (await job.notes(), refusals) == (["undone"], [])
+
+
+@story
+async def insistent(job: Job) -> int:
+    return await job.context.step("pay", job.context.ref(Till, "till").add_at_last, 5, tries=3)
+
+
+@simulated()
+async def test_each_try_at_another_durable_actor_runs_its_handler() -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        assert (await c.ref(Job, "one").run(insistent), calls["till"]) == (5, 3)
 
 
 @story

@@ -11,11 +11,14 @@ from __future__ import annotations
 
 import enum
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
-from ..row_items import Item, decode, encode
+import msgpack
+
+_encode: Callable[[Any], bytes] = cast("Any", msgpack).packb
+_decode: Callable[[bytes], Any] = cast("Any", msgpack).unpackb
 
 ID_LENGTH = 32
 
@@ -126,33 +129,42 @@ def step_id(run: str, name: str) -> str:
 
 def to_value(stored: Head | Record) -> bytes:
     """Return the value of an item."""
-    return encode(stored)
+    return _encode(stored)
 
 
-def read_runs(prefix: str, items: Iterable[Item]) -> list[StoredRun]:
+def read_runs(prefix: str, items: Iterable[tuple[str, bytes]]) -> list[StoredRun]:
     """Return the runs that an extent's items hold, oldest first. Steps without a head are garbage of an ended run."""
     runs: dict[str, StoredRun] = {}
     for key, value in items:
         id, rest = key[len(prefix) :][:ID_LENGTH], key[len(prefix) + ID_LENGTH :]
         if not rest:
-            runs[id] = StoredRun(id, Head(*decode(value)))
+            runs[id] = StoredRun(id, Head(*_decode(value)))
         elif id in runs and rest == ":":
             runs[id].call = value
         elif id in runs:
-            record = Record(*decode(value))
+            record = Record(*_decode(value))
             runs[id].records[record.name] = record
     return sorted(runs.values(), key=lambda run: run.head.began)
 
 
-def describe(id: str, head: Head, records: Iterable[Record]) -> dict[str, Any]:
-    """Return what operators see of a run: its open steps, and the latest of the others."""
-    ordered = sorted(records, key=lambda record: (record.is_open, record.order))
+def describe(
+    id: str, head: Head, records: Iterable[Record], calling: Mapping[str, int] | None = None
+) -> dict[str, Any]:
+    """Return what operators see of a run: its open steps, and the latest of the others.
+
+    `calling` has the steps that are making a try, with its number. Only the run's activation knows of those.
+    """
+    steps = {record.name: record for record in sorted(records, key=lambda record: (record.is_open, record.order))}
+    running = [
+        steps.pop(name, Record(name, "step")).describe() | {"status": "running", "tries": tries, "due": None}
+        for name, tries in (calling or {}).items()
+    ]
     return {
         "id": id,
         "method": head.method,
         "began": head.began,
         "is_cancelled": head.is_cancelled,
         "error": head.error,
-        "step_count": len(ordered),
-        "steps": [record.describe() for record in ordered[-SHOWN:]],
+        "step_count": len(steps) + len(running),
+        "steps": [*(record.describe() for record in list(steps.values())[-SHOWN:]), *running][-SHOWN:],
     }

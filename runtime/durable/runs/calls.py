@@ -1,0 +1,225 @@
+"""`StepCall`: makes the tries of one step, in the way that suits what it calls.
+
+* A method of the actor runs as a turn, and is saved with the step's record.
+* A handler of another durable actor is asked with the step's id as the idempotency key.
+* Anything else is called outside any turn. With ``once``, its beginning is saved first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+from collections.abc import Callable, Generator
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import (
+    MAYBE_EXECUTED,
+    CallTimeout,
+    CodecError,
+    MailboxFull,
+    NodeStopped,
+    StepInterrupted,
+    StoreError,
+    Unreachable,
+)
+
+from ....actors.messages import Message
+from ....actors.method_names import own_message
+from ....actors.ref import ActorRef, display
+from ....actors.turn import Turn, running_turn, set_turn
+from ....actors.verbs import using
+from ...activation.delivery import Unanswered
+from ...activation.envelope import Envelope
+from ...activation.explicit_turn import ExplicitTurn
+from .records import Record, Status, step_id
+
+if TYPE_CHECKING:
+    from .steps import Pass
+
+LONGEST_PAUSE = 2.0
+"""Seconds at most before a try is repeated that its actor's node or the store has cut short."""
+
+
+class StepCall:
+    """One step of one pass."""
+
+    __slots__ = ("_call", "_cell", "_once", "_pass", "_tries")
+
+    def __init__(self, of: Pass, call: Callable[[], Any], tries: int, once: bool) -> None:
+        """See `Context.step`. `call` has its arguments."""
+        self._pass, self._cell, self._call, self._tries, self._once = of, of.cell, call, tries, once
+
+    async def perform(self, record: Record) -> Record:
+        """Take the step from its last record to its end, and return the saved record of that."""
+        cell, name = self._cell, record.name
+        if record.status == Status.BEGUN:
+            what = (
+                f"{self._pass.name}: its step {name!r} was cut off by a crash or a move, and may have taken effect. "
+                f"It has once=True, so it does not run again: find out what happened, in a further step"
+            )
+            return await self._pass.finish(
+                self._pass.failed(record, cell.error(StepInterrupted, self._pass.message, what, MAYBE_EXECUTED))
+            )
+        if record.due is not None:
+            await self._pass.rest(record, None, is_new=False)
+        while True:
+            record = await self._try(record._replace(tries=record.tries + 1))
+            if not record.is_open:
+                return record
+            await self._pass.rest(record, None, is_new=False)
+
+    async def _try(self, record: Record) -> Record:
+        """Make one try, and save its outcome. The record stays open if another try is to follow."""
+        cell, call, id = self._cell, self._call, step_id(self._pass.run.id, record.name)
+        await self._may_call()
+        owner = getattr(function := _unwrapped(call), "__self__", None)
+        is_turn = owner is cell.actor and not _holds_no_turn(own_message(cell.kind.actor, cell.actor, function))
+        is_keyed = isinstance(owner, ActorRef) and _takes_key(getattr(function, "__ringcast_message__", None))
+        with self._calling(record, id, holds_actor=not is_keyed):
+            if self._once and not (is_turn or is_keyed):
+                await self._pass.save(record._replace(status=Status.BEGUN))
+            try:
+                if is_turn:
+                    return await self._call_as_turn(record)
+                value = await (self._ask(id) if is_keyed else _called(call))
+            except _Unstorable as unstorable:
+                ended = self._pass.failed(record, unstorable.args[0])
+            except Exception as error:
+                ended = self._pass.failed(record, error)
+                if record.tries < self._tries:
+                    return await self._plan_try(ended)
+            else:
+                try:
+                    ended = record._replace(status=Status.DONE, outcome=self._pass.packed(record, value))
+                except CodecError as error:
+                    ended = self._pass.failed(record, error)
+            return await self._pass.finish(ended)
+
+    async def _may_call(self) -> None:
+        """Wait for the lease. Stay if the activation ends, unless an ask would not find the run again."""
+        cell = self._cell
+        if not cell.host.gate.is_open:
+            try:
+                await cell.host.lease_watch.permit()
+            except Unreachable:
+                cell.retire("moved")
+        is_finishing = cell.life.is_graceful and self._pass.run.head.key is None and self._pass.run.is_awaited
+        if not (cell.is_sound and cell.host.gate.is_open and (cell.life.is_serving or is_finishing)):
+            await self._pass.stay()
+
+    @contextlib.contextmanager
+    def _calling(self, record: Record, id: str, *, holds_actor: bool) -> Generator[None]:
+        """Run a block as the code of a step. A move waits for one that `holds_actor`."""
+        cell, run = self._cell, self._pass.envelope
+        assert isinstance(run.sink, Unanswered)
+        envelope = Envelope(self._pass.message, sink=Unanswered(run.sink.peer, id, run.sink.caller), trace=run.trace)
+        turn = cell.number = cell.number + 1
+        if holds_actor:
+            task = asyncio.current_task()
+            assert task is not None
+            cell.add_side_turn(turn, envelope, task)
+        self._pass.calling[record.name] = record.tries
+        try:
+            with as_turn(Turn(cell, turn, envelope)):
+                yield
+        finally:
+            del self._pass.calling[record.name]
+            if holds_actor:
+                cell.end_side_turn(turn)
+
+    async def _plan_try(self, failed: Record) -> Record:
+        cell = self._cell
+        self._pass.check_open(failed.name)
+        pause = cell.kind.actor.options.supervision.backoff.delay(failed.tries, cell.host.rng)
+        fields = {"method": self._pass.message.name, "step": failed.name, "tries": failed.tries, "error": failed.error}
+        cell.host.log.warning("a step has failed, and is tried again", actor=cell.name, **fields)
+        record = failed._replace(status=Status.WAITING, due=cell.host.dates.now() + pause)
+        await self._pass.save(record)
+        return record
+
+    async def _call_as_turn(self, record: Record) -> Record:
+        """Run a method of the actor in one transaction with its record. A store that is away is waited for."""
+        cell, name, repeats = self._cell, record.name, 0
+        while True:
+            failures = cell.store.failures.count
+            try:
+                with self._pass.finishing(name):
+                    async with ExplicitTurn(cell):
+                        self._pass.check_open(name)
+                        value = await _called(self._call)
+                        try:
+                            done = record._replace(status=Status.DONE, outcome=self._pass.packed(record, value))
+                        except CodecError as error:
+                            raise _Unstorable(error) from None
+                        self._pass.stage_finish(done)
+                return done
+            except Exception as error:
+                if not cell.is_sound:  # the next activation knows whether it was saved
+                    self._pass.put_away()
+                    raise asyncio.CancelledError from None
+                if not isinstance(error, StoreError) or cell.store.failures.count == failures:
+                    raise
+            await self._pause(repeats := repeats + 1)
+
+    async def _ask(self, id: str) -> Any:
+        """Ask a durable actor with the step's id as the key, again and again until its handler has answered."""
+        call = self._call
+        assert isinstance(call, partial)
+        method: Any = call.func
+        ref: ActorRef = method.__self__
+        message: Message = method.__ringcast_message__
+        options, target, repeats = ref._options, display(ref._type_name, ref._key), 0
+        keyed = getattr(ref if options and options.idempotency_key else using(ref, idempotency_key=id), message.name)
+        is_limited = bool(options and options.timeout) or bool(
+            message.options.timeout and not message.options.resumable
+        )
+        while True:
+            try:
+                return await keyed(*call.args, **call.keywords)
+            except (CallTimeout, MailboxFull, NodeStopped, StoreError, Unreachable) as error:
+                if error.actor not in (None, target) or (isinstance(error, CallTimeout) and is_limited):
+                    raise
+                if not (isinstance(error, CallTimeout) and message.options.resumable):
+                    what = "a step has no answer from its actor, and asks again"
+                    self._cell.host.log.warning(what, actor=self._cell.name, target=target, error=str(error))
+            await self._pause(repeats := repeats + 1)
+
+    async def _pause(self, repeats: int) -> None:
+        await asyncio.sleep(min(0.05 * 2 ** min(repeats, 8), LONGEST_PAUSE))
+        await self._may_call()
+
+
+class _Unstorable(Exception):
+    """Rolls back the turn of a step whose result cannot be stored. Its argument is the error."""
+
+
+async def _called(call: Callable[[], Any]) -> Any:
+    value = call()
+    return await value if inspect.isawaitable(value) else value
+
+
+def _unwrapped(call: Callable[[], Any]) -> Any:
+    return call.func if isinstance(call, partial) else call
+
+
+def _holds_no_turn(message: Message | None) -> bool:
+    return message is not None and (message.options.background or message.options.resumable)
+
+
+def _takes_key(message: Message | None) -> bool:
+    """Return whether a message is saved with its reply, or changes nothing, so that it may be asked again."""
+    return message is not None and message.is_transaction and not message.streams
+
+
+@contextlib.contextmanager
+def as_turn(turn: Turn) -> Generator[None]:
+    """Run a block as the code of a turn."""
+    outer = running_turn()
+    set_turn(turn)
+    try:
+        yield
+    finally:
+        if running_turn() is turn:  # the garbage collector closes a coroutine in another context
+            set_turn(outer)
