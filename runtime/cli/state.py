@@ -13,9 +13,11 @@ import click
 from ...security.audit import operator
 from ..logs.printable import on_one_line
 from ..node.control import MAX_REQUEST
+from ..reports.wording import counted
 from .inquiry import Answer, answered, unanswered
 from .keyed_actor import actor_arguments, checked_kind
 from .options import QueryOptions, print_json, query_options, run
+from .runs import print_runs
 from .tables import print_line
 
 FOUND_AT_ONCE = 1000
@@ -30,7 +32,7 @@ def state() -> None:
 @query_options
 @actor_arguments
 def show(options: QueryOptions, wanted: str, key: str, kind: str | None) -> None:
-    """Print an actor's saved state, reminders, collections and unsent messages, without activating it.
+    """Print an actor's saved state, reminders, collections, unsent messages and runs, without activating it.
 
     Exits with code 1 if nothing is stored.
     """
@@ -47,6 +49,7 @@ def show(options: QueryOptions, wanted: str, key: str, kind: str | None) -> None
             due = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(reminder["due"]))
             print_line(f"reminder {reminder['name']!r} calls {reminder['method']} at {due}")
         _print_items(found)
+        print_runs(found)
     if not found["stored"]:
         sys.exit(1)
 
@@ -149,7 +152,7 @@ async def _asking_host(options: QueryOptions, what: str, wanted: str) -> Callabl
 @state.command()
 @query_options
 def unsent(options: QueryOptions) -> None:
-    """List the sent messages that are put aside, that hold up others, or whose sender is not active.
+    """List sent messages and runs that are put aside, and messages that hold up others or whose sender is not active.
 
     Exits with code 1 if a node does not answer.
     """
@@ -162,7 +165,9 @@ def unsent(options: QueryOptions) -> None:
     else:
         for one in messages:
             print_line(_described(one))
-        print_line(f"{waiting} messages wait for delivery, {aside} are put aside")
+        runs = sum(answer.get("runs_put_aside", 0) for answer in answers)
+        of_runs = f", and {counted(runs, 'run')}" if runs else ""
+        print_line(f"{waiting} messages wait for delivery, {aside - runs} are put aside{of_runs}")
         for error in errors:
             print_line(error, bad=True)
         _print_silent(silent)
@@ -179,11 +184,11 @@ def _chooses_messages(command: Callable[..., None]) -> Callable[..., None]:
 @query_options
 @_chooses_messages
 def retry(options: QueryOptions, ids: tuple[str, ...], every: bool) -> None:
-    """Deliver messages again that are put aside, behind those that wait.
+    """Deliver messages again that are put aside, behind those that wait, or resume such runs.
 
     Exits with code 1 if an id is not found, or a node does not answer.
     """
-    _resolve(options, "retry sent", ids, every, "are delivered again")
+    _resolve(options, "retry sent", ids, every, "are delivered again", "resumed")
 
 
 @state.command()
@@ -191,7 +196,7 @@ def retry(options: QueryOptions, ids: tuple[str, ...], every: bool) -> None:
 @_chooses_messages
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation. Without a terminal, --all needs this.")
 def drop(options: QueryOptions, ids: tuple[str, ...], every: bool, yes: bool) -> None:
-    """Remove sent messages for good: those that are put aside, or by id also those that wait.
+    """Remove sent messages or runs for good: those that are put aside, or by id also messages that wait.
 
     Exits with code 1 if an id is not found, or a node does not answer.
     """
@@ -202,7 +207,7 @@ def drop(options: QueryOptions, ids: tuple[str, ...], every: bool, yes: bool) ->
         if every and not sys.stdin.isatty():
             raise click.UsageError("--all deletes messages, and there is no terminal to confirm that on: add --yes")
         _confirm("Drop these messages?")
-    _resolve(options, "drop sent", ids, every, "are dropped")
+    _resolve(options, "drop sent", ids, every, "are dropped", "dropped")
 
 
 def _confirm(question: str) -> None:
@@ -214,12 +219,14 @@ def _confirm(question: str) -> None:
 
 
 def _described(message: Answer) -> str:
+    if message.get("is_run"):
+        return f"{message['id']}  a run of {message['actor']}.{message['method']}, put aside: {message['error']}"
     how = "waits" if message.get("is_stranded") else f"first of {message['waiting']} that wait"
     how = "put aside" if message["is_put_aside"] else how
     return f"{message['id']}  {message['actor']} -> {message['target']}.{message['method']}, {how}: {message['error']}"
 
 
-def _resolve(options: QueryOptions, what: str, ids: tuple[str, ...], every: bool, result: str) -> None:
+def _resolve(options: QueryOptions, what: str, ids: tuple[str, ...], every: bool, result: str, of_runs: str) -> None:
     if bool(ids) == every:
         raise click.UsageError("give the ids that `ringcast state unsent` lists, or --all")
     answers, silent = _ask_all(options, what, ids=list(ids) or None)
@@ -228,7 +235,11 @@ def _resolve(options: QueryOptions, what: str, ids: tuple[str, ...], every: bool
     if options.as_json:
         print_json({"ids": done, "not_found": missing, "errors": errors, "silent": silent})
     else:
-        print_line(f"{len(done)} messages {result}")
+        runs = sum(answer.get("runs", 0) for answer in answers)
+        if len(done) > runs or not runs:
+            print_line(f"{len(done) - runs} messages {result}")
+        if runs:
+            print_line(f"{counted(runs, 'run is', 'runs are')} {of_runs}")
         for line in (*errors, *(f"{id} was not found; see `ringcast state unsent`" for id in missing)):
             print_line(line, bad=True)
         _print_silent(silent)

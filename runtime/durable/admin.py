@@ -30,7 +30,7 @@ from .reminder_table import Reminder
 from .row_format import pages_of, split_head
 from .row_items import AT_ONCE, OUTBOX, RESERVED, RUNS, Extent, Item, RowItems
 from .runs.records import describe
-from .runs.runs import stored_runs
+from .runs.table import stored_runs
 
 if TYPE_CHECKING:
     from ..activation.host import Host

@@ -200,13 +200,15 @@ class Post:
             stats, listed = self.stats(), stranded.described()
             for message in listed:
                 stats["messages_put_aside" if message["is_put_aside"] else "messages_unsent"] += 1
+            stats["runs_put_aside"] = sum(len(runs.aside) for runs in self.runs)
             return {"messages": (self.troubles(LISTED) + listed)[:LISTED], "errors": stranded.errors, **stats}
         wanted = None if ids is None else frozenset(ids)
         outboxes = [holder for holder in self._holders if holder.holds(wanted)]
-        is_retry = what == "retry sent"
+        is_retry, run_ids = what == "retry sent", {run.id for runs in self.runs for run in runs.aside}
         results = await asyncio.gather(*(outbox.resolve(wanted, is_retry=is_retry) for outbox in outboxes))
         done = [id for found, _ in results for id in found] + await stranded.resolve(wanted, is_retry=is_retry)
-        return {"ids": done, "errors": [why for _, why in results if why] + stranded.errors}
+        errors = [why for _, why in results if why] + stranded.errors
+        return {"ids": done, "runs": len(run_ids.intersection(done)), "errors": errors}
 
     async def _senders(self, rows: list[str]) -> list[str]:
         """Return those of some rows whose outboxes are on this node."""

@@ -49,12 +49,10 @@ from .journal import Journal
 from .records import Head, as_text, describe
 from .settling import Settling
 from .steps import Pass
-from .table import Run, RunTable, stored_runs
+from .table import Run, RunTable
 
 if TYPE_CHECKING:
     from ..durable_cell import DurableCell
-
-__all__ = ["Runs", "stored_runs"]
 
 RUNS_MAX = 10_000
 """The most runs of one actor. While it is active, all are in memory."""
