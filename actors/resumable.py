@@ -25,6 +25,11 @@ class GuardedState:
     def __set__(self, actor: Any, state: Any) -> None:
         """Replace the state."""
         _check(actor)
+        if (turn := running_turn()) is not None and turn.cell.actor is actor and turn.cell.is_in_plain_step():
+            raise RuntimeError(
+                f"a step of {turn.cell.name} changes self.state outside a turn, so that could not be rolled back, and "
+                f'may happen twice: pass the method itself, as in step("name", self._method, …), without a lambda'
+            )
         actor.__dict__["state"] = state
 
 

@@ -214,11 +214,13 @@ class StoreError(RingcastError):
         certainty: Whether the write may have reached the store. The actor itself is at its last committed state.
         actor: The display name of the affected actor, if any.
         node: The id of the node that hosts the actor.
+        is_transient: Whether an actor's row could not be read or written, so that the same call may succeed later.
     """
 
     certainty: Certainty
     actor: str | None = None
     node: str | None = None
+    is_transient: bool = False
 
     def __init__(
         self,

@@ -25,7 +25,7 @@ from ...actors.turn import Turn, current_turn, refuse_between_steps
 from ...discovery.partitions.groups import BUILT_IN
 from ..activation.cell import NOT_NOW, Cell
 from ..activation.context import open_transaction
-from ..activation.delivery import Delivery
+from ..activation.delivery import Delivery, Unanswered
 from ..activation.envelope import Envelope, Sink
 from ..activation.handler_tasks import GuardedCoroutine
 from ..activation.idempotency import Remembered
@@ -120,6 +120,7 @@ class DurableCell(Cell):
             refusal: RingcastError = ConfigError(what)
             if isinstance(error, StoreError):
                 refusal = self.failure(f"{what}. Nothing was done: the call can be made again", type(error))
+                refusal.is_transient = True
             self.refuse_rest(lambda envelope: refusal)
             self.life.start_at(monotonic() + RETRY)
             return False
@@ -257,6 +258,13 @@ class DurableCell(Cell):
     def is_in_transaction(self) -> bool:
         """Return whether the running code belongs to this actor's open transaction."""
         return self.transaction is not None and self.transaction is open_transaction()
+
+    def is_in_plain_step(self) -> bool:
+        """Return whether the running code is a step of a run that holds no turn."""
+        turn = current_turn.get()
+        if turn is None or not isinstance(turn.envelope.sink, Unanswered):
+            return False
+        return turn.envelope.message.options.background and not self.is_in_transaction()
 
     def require_transaction(self, what: str) -> Transaction:
         """Return the transaction of the running code, or raise `RuntimeError` about `what`."""

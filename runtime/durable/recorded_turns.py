@@ -12,9 +12,9 @@ from ..activation.delivery import Delivery
 from ..activation.envelope import Envelope
 from ..activation.idempotency import KEEP, OTHER_ARGUMENTS, Remembered
 from ..activation.retried_arguments import is_retry
-from ..codec.exceptions import error_from_wire
 from ..stores import Reply
 from .row_names import reply_key
+from .runs.failures import raised_again
 from .transaction import transact
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ async def stored_reply(cell: DurableCell, sink: Remembered, envelope: Envelope) 
     arguments, value, *failure = cell.store.codec.unpack_stored(found, value_at=1)
     require_retry(cell, arguments, sink, envelope)
     if failure:
-        raise error_from_wire(failure[0], cell.store.codec)
+        raise raised_again(failure[0], cell.store.codec)
     return (value,)
 
 

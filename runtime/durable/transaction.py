@@ -260,7 +260,9 @@ class Transaction:
             await self.cell.row.commit(write, first)
         except StoreError as error:
             self.has_failed_save = True
-            raise self._unsaved(error) from error
+            unsaved = self._unsaved(error)
+            unsaved.is_transient = True
+            raise unsaved from error
 
     async def save_early(self) -> None:
         """See `Context.save`."""

@@ -64,6 +64,9 @@ class Till(DurableActor[int], name="runs.Till"):
         self.state += amount
         return self.state
 
+    async def bloat(self) -> None:
+        self.state = bytes(1 << 24)  # type: ignore[assignment]
+
     async def add_at_last(self, amount: int) -> int:
         calls["till"] += 1
         if calls["till"] < 3:
@@ -411,6 +414,19 @@ async def _unawaited(job: Job) -> None:
     await job._outside("b")
 
 
+def _raise_with_a_lock() -> None:
+    error = CarrierError()
+    vars(error)["lock"] = threading.Lock()
+    raise error
+
+
+async def _lost_attribute(job: Job) -> None:
+    try:
+        await job.context.step("a", _raise_with_a_lock)
+    except CarrierError as error:
+        error.lock.release()  # type: ignore[attr-defined]
+
+
 MISTAKES: dict[str, tuple[Callable[[Job], Any], type[Exception], str]] = {
     "read": (lambda job: job.state, RuntimeError, "uses self.state outside a step"),
     "write": (lambda job: setattr(job, "state", State()), RuntimeError, "uses self.state outside a step"),
@@ -428,6 +444,9 @@ MISTAKES: dict[str, tuple[Callable[[Job], Any], type[Exception], str]] = {
     "twice": (_twice, RuntimeError, "uses the name 'a' twice"),
     "unawaited": (_unawaited, RuntimeError, "add `await`"),
     "nested": (lambda job: job.context.step("a", job._outside, "b"), RuntimeError, "or inside a step"),
+    "lambda": (lambda job: job.context.step("a", lambda: setattr(job, "state", State())), RuntimeError, "a lambda"),
+    "lost attribute": (_lost_attribute, AttributeError, "Catch it inside the step"),
+    "refused turn": (lambda job: job.context.step("a", job.context.ref(Till, 1).bloat), StoreError, "max_state_bytes"),
     "nameless": (lambda job: job.context.until(bool), TypeError, "give it a name"),
     "empty name": (lambda job: job._outside(""), TypeError, "takes a name of 1 to 1000"),
     "called": (lambda job: job.context.step("a", job.approve()), TypeError, "uncalled"),  # type: ignore[call-overload]
@@ -580,3 +599,52 @@ async def test_a_run_waits_for_code_that_fits_it(monkeypatch: pytest.MonkeyPatch
         await c.start(0)
         await asyncio.sleep(5)
         assert (actors(c), await c.ref(Job, "one").notes()) == (1, ["approved"])
+
+
+Full = type("NoRoom", (CarrierError,), {})
+"""Made as botocore makes its errors: no module has it under its name."""
+
+
+def _refuse() -> None:
+    raise Full("full")
+
+
+@story
+async def daily(job: Job) -> None:
+    for day in range(3):
+        await job.context.sleep(timedelta(days=1), name=f"wait {day}")
+        await job._outside(f"mail {day}", 0.5)
+        try:
+            await job.context.step(f"book {day}", _refuse)
+        except Full as error:
+            seen.append(error.args)
+
+
+@simulated()
+async def test_a_skip_stops_at_each_deadline_and_an_exception_keeps_a_class_that_has_no_name() -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        await tell(c.ref(Job, "one").run, daily)
+        await asyncio.sleep(1)
+        await c.skip(timedelta(days=3, hours=1))
+        assert seen == [("full",)] * 3
+
+
+@story
+async def waits_for(job: Job) -> None:
+    await asyncio.wait_for(job.context.until(bool, name="never"), 60)
+
+
+@story
+async def times_out(job: Job) -> None:
+    async with asyncio.timeout(60):
+        await job.context.until(bool, name="never")
+
+
+@pytest.mark.parametrize("story", [waits_for, times_out])
+@simulated()
+async def test_a_timeout_of_asyncio_around_a_wait_fires_with_a_warning(story: str) -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        await tell(c.ref(Job, "one").run, story)
+        await asyncio.sleep(70)
+        assert "TimeoutError" in (await operate(c, "unsent"))["messages"][0]["error"]
+        assert sum("timeout of asyncio" in event for event in logged(c, "warning")) == 1

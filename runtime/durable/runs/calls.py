@@ -181,6 +181,8 @@ class StepCall:
             except (CallTimeout, MailboxFull, NodeStopped, StoreError, Unreachable) as error:
                 if error.actor not in (None, target) or (isinstance(error, CallTimeout) and is_limited):
                     raise
+                if isinstance(error, StoreError) and error.actor and not error.is_transient:  # its turn is refused
+                    raise
                 if not (isinstance(error, CallTimeout) and message.options.resumable):
                     what = "a step has no answer from its actor, and asks again"
                     self._cell.host.log.warning(what, actor=self._cell.name, target=target, error=str(error))

@@ -36,7 +36,7 @@ class Journal:
         self._waiting: list[tuple[Change, asyncio.Future[None]]] = []
         self._staged = 0
         """How many of the waiting changes the running turn has taken."""
-        self._is_requested = self._is_ended = False
+        self._is_requested = self._is_ended = self._has_warned = False
         self._pauses = delays(_FIRST_PAUSE, _LONGEST_PAUSE)
         self._pause = 0.0
 
@@ -62,6 +62,12 @@ class Journal:
             self._cell.request_turn(self)
 
     async def _stage(self, _actor: object) -> None:
+        cell = self._cell
+        assert cell.transaction is not None
+        if not self._has_warned and cell.transaction.before not in (None, cell.state.last_saved):
+            self._has_warned = True
+            what = "the state was changed outside a turn; if a step did that, the change may happen twice"
+            cell.host.log.warning(what, actor=cell.name, advice="pass a method of the actor to step(), not a lambda")
         while self._staged < len(self._waiting):
             self._staged += 1
             self._waiting[self._staged - 1][0]()

@@ -39,12 +39,12 @@ from ...activation.delivery import Unanswered
 from ...activation.envelope import ClientSink, Envelope, Sink
 from ...activation.idempotency import Remembered
 from ...activation.outcomes import timed_out
-from ...codec.exceptions import error_from_wire, error_to_wire
 from ...flow.slices import TASK, Job
 from ..post import RECENT
 from ..recorded_turns import require_retry, stored_failure, stored_reply, stored_result
 from ..row_items import AT_ONCE, RowItems
 from ..transaction import transact
+from .failures import raised_again, stored_error
 from .journal import Journal
 from .records import Head, as_text, describe
 from .settling import Settling
@@ -270,7 +270,7 @@ class Runs:
             run.askers = [*(run.askers if run.is_awaited else ()), replace(envelope)]
             envelope.sink = None
             if run.head.failure is not None:
-                self.returned(run, None, error_from_wire(run.head.failure, cell.store.codec))
+                self.returned(run, None, raised_again(run.head.failure, cell.store.codec))
         return None
 
     async def begin(self, envelope: Envelope) -> Run:
@@ -344,7 +344,7 @@ class Runs:
             except CodecError as unstorable:
                 error = CodecError(f"{cell.name}.{head.method}: its result cannot be stored with its key: {unstorable}")
         if error is not None:
-            failure = head.failure or error_to_wire(error, cell.host.node_id, cell.store.codec)
+            failure = head.failure or stored_error(error, cell.host.node_id, cell.store.codec)
             if not (run.is_awaited or (head.is_cancelled and _is_cancellation(error))):
                 self._put_aside(run, as_text(failure), failure, error)
                 return

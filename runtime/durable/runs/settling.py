@@ -38,7 +38,7 @@ class Settling:
     @property
     def due(self) -> float:
         """The Unix time at which the runs need an activation, or infinity."""
-        return min([self.saved_due, *self._deadlines()]) if self._table else math.inf
+        return min([self.saved_due, *self.deadlines()]) if self._table else math.inf
 
     def due_in_row(self) -> float:
         """Return the runs' share in the `due` of the next write."""
@@ -74,12 +74,13 @@ class Settling:
             if not run.head.is_resting:
                 table.stage(run, is_resting=True, lost=0)
         if len(resting) == len(table) and self.saved_due == AT_ONCE and not self._has_true_condition():
-            table.settled_at = min(self._deadlines(), default=math.inf)
+            table.settled_at = min(self.deadlines(), default=math.inf)
 
     def _waits(self) -> Iterator[tuple[float | None, Condition | None]]:
         return (wait for run in self._table if run.current for wait in run.current.waits.values())
 
-    def _deadlines(self) -> Iterator[float]:
+    def deadlines(self) -> Iterator[float]:
+        """Yield the Unix times for which runs wait."""
         return (due for due, _ in self._waits() if due is not None)
 
     def _has_true_condition(self) -> bool:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextvars import Context
 from dataclasses import replace
@@ -28,9 +29,10 @@ from ....actors.messages import BackgroundOptions
 from ....actors.turn import BetweenSteps, Turn, running_turn, set_turn
 from ...activation.conditions import Condition, conditions_of, tried
 from ...activation.envelope import Envelope
-from ...codec.exceptions import error_from_wire, error_to_wire
 from ..awaited_calls import AwaitedCalls
 from .calls import StepCall, as_turn
+from .failures import explain_lost_attribute, raised_again, stored_error
+from .plain_timeouts import has_plain_timeout
 from .records import Record, Status, step_id
 
 if TYPE_CHECKING:
@@ -88,6 +90,8 @@ class Pass:
         self._has_raised_cancel = any(record.status == Status.CANCELLED for record in run.records.values())
         self._stirred = monotonic()
         self._was_resting = False
+        self._looked: tuple[float, bool] = math.nan, False
+        """The value of `_stirred` at the last look for timeouts of asyncio, and whether there was one."""
         self._task: asyncio.Task[None] | None = None
 
     # ---- the handler -----------------------------------------------------------------------------
@@ -115,6 +119,8 @@ class Pass:
             error.__cause__ = cancelled
         except (Exception, SystemExit, BaseExceptionGroup) as raised:
             error = raised
+            if self.raised_by is not None:
+                explain_lost_attribute(error, self.raised_by[1])
         if not self.is_put_away:
             self._task = None
             self.put_away()
@@ -144,7 +150,18 @@ class Pass:
         """Whether the run only waits for conditions and deadlines, or did so when it was put away."""
         if self.is_put_away:
             return self._was_resting
-        return 0 < len(self.waits) == len(self._tasks) and monotonic() - self._stirred >= QUIET
+        is_quiet = 0 < len(self.waits) == len(self._tasks) and monotonic() - self._stirred >= QUIET
+        return is_quiet and not self._has_plain_timeout()
+
+    def _has_plain_timeout(self) -> bool:
+        """Return whether the run needs its task for a timeout, and warn of that."""
+        if self._looked[0] != self._stirred:
+            had_one, has_one = self._looked[1], any(map(has_plain_timeout, {self._task, *self._tasks.values()}))
+            self._looked = self._stirred, has_one
+            if has_one and not had_one:
+                what = "a run waits under a timeout of asyncio, which keeps it in memory and starts again at each move"
+                self.cell.host.log.warning(what, actor=self.cell.name, advice="use context.until(…, timeout=…)")
+        return self._looked[1]
 
     def has_step(self, id: str | None) -> bool:
         """Return whether the step of this id has not returned."""
@@ -252,7 +269,7 @@ class Pass:
         if record.status == Status.CANCELLED:
             what = f"{self.name} was cancelled by its actor, at the {record.kind} {record.name!r}"
             raise cell.error(RunCancelled, self.message, what, MAYBE_EXECUTED)
-        failure = error_from_wire(record.outcome, codec)
+        failure = raised_again(record.outcome, codec)
         self.raised_by = record.name, failure
         raise failure
 
@@ -309,7 +326,7 @@ class Pass:
 
     def failed(self, record: Record, error: BaseException) -> Record:
         """Return the record of a step that has ended with an exception."""
-        failure = error_to_wire(error, self.cell.host.node_id, self.cell.store.codec)
+        failure = stored_error(error, self.cell.host.node_id, self.cell.store.codec)
         return record._replace(status=Status.FAILED, outcome=failure)
 
     async def stay(self) -> NoReturn:
