@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import threading
 from collections import Counter
@@ -648,3 +649,43 @@ async def test_a_timeout_of_asyncio_around_a_wait_fires_with_a_warning(story: st
         await asyncio.sleep(70)
         assert "TimeoutError" in (await operate(c, "unsent"))["messages"][0]["error"]
         assert sum("timeout of asyncio" in event for event in logged(c, "warning")) == 1
+
+
+@story
+async def trip(job: Job) -> None:
+    booked: list[str] = []
+
+    async def hotels() -> None:
+        for number in range(3):
+            booked.append(await job._outside(f"hotel\n{number}"))
+            await asyncio.sleep(0.1)
+
+    try:
+        await asyncio.gather(job._outside("car", 1, failures=9), hotels())
+    except CarrierError:
+        seen.append(len(booked))
+    await job.context.sleep(100, name="nap")
+
+
+@simulated()
+async def test_a_recorded_failure_comes_after_the_results_that_came_before_it() -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        await tell(c.ref(Job, "one").run, trip)
+        await asyncio.sleep(120)
+        assert seen == [3, 3]
+
+
+@story
+async def patient_later(job: Job) -> None:
+    with contextlib.suppress(TimeoutError):
+        await asyncio.wait_for(job._outside("late", 5), 1 if calls["passes"] == 1 else None)
+    await job.context.sleep(100, name="nap")
+    seen.append("ended")
+
+
+@simulated()
+async def test_a_step_that_a_release_no_longer_gives_up_runs() -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        await tell(c.ref(Job, "one").run, patient_later)
+        await asyncio.sleep(130)
+        assert (seen, calls["late"]) == (["ended"], 2)

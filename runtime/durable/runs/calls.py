@@ -54,7 +54,7 @@ class StepCall:
     async def perform(self, record: Record) -> Record:
         """Take the step from its last record to its end, and return the saved record of that."""
         cell, name = self._cell, record.name
-        if record.status == Status.BEGUN:
+        if record.status == Status.BEGUN or (record.status == Status.ABANDONED and self._once):
             what = (
                 f"{self._pass.name}: its step {name!r} was cut off by a crash or a move, and may have taken effect. "
                 f"It has once=True, so it does not run again: find out what happened, in a further step"

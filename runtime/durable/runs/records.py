@@ -78,6 +78,7 @@ class Record(NamedTuple):
         due: While it waits, the Unix time at which that ends, if any.
         outcome: The encoded result, or the exception of its last try in its wire form.
         order: Counts the records that the run has written.
+        ran: The seconds after which it was abandoned.
     """
 
     name: str
@@ -87,6 +88,7 @@ class Record(NamedTuple):
     due: float | None = None
     outcome: Any = None
     order: int = 0
+    ran: float = 0.0
 
     @property
     def is_open(self) -> bool:

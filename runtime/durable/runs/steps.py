@@ -44,6 +44,9 @@ NAME_MAX = 1000
 QUIET = 1.0
 """Seconds for which a run must have only waited to count as resting. Until then it may be between two steps."""
 
+REPLAY_PATIENCE = 5.0
+"""Seconds that a pass waits for its handler to do what it did before. A release may have removed that."""
+
 REPLAYED_AT_ONCE = 256
 """The recorded steps that a pass goes through before it lets the event loop run."""
 
@@ -201,8 +204,9 @@ class Pass:
     # ---- any step --------------------------------------------------------------------------------
 
     def _begin(self, name: str, kind: str, work: Work) -> Coroutine[Any, Any, Any]:
-        if not isinstance(name, str) or not 0 < len(name) <= NAME_MAX or not name.isprintable():
-            raise TypeError(f"{self.name}: a {kind} takes a name of 1 to {NAME_MAX} printable characters, not {name!r}")
+        if not isinstance(name, str) or not 0 < len(name) <= NAME_MAX:
+            raise TypeError(f"{self.name}: a {kind} takes a name of 1 to {NAME_MAX} characters, not {name!r:.100}")
+        name = name.encode(errors="backslashreplace").decode()  # no store takes a lone surrogate
         if name in self._visited:
             raise RuntimeError(
                 f"{self.name} uses the name {name!r} twice, and a step is found by its name: in a loop, add the "
@@ -220,10 +224,14 @@ class Pass:
         self._tasks[name] = asyncio.current_task()
         try:
             record = self.run.records.get(name) or Record(name, kind)
-            if record.is_open:
+            if record.status == Status.ABANDONED:
+                await asyncio.sleep(record.ran + REPLAY_PATIENCE)  # the handler should cancel it again
+                what = "a step runs after all, although an earlier pass has cancelled it: has a release changed that?"
+                self.cell.host.log.warning(what, actor=self.cell.name, method=self.message.name, step=name)
+            if record.is_open or record.status == Status.ABANDONED:
                 record = await self._perform(record, work)
-            elif record.status == Status.ABANDONED:
-                await self.stay()  # until the handler cancels it again
+            elif record.status != Status.DONE and self._tasks[name] is not self._task:
+                await self._let_others_catch_up(record)
             elif not len(self._visited) % REPLAYED_AT_ONCE:
                 await asyncio.sleep(0)
             return await self._outcome(record)
@@ -231,13 +239,21 @@ class Pass:
             del self._tasks[name]
             self._stirred = monotonic()
 
+    async def _let_others_catch_up(self, failed: Record) -> None:
+        """Hold a recorded failure back until other tasks of the run have the results that they had before it."""
+        records = self.run.records
+        earlier = [one.name for one in records.values() if one.status == Status.DONE and one.order < failed.order]
+        while earlier and monotonic() - self._stirred < REPLAY_PATIENCE:
+            await asyncio.sleep(0.01)
+            earlier = [name for name in earlier if name not in self._visited]
+
     async def _perform(self, record: Record, work: Work) -> Record:
         """Take an open step to its end, unless the run is cancelled."""
         name, cancelled = record.name, record._replace(status=Status.CANCELLED)
         if self.run.head.is_cancelled and not self._has_raised_cancel:
             await self.save(cancelled)
         else:
-            scope = asyncio.timeout(None)
+            scope, began = asyncio.timeout(None), monotonic()
             try:
                 async with scope:
                     self._scopes[name] = record, scope
@@ -248,7 +264,8 @@ class Pass:
                 if self._is_cut_off:
                     self.put_away()
                 elif name in self._scopes:
-                    self.save(record._replace(status=Status.ABANDONED))
+                    last = self.run.records.get(name, record)
+                    self.save(last._replace(status=Status.ABANDONED, ran=monotonic() - began))
                 raise
             finally:
                 self._scopes.pop(name, None)
