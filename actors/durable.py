@@ -7,6 +7,8 @@ two turns that share the state could not be committed or rolled back separately.
 from __future__ import annotations
 
 import inspect
+from datetime import timedelta
+from types import EllipsisType
 from typing import Any, ClassVar, Generic, TypeVar, Unpack, cast, get_args, get_origin
 
 from .actor import Actor, ClassKeywords, forget_class
@@ -18,6 +20,7 @@ from .stored import declared_in
 S = TypeVar("S")
 _STATE: Any = S
 _PLAIN = ("initial_state", "migrate")
+_SPAN_MAX = 1000 * 365.25 * 86400
 
 
 class DurableActor(Actor, Generic[S]):
@@ -34,6 +37,8 @@ class DurableActor(Actor, Generic[S]):
     a message that must survive a crash is sent with `Context.send`; both are saved with the state.
 
     Beside the class keywords of `Actor`, ``shares_commit=True`` gives that option of `handler` to all that save.
+    ``expire_after=``, in seconds or as a `timedelta`, deletes the state of a keyed actor that has saved nothing for
+    that long, and has no reminder, run or unsent message. Subclasses inherit it; ``None`` turns it off.
 
     Attributes:
         state: The state, loaded before ``__init__`` runs. Mutate it or assign a new value.
@@ -43,16 +48,25 @@ class DurableActor(Actor, Generic[S]):
     state: S
     schema: ClassVar[int] = 1
     __is_durable__ = True
+    __expire_after__: ClassVar[float | None] = None
     __indexes__: ClassVar[tuple[DeclaredIndex[Any], ...]] = ()
     __state_type__: ClassVar[Any] = None
     __state_parameter__: ClassVar[Any] = _STATE
 
-    def __init_subclass__(cls, *, shares_commit: bool | None = None, **keywords: Unpack[ClassKeywords]) -> None:
+    def __init_subclass__(
+        cls,
+        *,
+        shares_commit: bool | None = None,
+        expire_after: float | timedelta | EllipsisType | None = ...,
+        **keywords: Unpack[ClassKeywords],
+    ) -> None:
         """Validate the state type, schema and handlers of a new subclass."""
         if shares_commit not in (None, True, False):
             raise TypeError(f"class {cls.__qualname__}: shares_commit={shares_commit!r}; it takes True or False")
         if shares_commit is not None:
             cls.__shares_commit__ = bool(shares_commit)
+        if expire_after is not ...:
+            cls.__expire_after__ = _span(cls, expire_after)
         super().__init_subclass__(**keywords)
         _find_state_type(cls)
         _check(cls)
@@ -76,6 +90,18 @@ class DurableActor(Actor, Generic[S]):
 
 
 forget_class(DurableActor)  # a base class, which nodes do not host
+
+
+def _span(cls: type, given: object) -> float | None:
+    if given is None:
+        return None
+    seconds = given.total_seconds() if isinstance(given, timedelta) else given
+    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 < seconds < _SPAN_MAX:
+        raise TypeError(
+            f"class {cls.__qualname__}: expire_after={given!r}; it takes seconds or a timedelta, above 0 and below "
+            f"1,000 years, or None"
+        )
+    return float(seconds)
 
 
 def _find_state_type(cls: type[DurableActor[Any]]) -> None:

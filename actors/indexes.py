@@ -8,6 +8,8 @@ from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
+from .turn import refuse_between_steps
+
 if TYPE_CHECKING:
     from .durable import DurableActor
 
@@ -96,6 +98,9 @@ def indexes_in(cls: type) -> tuple[DeclaredIndex[Any], ...]:
     return tuple(found[name] for name in sorted(found))
 
 
+_AS_STEP = 'make it a step, which records its result: await step("name", self.context.read, ref)'
+
+
 class IndexAccess(ABC):
     """Provides `find`, `count` and `read` to nodes, contexts and clients. None of them activates an actor."""
 
@@ -138,6 +143,7 @@ class IndexAccess(ABC):
             StoreError: If the store is unavailable, or the index is not whole within the ask timeout.
             NotAllowed: If the class is closed to this client.
         """
+        refuse_between_steps("find()", _AS_STEP)
         found = self._open("finder").find(index, equal, start, stop, reverse, after, limit)
         return cast("AsyncIterator[Found[S, V]]", found)
 
@@ -145,6 +151,7 @@ class IndexAccess(ABC):
         self, index: Index[Any, Any], equal: object = ..., *, start: object = None, stop: object = None
     ) -> int:
         """Return the number of actors that `find` would give. It reads no states."""
+        refuse_between_steps("count()", _AS_STEP)
         return cast("int", await self._open("finder").count(index, equal, start, stop))
 
     async def read(self, ref: DurableActor[S], /) -> S | None:
@@ -154,4 +161,5 @@ class IndexAccess(ABC):
             StoreError: If the store is unavailable, or the state does not load.
             NotAllowed: If the class is closed to this client.
         """
+        refuse_between_steps("read()", _AS_STEP)
         return cast("S | None", await self._open("finder").read(ref))

@@ -24,6 +24,7 @@ from ..security.signed_id import is_own_id
 
 __all__ = [
     "CALLER",
+    "ENDS",
     "FEATURE",
     "HOST",
     "INDEXES",
@@ -57,6 +58,9 @@ MACHINE = "machine"
 
 INDEXES = "indexes"
 """The feature of members that maintain the indexes of their classes, and answer queries."""
+
+ENDS = "ends"
+"""The feature of members that stay correct when empty rows and receipts are removed from the store."""
 
 KEY_BYTES = 32
 """The length of a public key's fingerprint, SHA-256."""

@@ -14,6 +14,7 @@ from .runtime.stores import (
     MemoryStore,
     Outcome,
     PromptStore,
+    RemovingStore,
     Reply,
     Row,
     Store,
@@ -25,6 +26,7 @@ from .runtime.stores import (
     with_indexes,
     with_items,
     with_listing,
+    with_removal,
 )
 
 __all__ = [
@@ -38,6 +40,7 @@ __all__ = [
     "MemoryStore",
     "Outcome",
     "PromptStore",
+    "RemovingStore",
     "Reply",
     "Row",
     "Store",
@@ -49,4 +52,5 @@ __all__ = [
     "with_indexes",
     "with_items",
     "with_listing",
+    "with_removal",
 ]

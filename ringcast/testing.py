@@ -185,6 +185,10 @@ class ClusterNode(IndexAccess):
         """Stop an actor permanently; see `Node.stop`."""
         await self.run(lambda node: node.stop(ref))
 
+    async def erase(self, ref: object) -> bool:
+        """Remove all that is stored of an actor; see `Node.erase`."""
+        return await self.run(lambda node: node.erase(ref))
+
     async def locate(self, ref: object) -> Member:
         """Return the member where an actor is, or would be activated; see `Node.locate`."""
         return await self.run(lambda node: node.locate(ref))
@@ -318,6 +322,10 @@ class Cluster(IndexAccess):
         The ref is bound to that node. Get a new ref after killing the node.
         """
         return self._any().ref(cls, key)
+
+    async def erase(self, ref: object) -> bool:
+        """Remove all that is stored of an actor, through the first running node; see `Node.erase`."""
+        return await self._any().erase(ref)
 
     def owner(self, ref: object) -> ClusterNode:
         """Return the node that hosts or would host an actor, according to the first running node.

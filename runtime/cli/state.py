@@ -25,7 +25,7 @@ FOUND_AT_ONCE = 1000
 
 @click.group()
 def state() -> None:
-    """Show, find, export or delete the stored state of durable actors, and their unsent messages."""
+    """Show, find, export, delete or erase the stored state of durable actors, and their unsent messages."""
 
 
 @state.command()
@@ -73,6 +73,24 @@ def delete(options: QueryOptions, wanted: str, key: str, kind: str | None, yes: 
         print_line(f"{found['actor']}{': state deleted' if found['deleted'] else ' has no stored state'}")
     if not found["deleted"]:
         sys.exit(1)
+
+
+@state.command()
+@query_options
+@actor_arguments
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation on a terminal.")
+def erase(options: QueryOptions, wanted: str, key: str, kind: str | None, yes: bool) -> None:
+    """Stop an actor, and remove all that is stored of it, with its key, replies and unsent messages.
+
+    Exits with code 0 once nothing is left, also if nothing was stored.
+    """
+    if not yes:
+        _confirm(f"Erase {wanted} {key!r}?")
+    found = _ask_owner(options, "erase state", wanted, key, kind)
+    if options.as_json:
+        print_json(found)
+    else:
+        print_line(f"{found['actor']}{': erased' if found['erased'] else ' had no stored state; nothing is left'}")
 
 
 @state.command()

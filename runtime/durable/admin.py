@@ -12,7 +12,7 @@ import json
 import math
 import os
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Mapping
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.clock import monotonic
@@ -33,6 +33,7 @@ from .runs.records import describe
 from .runs.table import stored_runs
 
 if TYPE_CHECKING:
+    from ...discovery.member import View
     from ..activation.host import Host
     from ..activation.kinds import Kind
     from .durable_cell import DurableCell
@@ -121,21 +122,24 @@ class StoredActor:
     async def delete(self) -> dict[str, Any]:
         """Stop the actor, then delete all but its unsent messages. Waiting calls go to a new activation."""
         async with self._held() as cell:
-            if cell is not None:
-                cell.retire("stopped")
-                end = monotonic() + STOP_WAIT
-                while cell.actor is not None:
-                    if monotonic() > end:
-                        raise self._refusal("the actor is still busy, and nothing was deleted; try again")
-                    await asyncio.sleep(POLL_INTERVAL)
+            await self._stop(cell, "stopped")
             name, row = await self._claim()
             payload, head = split_head(row.payload)
             is_stored = payload is not None or RUNS in (RowItems(self._store, name, head).committed if head else ())
             if is_stored:
                 pages = tuple((key, None) for key in await self._pages(name, payload))
                 write = await self._without_entries(Write(name, row.ver, os.urandom(16), row.schema, None, items=pages))
-                await (self._store.write(write) if head is None else self._delete_items(write, head))
+                await self._delete(write, head, [RUNS], SWEEP_SECONDS)
         return {"deleted": is_stored}
+
+    async def _stop(self, cell: DurableCell | None, reason: str) -> None:
+        if cell is not None:
+            cell.retire(reason)
+            end = monotonic() + STOP_WAIT
+            while cell.actor is not None:
+                if monotonic() > end:
+                    raise self._refusal("the actor is still busy, and nothing was deleted; try again")
+                await asyncio.sleep(POLL_INTERVAL)
 
     async def _without_entries(self, write: Write) -> Write:
         """Add the removal of the actor's index entries to a write that deletes its state."""
@@ -145,18 +149,25 @@ class StoredActor:
 
         return await without_entries(self._store.index_store(), stored_name(self._kind.actor), write)
 
-    async def _delete_items(self, write: Write, head: bytes) -> None:
-        """Delete a row's state, collections and runs. An activation finishes what outlasts `SWEEP_SECONDS`."""
-        items, end = RowItems(self._store, write.id, head), monotonic() + SWEEP_SECONDS
+    async def _delete(self, write: Write, head: bytes | None, reserved: Iterable[str], seconds: float) -> Write:
+        """Delete a row's state, its collections and some `reserved` extents, and return the last write.
+
+        An activation finishes what outlasts `seconds`.
+        """
+        if head is None:
+            await self._store.write(write)
+            return write
+        items, end = RowItems(self._store, write.id, head), monotonic() + seconds
         items.remove_collections()
-        items.remove(RUNS)
+        for name in sorted(reserved):
+            items.remove(name)
         while True:
             await items.sweep()
             due, changes = AT_ONCE if items.has_work else None, (*write.items, *items.changes.items())
             await self._store.write(write._replace(payload=items.payload(None), due=due, items=changes))
             items.commit()
             if not items.has_garbage or monotonic() > end:
-                return
+                return write
             write = write._replace(ver=write.ver + 1, op_id=write.op_id[:10] + os.urandom(6), items=(), entries=())
 
     async def _pages(self, row: str, payload: bytes | None) -> dict[str, bytes]:
@@ -179,11 +190,16 @@ class StoredActor:
             yield cell
         finally:
             held.pop(self._row).set()
+            if self._store.collector is not None:  # a claim may have made the row, or a deletion emptied it
+                self._store.collector.note_row(self._row, self._kind, self._key)
+
+    def _view_as_owner(self) -> View | None:
+        host = self._host
+        is_owner = host.kinds.owner_or_none(self._kind, self._key) == host.node_id
+        return host.kinds.view if is_owner and host.gate.is_open else None
 
     async def _claim(self) -> tuple[str, Claimed]:
-        host, view = self._host, self._host.kinds.view
-        is_owner = host.kinds.owner_or_none(self._kind, self._key) == host.node_id
-        if view is not None and is_owner and host.gate.is_open:
+        if (view := self._view_as_owner()) is not None:
             row, claimed = await self._store.claim_actor(
                 self._kind.actor, self._key, view.lineage, view.number, marks_row=False
             )

@@ -51,11 +51,19 @@ class Alarms:
         self._armed_for = math.inf
         self.set_back = 0.0
         self._noted: deque[tuple[float, str, str]] = deque(maxlen=NOTED_MAX)
+        self.diverts: Callable[[Kind, Any], bool] = lambda kind, key: False
+        """Takes over an actor that may be due only to expire, and returns whether it has."""
+        self.is_diverted: Callable[[], bool] = lambda: False
+        """Returns whether such work is under way."""
         host.dates.listen(self._on_step)
 
     @property
     def earliest(self) -> float:
         """The Unix time of the first work, or infinity."""
+        return 0.0 if self.is_diverted() else self._first
+
+    @property
+    def _first(self) -> float:
         return min(self._callbacks.earliest(), self._idle.earliest())
 
     def note_set(self, actor: str, reminder: str) -> None:
@@ -75,7 +83,7 @@ class Alarms:
                 self._host.log.warning(what, actor=actor, reminder=reminder, by_seconds=round(fall))
         if self._armed_for != -math.inf:
             self._armed_for = math.inf
-            self._arm(self.earliest)
+            self._arm(self._first)
 
     def call_at(self, due: float, callback: Callable[[], None]) -> None:
         """Schedule a callback, or move it if it is scheduled."""
@@ -90,6 +98,10 @@ class Alarms:
         """Activate a keyed actor at `due`, if this node still owns it then."""
         self._idle.put((kind, key), due)
         self._arm(due)
+
+    def forget(self, kind: Kind, key: Any) -> None:
+        """Undo `activate_at`."""
+        self._idle.discard((kind, key))
 
     def stop(self) -> None:
         """Drop everything, and never set the timer again."""
@@ -115,17 +127,21 @@ class Alarms:
             for _ in range(BATCH if self.store_requests < STORE_REQUESTS_MAX else 1):
                 if (callback := self._callbacks.take(now)) is not None:
                     callback()
-                if (actor := self._idle.take(now)) is not None:
-                    self._activate(*actor)
+                if (actor := self._idle.take(now)) is not None and self._owns(*actor) and not self.diverts(*actor):
+                    self.wake(*actor)
         finally:
             self._timer, self._armed_for = None, math.inf
-            self._arm(self.earliest)
+            self._arm(self._first)
 
-    def _activate(self, kind: Kind, key: Any) -> None:
+    def _owns(self, kind: Kind, key: Any) -> bool:
         host = self._host
-        if not kind.is_here or host.router.stopped is not None or host.kinds.owner_or_none(kind, key) != host.node_id:
+        return kind.is_here and host.router.stopped is None and host.kinds.owner_or_none(kind, key) == host.node_id
+
+    def wake(self, kind: Kind, key: Any) -> None:
+        """Activate a keyed actor now, if this node owns it."""
+        if not self._owns(kind, key):
             return
-        cell = kind.cells.get(key) or host.activate(kind, key)
+        cell = kind.cells.get(key) or self._host.activate(kind, key)
         if cell.actor is None and cell.task is None:
             cast("DurableCell", cell).is_dormant = True
             cell.start()

@@ -141,6 +141,15 @@ class DurableCell(Cell):
             self._stay_stopped()
         else:
             self.host.lifecycle.keeper.leave_to_row(self)
+        if self.is_dormant and not self.reminders.known and not self.runs and not (self.items and self.items.has_work):
+            self._woken_for_nothing()
+
+    def _woken_for_nothing(self) -> None:
+        """Deal with a row that was erased after the poll, or is due for an ``expire_after`` that is gone."""
+        if self.row.is_new and not self.queue and not self.is_kept:
+            self.retire("idle")
+        elif self.row.is_stored and self.store.collector is not None and not self.kind.name.startswith(BUILT_IN):
+            self.store.expiry.look(self.kind, self.key, is_due=False)
 
     def _stay_stopped(self) -> None:
         """Keep a stop in force that the row has missed, or that a poll has crossed: `on_start` might undo it."""
@@ -304,7 +313,7 @@ class DurableCell(Cell):
     def open_items(self) -> RowItems:
         """Return the row's items, or raise `ConfigError` if the store keeps none."""
         if self.items is None:
-            self.items = RowItems(self.store, self.row.name, is_new=self.epoch == 1)  # this activation has made the row
+            self.items = RowItems(self.store, self.row.name, is_new=self.row.is_new)
         return self.items
 
     def collection(self, declared: Stored[Any]) -> object:
@@ -464,3 +473,5 @@ class DurableCell(Cell):
             due = time.time() + RETRY
         if due is not None and self.spawn_state is None and not self.host.is_leaving:
             self.store.expect(self.kind, self.key, due)
+        if self.row.version and not self.row.is_stored and self.store.collector is not None:
+            self.store.collector.note_row(self.row.name, self.kind, self.key)

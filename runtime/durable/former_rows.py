@@ -33,6 +33,11 @@ AS_TEXT, AS_MEMBER = b"text", b"member"
 _MARKS, _MARK, _FOREVER = "ringcast:key", "mark", 4_000_000_000.0
 
 
+def mark_row(row: str) -> str:
+    """Return the name of the row that holds a row's mark."""
+    return row_id(_MARKS, row)
+
+
 class RowMarks:
     """Says whose a row is, if its name could be a former one.
 
@@ -46,12 +51,12 @@ class RowMarks:
 
     async def of(self, row: str) -> bytes | None:
         """Return a row's mark, if it has one."""
-        return await self._store.reply(row_id(_MARKS, row), _MARK, 0.0)
+        return await self._store.reply(mark_row(row), _MARK, 0.0)
 
     async def settle(self, row: str, mark: bytes) -> bytes:
         """Give a row a mark unless it has one, and return the one that it has."""
         while (found := await self.of(row)) is None:
-            claimed = await self._store.claim(Claim(name := row_id(_MARKS, row), uuid.uuid4().hex, 0, self._node))
+            claimed = await self._store.claim(Claim(name := mark_row(row), uuid.uuid4().hex, 0, self._node))
             assert claimed is not None, "each claim is of a lineage of its own"
             first = claimed.payload or mark
             write = Write(name, claimed.ver, uuid.uuid4().bytes, 1, first, None, (Reply(_MARK, first, _FOREVER),))

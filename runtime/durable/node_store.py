@@ -18,7 +18,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Seque
 from contextvars import Context
 from dataclasses import replace
 from itertools import chain
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.clock import monotonic
 from ringcast.delays import delays
@@ -28,7 +28,7 @@ from ringcast.logger import get_logger
 from ...actors.actor import ActorType, actor_type, imported_type, imported_types
 from ...actors.durable import DurableActor
 from ...actors.props import unsubscripted
-from ...actors.ref import is_spawned
+from ...actors.ref import ActorRef, is_spawned
 from ...discovery.partitions.groups import BUILT_IN
 from ..flow.slices import UPDATE, Job, run_to_end
 from ..stores import (
@@ -44,6 +44,7 @@ from ..stores import (
     with_indexes,
     with_items,
     with_listing,
+    with_removal,
 )
 from .alarms import Alarms
 from .claim_line import ClaimLine
@@ -65,6 +66,9 @@ if TYPE_CHECKING:
     from ..activation.kinds import Kind
     from ..codec.codec import Codec
     from ..transport.verbs import Request
+    from .durable_cell import DurableCell
+    from .ends.collector import Collector
+    from .ends.expiry import Expiry
     from .indexes.entries import Entries
     from .indexes.node_indexes import NodeIndexes
     from .orphans import Orphans
@@ -132,6 +136,10 @@ class NodeStore:
         """Called with the id of the opened store, or with "" if it is not the cluster's store."""
         self.failures = StoreFailures()
         self.alarms = Alarms(host)
+        self.alarms.diverts = self._diverts
+        self.collector: Collector | None = None
+        """Removes empty rows and receipts, once a store that allows it is open."""
+        self._spans: dict[ActorType, float | None] = {}
         self._suspect_until = 0.0
         """Until the next poll has ended: the due time up to which rows may have been planned at a wrong date."""
         self._date_mark = DateMark(host.dates, host.node_id)
@@ -159,7 +167,8 @@ class NodeStore:
         self._keeping: list[asyncio.Task[None]] = []
         """The tasks that maintain the registrations."""
         self._hosted: frozenset[str] = frozenset()
-        self._is_other = False
+        self.is_other = False
+        """Whether the store is not that of the cluster."""
         self._no_items_until = 0.0
         self._forms: dict[ActorType, tuple[str, RowFormat]] = {}
         self._value_formats: dict[Stored[Any], Any] = {}
@@ -214,6 +223,7 @@ class NodeStore:
         if self.store_id is None and _durable(hosted):
             self._host.background(self._open_quietly())
         self._follow_indexes()
+        self._follow_spans()
 
     @property
     def if_open(self) -> Store | None:
@@ -240,8 +250,10 @@ class NodeStore:
                 is_new = getattr(self._made, "is_new", None)
                 self._log.info("the store is open", store=self._made.name, id=self.store_id, new=is_new)
                 self._check()
+                self._begin_collecting(self._made)
                 self._host.background(self._watch_reminders(self._made))
                 self._follow_indexes()
+                self._follow_spans()
             return self._made
 
     async def _begin_uses(self, store: Store) -> None:
@@ -290,9 +302,9 @@ class NodeStore:
         view = self._host.kinds.view
         theirs = view.store if view is not None else ""
         is_other = self.store_id is not None and theirs not in ("", self.store_id)
-        if is_other and not self._is_other:
+        if is_other and not self.is_other:
             self._log.error("durable actors cannot run here", error=self._mismatch_message(theirs))
-        self._is_other = is_other
+        self.is_other = is_other
         if self.store_id is not None:
             self.on_opened("" if is_other else self.store_id)
 
@@ -305,6 +317,8 @@ class NodeStore:
     async def stop(self) -> None:
         """Close the store."""
         self.alarms.stop()
+        if self.collector is not None:
+            await self.collector.finish()
         await self._end_uses()
         if self._made is not None:
             await self._made.close()
@@ -316,7 +330,7 @@ class NodeStore:
     async def _store_for(self, name: str | None, *, is_exclusive: bool = False) -> Store:
         """Open the store for a class's rows. Raise `StoreError` if it is not this cluster's, or another uses them."""
         store = self._made if self.store_id is not None and self._made is not None else await self.opened()
-        if self._is_other and (of_cluster := self._host.kinds.view) is not None:
+        if self.is_other and (of_cluster := self._host.kinds.view) is not None:
             raise StoreError(self._mismatch_message(of_cluster.store), certainty=NOT_SENT)
         if self._user is not None and name is not None and name not in self._uses:  # imported after the start
             async with self._opening:
@@ -353,7 +367,7 @@ class NodeStore:
         store = await self._store_for(None if name.startswith(BUILT_IN) else name)  # shared objects call `register`
         entries = self.entries_of(actor)
         owner = self._host.node_id if entries is None else stamped_owner(self._host.node_id, entries.stamp)
-        with self._counting_failures():
+        with self.counting_failures():
             claimed = await store.claim(Claim(row, lineage, view, owner))
         self.failures.conflicts += claimed is None
         self._counts["state_claims" if claimed is not None else "state_fenced"] += 1
@@ -438,16 +452,17 @@ class NodeStore:
 
     async def items(self, row: str, after: str, limit: int) -> list[tuple[str, bytes]]:
         """See `ItemStore.items`."""
-        with self._counting_failures():
+        with self.counting_failures():
             return await self.item_store().items(row, after, limit)
 
     async def find_items(self, row: str, keys: Sequence[str]) -> dict[str, bytes]:
         """See `ItemStore.find_items`."""
-        with self._counting_failures():
+        with self.counting_failures():
             return await self.item_store().find_items(row, keys)
 
     @contextlib.contextmanager
-    def _counting_failures(self) -> Generator[None]:
+    def counting_failures(self) -> Generator[None]:
+        """Count the errors of the store within a block."""
         try:
             yield
         except StoreError as error:
@@ -541,6 +556,75 @@ class NodeStore:
         former = (self.row_of(actor, one) for one in self._former_keys.of(actor.cls, key))
         return [self.row_of(actor, key), *[row for row in former if await marks.of(row) != AS_TEXT]]
 
+    # ---- the end of data ---------------------------------------------------------------------------
+
+    def _begin_collecting(self, store: Store) -> None:
+        from .ends.collector import Collector
+
+        try:
+            self.collector = Collector(self._host, self, with_removal(store))
+        except ConfigError as error:
+            self._log.info("rows of deleted actors and receipts are kept", reason=str(error))
+
+    @functools.cached_property
+    def expiry(self) -> Expiry:
+        """Deletes the states that have expired."""
+        from .ends.expiry import Expiry
+
+        expiry = Expiry(self._host, self)
+        self.alarms.is_diverted = lambda: expiry.is_busy
+        return expiry
+
+    def span_of(self, actor: ActorType) -> float | None:
+        """Return a class's ``expire_after`` in seconds; None if it has none, or the open store cannot serve it."""
+        if (span := getattr(actor.cls, "__expire_after__", None)) is None:
+            return None
+        if actor not in self._spans:
+            try:
+                self.index_store()
+            except ConfigError as error:
+                self._log.error("expire_after has no effect", actor_class=actor.name, error=str(error))
+                span = None
+            self._spans[actor] = span
+        return self._spans[actor]
+
+    def _diverts(self, kind: Kind, key: Any) -> bool:
+        if self.store_id is None or self.span_of(kind.actor) is None:
+            return False
+        self.expiry.look(kind, key)
+        return True
+
+    def _follow_spans(self) -> None:
+        """Have the rows of the hosted classes with ``expire_after`` checked for their age."""
+        host = self._host
+        if self.store_id is not None and host.kinds.view is not None and host.ended is None:
+            for actor in _durable(self._hosted):
+                if getattr(actor.cls, "__expire_after__", None) and not host.is_leaving:
+                    kind = host.kinds.named(actor.name)
+                    if self.span_of(kind.actor) is not None:
+                        self.expiry.walk(kind)
+
+    async def erase(self, ref: ActorRef) -> bool:
+        """See `Node.erase`."""
+        from .ends.erasure import erase
+
+        return await erase(self._host, self, ref)
+
+    async def answer_erase(self, class_name: str, key: Any, blob: bytes | None) -> tuple[bool, str]:
+        """Erase an actor that this node owns; see `Erasure.answer`."""
+        from .ends.erasure import Erasure
+
+        return await Erasure(self._host, self, self._host.kinds.learn(class_name, blob), key).answer()
+
+    def kind_of_rows(self, name: str) -> Kind | None:
+        """Return the durable class that has this name in rows, if this node hosts it."""
+        actor = self._actor(name)
+        return kind if actor is not None and (kind := self._host.kinds.of(actor)).is_here else None
+
+    def has_former_names(self, actor: ActorType, key: Any) -> bool:
+        """Return whether release 0.1 may have stored an actor under another name."""
+        return not actor.name.startswith(BUILT_IN) and bool(self._former_keys.of(actor.cls, key))
+
     # ---- names and forms ---------------------------------------------------------------------------
 
     def row_of(self, actor: ActorType, key: Any) -> str:
@@ -600,6 +684,9 @@ class NodeStore:
         self._check()
         if self._indexes is not None:
             self._indexes.view_changed()
+        self._follow_spans()
+        if self.collector is not None:
+            self.collector.resume()
 
     def _on_step(self, fall: float) -> None:
         """Mark the step in the store at once."""
@@ -645,6 +732,8 @@ class NodeStore:
             await store.prune(self._host.dates.earliest())
         except StoreError as error:
             self._log.warning("expired replies could not be deleted", error=str(error))
+        if self.collector is not None:
+            await self.collector.walk()
 
     async def _look_for_due(self, store: Store) -> None:
         class_of = functools.cache(self._actor)
@@ -686,6 +775,8 @@ class NodeStore:
         kind = kinds.of(actor)
         cell = kind.cells.get(key)
         is_active = cell is not None and cell.actor is not None and not cell.life.is_ending
+        if is_active and due != AT_ONCE and self.span_of(actor) is not None:  # an actor may expire while it is read
+            is_active = bool(cast("DurableCell", cell).reminders.known)
         if not is_active and kinds.owner_or_none(kind, key) == self._host.node_id:
             self.expect(kind, key, min(due, time.time()) if due <= self._suspect_until else due)
 

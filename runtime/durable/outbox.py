@@ -6,8 +6,9 @@ order (see `post`). Delivered messages are deleted with the next write.
 
 Exactly once rests on the message's *number*. It is made from the row's version, so it grows for good, and a durable
 target saves the number of each sender's last message with that message's effect. Delivering again is therefore always
-harmless, even by an activation that has ended. A message is put aside only after the target has recorded that it will
-never handle that number, and the line goes on only after that is saved here. A retry gets a new number.
+harmless, even by an activation that has ended; `ends.rules` says when that receipt may go. A message is put aside only
+after the target has recorded that it will never handle that number, and the line goes on only after that is saved here.
+A retry gets a new number.
 
 A message may end the process that runs it, which no memory survives. So a line that was loaded from the store is
 *wary*: before each call it saves a *mark*, which counts that try as lost, and it takes the count back when the call is
@@ -118,6 +119,11 @@ class Sent(NamedTuple):
 
 def _key(prefix: str, number: int) -> str:
     return f"{prefix}{number:016x}"
+
+
+def line_name(row: str, target: Name) -> str:
+    """Return the name of a line's receipt. Two names can lead to one row, as those of an edited script's class do."""
+    return hashlib.blake2b((row + row_id(*target)).encode(), digest_size=16).hexdigest()
 
 
 def mark_key(number: int) -> str:
@@ -443,8 +449,8 @@ class Outbox:
 
     async def _deliver(self, name: Name, line: _Line) -> None:
         cell, host = self._cell, self._cell.host
-        # Each line has its own receipt, because two names can lead to one row, as those of an edited script's class do.
-        sender = hashlib.blake2b((cell.row.name + row_id(*name)).encode(), digest_size=16).hexdigest()
+        row = cell.row.name
+        sender = line_name(row, name)
         pauses, refusals = delays(_FIRST_PAUSE, _LONGEST_PAUSE, host.rng), 0
         while line:
             self._turn_to(line, next(iter(line)))
@@ -463,7 +469,8 @@ class Outbox:
                 break
             batch, view, began = line.batch(), host.view_number, monotonic()
             how = Try.AGAIN if self._is_closed else how
-            report = await self._post.send(sender, batch, how, is_again=line.error is not None)
+            origin = row, self._items.committed[OUTBOX].prefix
+            report = await self._post.send(origin, sender, batch, how, is_again=line.error is not None)
             self._note_delivered(line, batch[: report.done])
             if report.done:
                 pauses, refusals = delays(_FIRST_PAUSE, _LONGEST_PAUSE, host.rng), 0

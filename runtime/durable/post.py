@@ -95,6 +95,27 @@ class Report(NamedTuple):
     silent: str | None = None
 
 
+Origin = tuple[str, str]
+"""The row of a sender, and the prefix of its messages' items."""
+
+
+class Mail(Delivery):
+    """The delivery of a message from an outbox.
+
+    Attributes:
+        origin: Where the message is stored; None if its sender's node is of an earlier release.
+        found_in: The epoch of the target's activation that has missed its receipt, and then found it there.
+    """
+
+    __slots__ = ("found_in", "origin")
+
+    def __init__(self, origin: Origin | None, *parts: Any) -> None:
+        """See `Delivery` for the other arguments."""
+        super().__init__(*parts)
+        self.origin = origin
+        self.found_in = 0
+
+
 class NodeCalls(Protocol):
     """The calls between nodes, which lie on a higher floor."""
 
@@ -148,6 +169,7 @@ class Post:
         self._system, self._locate, self._is_limited = system, locate, is_limited
         system.serve(verbs.DELIVER, self._answer)
         system.serve(verbs.DELIVER_TRACED, self._answer)
+        system.serve(verbs.DELIVER_FROM, self._answer)
         system.serve(verbs.SENDERS, self._senders)
 
     def require_sender(self, cell: Cell) -> None:
@@ -235,25 +257,55 @@ class Post:
 
     # ---- on the sender's node ----------------------------------------------------------------------
 
-    async def send(self, sender: str, batch: list[Sent], how: Try, *, is_again: bool) -> Report:
+    async def send(self, origin: Origin, sender: str, batch: list[Sent], how: Try, *, is_again: bool) -> Report:
         """Have the node of their one target run messages."""
-        kinds, (name, key, origin), node = self._host.kinds, batch[0].target, None
+        kinds, (name, key, home), node = self._host.kinds, batch[0].target, None
         messages = [[sent.number, sent.id, sent.method, sent.packed] for sent in batch]
         traces = {sent.id: sent.trace for sent in batch if sent.trace is not None}
         try:
             name = self._wire_name(name)
-            node = await self._locate(kinds.ref_by_name(name, key, origin), afresh=is_again)
+            node = await self._locate(kinds.ref_by_name(name, key, home), afresh=is_again)
             blob = None if node == self._host.node_id else kinds.blob(name)
             args = name, key, blob, sender, messages, how.value
             is_traced = traces and verbs.DELIVER_TRACED.is_offered_by(kinds.members.get(node))
-            request = verbs.DELIVER_TRACED(*args, traces) if is_traced else verbs.DELIVER(*args)
+            if verbs.DELIVER_FROM.is_offered_by(kinds.members.get(node)):
+                request = verbs.DELIVER_FROM(*args, traces if is_traced else {}, origin)
+            elif await self._holds(origin, sender, batch[0].number):  # that node would trust a missing receipt
+                request = verbs.DELIVER_TRACED(*args, traces) if is_traced else verbs.DELIVER(*args)
+            else:
+                return Report(1)
             done, outcome, why = await self._system.call(node, request)
         except Exception as error:  # one that escaped would stop the sender's line without a word
             may_have_begun = isinstance(error, CallError) and error.certainty is not NOT_SENT
             return Report(0, Outcome.WAITS, _text(error), node if may_have_begun else None)
         return Report(done, Outcome(outcome), why)
 
+    async def _holds(self, origin: Origin | None, sender: str, number: int) -> bool:
+        collector = self._store.collector
+        with self._store.counting_failures():
+            return collector is None or await collector.senders.holds(origin, sender, number)
+
     # ---- on the target's node ----------------------------------------------------------------------
+
+    async def is_waiting(self, cell: Cell, delivery: Delivery) -> bool:
+        """Return whether a message is still in its sender's row. Call it only after missing its receipt."""
+        assert isinstance(delivery, Mail)
+        epoch, found_in, delivery.found_in = cell.epoch, delivery.found_in, 0
+        return found_in == epoch or await self._holds(delivery.origin, delivery.sender, delivery.number)
+
+    async def look_ahead(self, cell: Cell, sinks: Iterable[object], lacks_receipt: Callable[[str], bool]) -> None:
+        """Do the reads of `is_waiting` side by side, for the messages that are about to share a commit."""
+
+        async def look(mail: Mail) -> None:
+            with contextlib.suppress(StoreError):  # its turn reads again
+                mail.found_in = epoch if await self._holds(mail.origin, mail.sender, mail.number) else 0
+
+        epoch, firsts = cell.epoch, dict[str, Mail]()
+        for sink in sinks:
+            if isinstance(sink, Mail) and lacks_receipt(sink.sender):
+                firsts.setdefault(sink.sender, sink)
+        if len(firsts) > 1:  # the tasks must not belong to the running turn
+            await Context().run(asyncio.gather, *map(look, firsts.values()))
 
     async def _answer(
         self,
@@ -264,6 +316,7 @@ class Post:
         messages: list[list[Any]],
         how: int,
         traces: dict[str, str] | None = None,
+        origin: Origin | None = None,
     ) -> list[Any]:
         kind = self._host.kinds.learn(name, blob)
         end = monotonic() + min(self._system.timeout / 2, ANSWER)  # the sender's next call finds what still runs
@@ -272,24 +325,30 @@ class Post:
             if id in self._recent:
                 continue
             if id not in begun and not how and len(messages) > done + 1:
-                begun = self._begin_shared(kind, key, sender, islice(messages, done, None), traces or {})
+                begun = self._begin_shared(kind, key, origin, sender, islice(messages, done, None), traces or {})
             delivery = begun.get(id) or self._running.get(id)
             outcome: Outcome | None
             if delivery is None and how == Try.NO_MORE and not done and kind.is_here:
                 outcome, why = Outcome.FAILED, ""
             else:
                 delivery = delivery or self._begin(
-                    kind, key, id, sender, number, method, packed, (traces or {}).get(id)
+                    kind, key, origin, id, sender, number, method, packed, (traces or {}).get(id)
                 )
                 outcome, why = await self._outcome(delivery, end)
             if outcome is Outcome.FAILED and how and not done:
-                outcome = await self._give_up(kind, key, id, sender, number, end)
+                outcome = await self._give_up(kind, key, origin, id, sender, number, end)
             if outcome is not None:
                 return [done, outcome.value, why]
         return [len(messages), Outcome.GOES_ON.value, ""]
 
     def _begin_shared(
-        self, kind: Kind, key: Any, sender: str, messages: Iterable[list[Any]], traces: dict[str, str]
+        self,
+        kind: Kind,
+        key: Any,
+        origin: Origin | None,
+        sender: str,
+        messages: Iterable[list[Any]],
+        traces: dict[str, str],
     ) -> dict[str, Delivery]:
         """Start the first messages of a batch together, as far as they can share a commit."""
         begun: dict[str, Delivery] = {}
@@ -298,7 +357,7 @@ class Post:
             if (message := kind.message(method)) is None or not message.is_shared or id in self._recent:
                 break
             if (delivery := self._running.get(id)) is None:
-                delivery = self._begin(kind, key, id, sender, number, method, packed, traces.get(id))
+                delivery = self._begin(kind, key, origin, id, sender, number, method, packed, traces.get(id))
                 delivery.follows = before
             before = begun[id] = delivery
         return begun
@@ -328,7 +387,16 @@ class Post:
         self._timer = self._host.loop.call_later(LOOK, self._wake_overdue) if self._waiting else None
 
     def _begin(
-        self, kind: Kind, key: Any, id: str, sender: str, number: int, method: str, packed: bytes, trace: str | None
+        self,
+        kind: Kind,
+        key: Any,
+        origin: Origin | None,
+        id: str,
+        sender: str,
+        number: int,
+        method: str,
+        packed: bytes,
+        trace: str | None,
     ) -> Delivery:
         """Start a message on its way into its target's mailbox, or fail it at once."""
         host, message, cell = self._host, kind.message(method), None
@@ -341,7 +409,7 @@ class Post:
             is_blameless = is_outage or (is_ending and isinstance(error, CallError | StoreError))
             return _text(error), not (is_blameless or isinstance(error, MailboxFull))
 
-        delivery = Delivery(host.node_id, id, sender, number, judge, self._ended)
+        delivery = Mail(origin, host.node_id, id, sender, number, judge, self._ended)
         self._running[id] = delivery
         try:
             if message is None or message.streams:
@@ -366,12 +434,18 @@ class Post:
             if len(self._recent) > RECENT:
                 self._recent.popitem(last=False)
 
-    async def _give_up(self, kind: Kind, key: Any, id: str, sender: str, number: int, end: float) -> Outcome | None:
+    async def _give_up(
+        self, kind: Kind, key: Any, origin: Origin | None, id: str, sender: str, number: int, end: float
+    ) -> Outcome | None:
         """Have a durable target record that a message will not take effect, unless another attempt has succeeded."""
         if not kind.is_durable:
             return Outcome.GIVEN_UP
         host = self._host
-        delivery = Delivery(host.node_id, id, sender, number, lambda _: ("", False))
+
+        def judge(error: BaseException) -> Failure:
+            return "", False
+
+        delivery = Mail(origin, host.node_id, id, sender, number, judge)
         delivery.is_giving_up = True
         message = replace(kind.hooks["on_start"], name="ringcast:give up")
         try:

@@ -71,7 +71,7 @@ def require_retry(cell: DurableCell, arguments: Any, sink: Remembered, envelope:
 
 
 async def run_sent(cell: DurableCell, delivery: Delivery, envelope: Envelope) -> None:
-    """Run a sent message unless its sender's receipt covers it, and save the new receipt with its effect."""
+    """Run a sent message unless it was handled before, and save the new receipt with its effect."""
     if not delivery.sender:  # the work of `Upkeep.run`
         await transact(cell, envelope.args[0](), envelope)
         return
@@ -80,7 +80,7 @@ async def run_sent(cell: DurableCell, delivery: Delivery, envelope: Envelope) ->
         return
     items, sender = cell.open_items(), delivery.sender
     receipt = await items.take_receipt(sender)
-    if receipt[0] < delivery.number:
+    if receipt[0] < delivery.number and (receipt[0] or await cell.store.post.is_waiting(cell, delivery)):
         receipt = delivery.number, delivery.is_giving_up
 
         async def run() -> None:
@@ -90,6 +90,8 @@ async def run_sent(cell: DurableCell, delivery: Delivery, envelope: Envelope) ->
                 await cell.invoke(envelope)
 
         await transact(cell, run(), envelope)
+        if cell.store.collector is not None:
+            cell.store.collector.note_receipt(cell.row.name, *items.receipt_item(sender, receipt))
     items.cache_receipt(sender, receipt)
     delivery.has_receipt, delivery.is_giving_up = True, receipt == (delivery.number, True)
 

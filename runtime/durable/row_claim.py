@@ -21,6 +21,7 @@ from ...actors.stored import declared_in
 from ..activation.idempotency import REMEMBERED_MAX
 from ..activation.tracer import NO_SPAN
 from ..stores import Claimed, Reply, Write, Written
+from .ends.rules import SPAN
 from .node_store import KEEP_ROUND
 from .reminder_table import NO_REMINDERS
 from .row_format import is_only_head, split_head, with_reminders
@@ -49,6 +50,8 @@ class RowClaim:
         is_claiming: Whether the store is being asked for the row.
         is_stale: Whether another activation may own the row, or its content is unknown.
         is_stored: Whether the row has a state. An initial state is not stored.
+        is_new: Whether the row had never been written when it was claimed.
+        has_span: Whether this activation has stored its class's ``expire_after``.
     """
 
     __slots__ = (
@@ -57,7 +60,9 @@ class RowClaim:
         "_operation",
         "_plain_name",
         "_replies_since_prune",
+        "has_span",
         "is_claiming",
+        "is_new",
         "is_stale",
         "is_stored",
         "name",
@@ -71,7 +76,7 @@ class RowClaim:
         self.version = self._operation = 0
         self._entries: OwnEntries | None = None
         """The row's index entries, if its class has an index."""
-        self.is_claiming = self.is_stale = self.is_stored = False
+        self.is_claiming = self.is_stale = self.is_stored = self.is_new = self.has_span = False
         self._replies_since_prune = KEEP_ROUND
         """Replies stored since old ones were last pruned. An activation's first reply triggers a pruning."""
 
@@ -102,6 +107,7 @@ class RowClaim:
             store.alarms.store_requests -= 1
         if claimed is not None:
             self.version, self.is_stored = claimed.ver, claimed.payload is not None
+            self.is_new, self.has_span = claimed.schema == 0, False
             # Write ids are a random prefix plus a counter, which avoids a system call per write.
             self._operation = int.from_bytes(os.urandom(10) + b"\x80", "big") << 40  # the counter is no version
             if self._entries is not None:
@@ -208,12 +214,22 @@ class RowClaim:
             due = AT_ONCE if row_items.has_work else due
             if cell.runs is not None and (of_runs := cell.runs.due_in_row()) < (math.inf if due is None else due):
                 due = of_runs if cell.spawn_state is None else due
+        if due is None and (span := store.span_of(cell.kind.actor)) is not None and self._may_expire(stored):
+            due = cell.host.dates.latest() + span
+            items = items if self.has_span else (*items, (SPAN, repr(span).encode()))
         self._operation += 1
         op_id = self._operation.to_bytes(16, "big")
         write = Write(self.name, self.version, op_id, state.form.schema, stored, due, replies, keep, items)
         if self._entries is None:
             return write
         return self._entries.planned(write, is_same_state=self.is_stored and packed == state.last_saved)
+
+    def _may_expire(self, payload: bytes | None) -> bool:
+        """Return whether a row without a due time holds nothing but a state that its owner could find and delete."""
+        cell = self._cell
+        if payload is None or cell.spawn_state is not None or (cell.items is not None and RUNS in cell.items.extents):
+            return False
+        return self.has_span or cell.store.is_readable(self.name)
 
     def check_entries(self) -> None:
         """Raise `StoreError` if the present state has no value for an index."""
@@ -261,6 +277,8 @@ class RowClaim:
     def committed(self, write: Write) -> None:
         """Note that the store has taken a write."""
         self.version += 1
+        if write.due is not None and write.items and not self.has_span:
+            self.has_span = any(key == SPAN and value for key, value in write.items)
         if self._entries is not None:
             self._entries.committed()
         self.is_stored = write.payload is not None if self._cell.items is None else not is_only_head(write.payload)

@@ -326,6 +326,10 @@ class RowItems:
             stored = found.get(f"~{sender}")
             self.cache_receipt(sender, known.get(sender) or ((0, False) if stored is None else tuple(decode(stored))))
 
+    def lacks_receipt(self, sender: str) -> bool:
+        """Return whether a sender's receipt was looked for in vain."""
+        return self._receipts.get(sender) == (0, False)
+
     def forget_receipts(self) -> None:
         """Empty the cache, which has receipts that were not written."""
         self._receipts, self._may_have_receipts = {}, True

@@ -10,6 +10,7 @@ other invalid request gets ``{"error": text}``.
     {"what": "report" | "actor" | "actors" | "tree", …}       see `reports.reports`
     {"what": "locate", "class": name, "kind": k, "key": text} the owner of a keyed actor
     {"what": "state" | "delete state", … as for locate}       a durable actor's row; see `durable.admin`
+    {"what": "erase state", … as for locate}                  see `durable.ends.erasure`
     {"what": "find states" | "export states", "class": name}  see `durable.indexes.for_operators`
     {"what": "unsent" | "retry sent" | "drop sent", "ids": …} the messages that this node's actors have yet to send
     {"what": "queues" | "failed items" | "retry items" | …}   see `shared.queues.operator`
@@ -71,6 +72,7 @@ LIMIT: Final = 5.0
 AUDITED: Final = {
     "state": "state shown",
     "delete state": "state deleted",
+    "erase state": "actor erased",
     "find states": "states found",
     "export states": "states exported",
     "unsent": "messages shown",
@@ -227,6 +229,13 @@ class Control:
             case "unsent" | "retry sent" | "drop sent":
                 answer = await self._reports.store.post.answer(request["what"], request.get("ids"))
                 record(ids=" ".join(answer.get("ids", ())) or None)
+            case "erase state":
+                from ..durable.ends.erasure import Erasure
+
+                key = KEY_KINDS[request["kind"]](request["key"])
+                erasure = Erasure(self._host, self._reports.store, self._reports.kind(request["class"]), key)
+                answer = await erasure.run()
+                record(actor=erasure.name)
             case _:
                 from ..durable.admin import StoredActor
 

@@ -378,6 +378,22 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         self._require_running("stop")
         await self._parts.lifecycle.spawner.stop(ref)
 
+    async def erase(self, ref: object) -> bool:
+        """Stop a keyed durable actor, and remove all that is stored of it, with its key, replies and unsent messages.
+
+        Returns:
+            Whether it had a state, a run or a message. Its next call finds the initial state.
+
+        Raises:
+            TypeError: If the actor is spawned, or not durable.
+            ConfigError: If the store is the application's own, and cannot remove rows.
+            StoreError: If something may be left; the error says why. Erasing again is safe.
+            CallError: If the actor's node does not answer.
+            NodeStopped: If this node is not running.
+        """
+        self._require_running("erase")
+        return await self._parts.store.erase(require_ref(ref, "erase"))
+
     async def locate(self, ref: object) -> Member:
         """Return the member on which an actor runs or would be activated.
 

@@ -14,6 +14,7 @@ from .interfaces import (
     ListingStore,
     Outcome,
     PromptStore,
+    RemovingStore,
     Reply,
     Row,
     Store,
@@ -23,6 +24,7 @@ from .interfaces import (
     with_indexes,
     with_items,
     with_listing,
+    with_removal,
 )
 from .memory import MemoryStore
 
@@ -37,6 +39,7 @@ __all__ = [
     "MemoryStore",
     "Outcome",
     "PromptStore",
+    "RemovingStore",
     "Reply",
     "Row",
     "Store",
@@ -48,4 +51,5 @@ __all__ = [
     "with_indexes",
     "with_items",
     "with_listing",
+    "with_removal",
 ]

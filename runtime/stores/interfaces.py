@@ -7,7 +7,9 @@ increases and serves as the fencing token:
   an older activation can commit after the claim.
 * A claim is refused if a newer view of the same lineage has claimed the row. Claims from different lineages (clusters
   that do not know of each other) always succeed, and each fences the previous one.
-* Deleting a state clears the payload but keeps the row, because `ver` must never decrease.
+* Deleting a state clears the payload but keeps the row, because `ver` must never decrease. Only a `RemovingStore` can
+  remove a row. It keeps the highest version that it has removed in the row `FLOOR`, and a claim takes a missing row for
+  a copy of that one.
 
 If the connection ends during a write, the outcome is unknown. Each write therefore leaves a unique `op_id` in the row.
 When `commit` retries the write, the retry either commits or finds its own `op_id`. A store must never report `FENCED`
@@ -43,6 +45,8 @@ from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar, cast
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 
 __all__ = [
+    "FLOOR",
+    "RECEIPT",
     "UNFINISHED",
     "Claim",
     "Claimed",
@@ -53,6 +57,7 @@ __all__ = [
     "ListingStore",
     "Outcome",
     "PromptStore",
+    "RemovingStore",
     "Reply",
     "Row",
     "Store",
@@ -67,6 +72,7 @@ __all__ = [
     "with_indexes",
     "with_items",
     "with_listing",
+    "with_removal",
 ]
 
 T_contra = TypeVar("T_contra", contravariant=True)
@@ -199,6 +205,12 @@ class Written:
 COMMITTED = Written(Outcome.COMMITTED)
 FENCED = Written(Outcome.FENCED)
 
+
+FLOOR = '["ringcast:floor"]'
+"""The row with the highest version that was removed, and the newest view of the lineage that was removed last."""
+
+RECEIPT = "~"
+"""Begins the keys of the items that `RemovingStore.leftovers` looks for."""
 
 UNFINISHED = "unfinished-"
 """The prefix of a store's id while data is being copied into the store; see `transfer`."""
@@ -403,6 +415,42 @@ class IndexStore(ItemStore, Protocol):
     async def count_entries(self, id: str, low: str, high: str) -> int:
         """Return the number of entries with ``low <= key < high``."""
         ...
+
+
+class RemovingStore(IndexStore, Protocol):
+    """A store from which rows can be removed. All of ringcast's stores are.
+
+    Each method raises `StoreError` if the store is unavailable or the outcome is unknown. Calling it again is safe.
+    """
+
+    guards_floor: bool
+    """Whether the claims of earlier releases, which know nothing of `FLOOR`, also start above it."""
+
+    async def remove_rows(self, rows: Sequence[tuple[str, int]], *, with_replies: bool = False) -> list[str]:
+        """Remove those of the rows that have the given version, and neither payload nor items. Return their ids.
+
+        `FLOOR` is raised in the same transaction. Their replies stay until they expire, unless `with_replies` is set.
+        """
+        ...
+
+    async def remove_items(self, items: Sequence[tuple[str, str, bytes]]) -> None:
+        """Remove each item, given by row and key, if it has the given value. The row's version stays."""
+        ...
+
+    async def leftovers(self, after: str | None) -> tuple[list[str], str | None]:
+        """Return some ids of rows that have no payload, or an item that begins with `RECEIPT`; see `heads`."""
+        ...
+
+
+def with_removal(store: Store) -> RemovingStore:
+    """Return the store, or raise `ConfigError` if it is an application's own store that cannot remove rows."""
+    needs = "items", "find_items", "read_rows", "remove_rows", "remove_items", "leftovers", "guards_floor"
+    if lacks := [name for name in needs if not hasattr(store, name)]:
+        raise ConfigError(
+            f"{store.name} cannot erase an actor, and keeps the rows of deleted ones: {type(store).__qualname__} must "
+            f"have {', '.join(lacks)}; see ringcast.stores.RemovingStore"
+        )
+    return cast("RemovingStore", store)
 
 
 def with_indexes(store: Store) -> IndexStore:

@@ -9,7 +9,7 @@ import uuid
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 
-from .interfaces import COMMITTED, FENCED, Claim, Claimed, Entry, Head, Row, Write, Written
+from .interfaces import COMMITTED, FENCED, FLOOR, RECEIPT, Claim, Claimed, Entry, Head, Row, Write, Written
 from .sorted_items import SortedItems
 
 __all__ = ["MemoryStore"]
@@ -38,6 +38,8 @@ class _Row:
 class MemoryStore:
     """A `Store` in memory. Nodes in one process can share an instance."""
 
+    guards_floor = True
+
     def __init__(self, store_id: str | None = None) -> None:
         """Create an empty store. Its id is random unless a simulation supplies one."""
         self.name = "memory:"
@@ -45,6 +47,8 @@ class MemoryStore:
         self._process = os.getpid() if store_id is None else None
         self._rows: dict[str, _Row] = {}
         self._items: dict[str, SortedItems] = {}
+        self._removed: dict[str, _Row] = {}
+        """The removed rows that still have replies."""
 
     @property
     def is_new(self) -> bool:
@@ -63,12 +67,19 @@ class MemoryStore:
     async def claim(self, claim: Claim) -> Claimed | None:
         """See `Store`."""
         await asyncio.sleep(0)  # yield to the loop, as the other stores do
-        row = self._rows.setdefault(claim.id, _Row(lineage=claim.lineage, view=claim.view))
+        row = self._rows.get(claim.id) or self._new_row()
         if row.lineage == claim.lineage and row.view > claim.view:
             return None
+        if (removed := self._removed.pop(claim.id, None)) is not None:
+            row.replies = removed.replies
+        self._rows[claim.id] = row
         row.ver += 1
         row.lineage, row.view, row.owner = claim.lineage, claim.view, claim.owner
         return Claimed(row.ver, row.schema, row.payload)
+
+    def _new_row(self) -> _Row:
+        floor = self._rows.get(FLOOR) or _Row()
+        return _Row(floor.ver, floor.lineage, floor.view)
 
     async def write(self, write: Write) -> Written:
         """See `Store`."""
@@ -94,7 +105,7 @@ class MemoryStore:
     async def reply(self, id: str, key: str, now: float) -> bytes | None:
         """See `Store`."""
         await asyncio.sleep(0)
-        row = self._rows.get(id)
+        row = self._rows.get(id) or self._removed.get(id)
         found = None if row is None else row.replies.get(key)
         return None if found is None or found[2] <= now else found[1]
 
@@ -143,6 +154,37 @@ class MemoryStore:
         await asyncio.sleep(0)
         return len(self._items.get(id, _NO_ITEMS).places(low, high))
 
+    async def remove_rows(self, rows: Sequence[tuple[str, int]], *, with_replies: bool = False) -> list[str]:
+        """See `RemovingStore`."""
+        await asyncio.sleep(0)
+        removed: list[str] = []
+        for id, ver in rows:
+            row = self._rows.get(id)
+            if row and row.ver == ver and row.payload is None and not self._items.get(id, _NO_ITEMS).page(None, 1):
+                floor = self._rows.setdefault(FLOOR, _Row())
+                floor.view = max(floor.view, row.view) if floor.lineage == row.lineage else row.view
+                floor.ver, floor.lineage = max(floor.ver, ver), row.lineage
+                del self._rows[id]
+                self._items.pop(id, None)
+                if row.replies and not with_replies:
+                    self._removed[id] = row
+                removed.append(id)
+        return removed
+
+    async def remove_items(self, items: Sequence[tuple[str, str, bytes]]) -> None:
+        """See `RemovingStore`."""
+        await asyncio.sleep(0)
+        for id, key, value in items:
+            if self._items.get(id, _NO_ITEMS).find([key]) == {key: value}:
+                self._items[id].change([(key, None)])
+
+    async def leftovers(self, after: str | None) -> tuple[list[str], str | None]:
+        """See `RemovingStore`."""
+        await asyncio.sleep(0)
+        ids = heapq.nsmallest(_HEADS, (id for id in self._rows if id > (after or "")))
+        page = [id for id in ids if self._rows[id].payload is None or self._items.get(id, _NO_ITEMS).page(RECEIPT, 1)]
+        return page, ids[-1] if len(ids) == _HEADS else None
+
     async def ids(self, prefix: str, limit: int = 1000) -> AsyncIterator[list[str]]:
         """See `ListingStore`."""
         found = [id for id, row in self._rows.items() if id.startswith(prefix) and row.payload is not None]
@@ -154,7 +196,7 @@ class MemoryStore:
         """See `Store`."""
         await asyncio.sleep(0)
         count = seen = 0
-        for row in list(self._rows.values()):
+        for row in [*self._rows.values(), *self._removed.values()]:
             seen += 1 + len(row.replies)
             if seen > _PRUNE_SLICE:
                 seen = 0
@@ -162,6 +204,7 @@ class MemoryStore:
             for key in [key for key, (_, _, expires) in row.replies.items() if expires <= now]:
                 del row.replies[key]
                 count += 1
+        self._removed = {id: row for id, row in self._removed.items() if row.replies}
         return count
 
     async def close(self) -> None:

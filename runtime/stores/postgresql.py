@@ -54,6 +54,7 @@ from .interfaces import (
     rolled_back_error,
 )
 from .postgresql_address import PostgreSQLAddress
+from .postgresql_floor import guard_floor
 from .postgresql_register import PostgreSQLRegister
 from .postgresql_server import FAILURES, TIMEOUT, PostgreSQLServer, Verdict, verdict
 from .postgresql_tables import prepare, prepare_items, require_visible, warnings
@@ -95,6 +96,8 @@ HEADS = 2000
 class PostgreSQLStore:
     """A `PromptStore` in PostgreSQL."""
 
+    guards_floor = True
+
     def __init__(self, address: str, connections: int = CONNECTIONS) -> None:
         """Configure the store without connecting.
 
@@ -118,6 +121,7 @@ class PostgreSQLStore:
         self._rng = random.Random()
         self._has_items = False
         """Whether the table of items is known to be usable."""
+        self._may_remove = False
         self._opening = asyncio.Lock()
         self._writes = Batcher(self._write_all, at_once=WRITERS, most=GROUP_MAX, size=_bytes_of, most_bytes=GROUP_BYTES)
         self._claims = Batcher(self._claim_all, at_once=2 * WRITERS, most=CLAIMS_MAX)
@@ -351,6 +355,27 @@ class PostgreSQLStore:
         await self._require_items()
         return cast("int", (await self._fetch(sql.COUNT_ENTRIES, id, low, high))[0][0])
 
+    async def remove_rows(self, rows: Sequence[tuple[str, int]], *, with_replies: bool = False) -> list[str]:
+        """See `RemovingStore`. If the role may not, the error tells an administrator what to run."""
+        await self._require_items()
+        if not self._may_remove:
+            if why := await self._repeatable(guard_floor):
+                raise StoreError(f"{self.name}: {why}", certainty=NOT_SENT)
+            self._may_remove = True
+        parts = [id for id, _ in rows], [ver for _, ver in rows], with_replies
+        return [row["id"] for row in await self._fetch(self._text(sql.REMOVE_ROWS), *parts)]
+
+    async def remove_items(self, items: Sequence[tuple[str, str, bytes]]) -> None:
+        """See `RemovingStore`."""
+        await self._require_items()
+        await self._fetch(self._text(sql.REMOVE_ITEMS), *([item[at] for item in items] for at in range(3)))
+
+    async def leftovers(self, after: str | None) -> tuple[list[str], str | None]:
+        """See `RemovingStore`."""
+        await self._require_items()
+        [(last, found)] = await self._fetch(sql.LEFTOVERS, after or "", HEADS)
+        return found or [], last
+
     async def _require_items(self) -> None:
         """Create the table of items on first use, or raise a `StoreError` that tells an administrator how."""
         if not self._has_items:
@@ -382,7 +407,7 @@ class PostgreSQLStore:
         """See `Store`."""
         connections, self._connections = self._connections, None
         self._rollback = ""
-        self._has_items = False
+        self._has_items = self._may_remove = False
         self._versions.clear()
         self.versions = Versions(self._read_versions)  # the store may be opened again on another loop
         if connections is not None:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from .interfaces import Write, item_changes
+from .interfaces import FLOOR, RECEIPT, Write, item_changes
+from .postgresql_floor import LOCK
 from .postgresql_tables import DURABLY
 
 STORE_ID = "%STORE-ID%"
@@ -13,8 +14,10 @@ STORE_ID = "%STORE-ID%"
 _IS_OURS = f"(SELECT id FROM ringcast_store) = '{STORE_ID}'"
 """SQL condition that prevents writing to a store other than the one that was opened."""
 
+_FLOOR = f"(SELECT ver FROM ringcast_state WHERE id = '{FLOOR}')"
+
 CLAIM = f"""INSERT INTO ringcast_state AS s (id, ver, lineage, view, owner)
-    SELECT id, 1, lineage, view, owner
+    SELECT id, coalesce({_FLOOR}, 0) + 1, lineage, view, owner
     FROM unnest($1::text[], $2::text[], $3::bigint[], $4::text[]) AS a (id, lineage, view, owner) WHERE {_IS_OURS}
     ON CONFLICT (id) DO UPDATE SET ver = s.ver + 1, lineage = excluded.lineage, view = excluded.view,
     owner = excluded.owner WHERE s.lineage <> excluded.lineage OR s.view <= excluded.view
@@ -51,7 +54,7 @@ _REMEMBER_ALL = """,
         ON CONFLICT (id, key) DO UPDATE SET ver = excluded.ver, reply = excluded.reply, expires = excluded.expires)"""
 FOUND_WRITES = f"""UPDATE ringcast_state SET op_id = op_id WHERE id = ANY ($1::text[]) AND op_id = ANY ($2::bytea[])
     RETURNING op_id, {DURABLY}"""
-VERSIONS = """SELECT (SELECT id FROM ringcast_store) AS store, a.id, s.ver
+VERSIONS = f"""SELECT (SELECT id FROM ringcast_store) AS store, a.id, coalesce(s.ver, {_FLOOR}) AS ver
     FROM unnest($1::text[]) AS a (id) LEFT JOIN ringcast_state AS s ON s.id = a.id"""
 ALL_REPLIES = """SELECT r.id, r.key, r.expires FROM unnest($1::text[], $2::text[]) AS a (id, key),
     LATERAL (SELECT id, key, expires FROM ringcast_reply WHERE id = a.id AND key = a.key LIMIT 1) AS r"""
@@ -83,6 +86,30 @@ ENTRIES = """SELECT i.key, s.* FROM (
     LATERAL (SELECT id, schema, payload FROM ringcast_state
         WHERE id = convert_from(i.value, 'UTF8') COLLATE "default" LIMIT 1) AS s ORDER BY i.key {0}"""
 COUNT_ENTRIES = "SELECT count(*) FROM ringcast_item WHERE id = $1 AND key >= $2 AND key < $3"
+# The lock comes before any row's, as in a claim. A row that somebody else has locked is about to change.
+REMOVE_ROWS = f"""WITH removed AS (
+        DELETE FROM ringcast_state WHERE id = ANY (ARRAY(
+            SELECT s.id FROM unnest($1::text[], $2::bigint[]) AS a (id, ver), LATERAL (
+                SELECT id FROM ringcast_state WHERE id = a.id AND ver = a.ver AND payload IS NULL
+                LIMIT 1 FOR UPDATE SKIP LOCKED) AS s
+            WHERE (SELECT pg_advisory_xact_lock({LOCK})::text) IS NOT NULL AND {_IS_OURS}
+            AND (SELECT key FROM ringcast_item WHERE id = a.id COLLATE "C" ORDER BY key LIMIT 1) IS NULL))
+        RETURNING id, ver, lineage, view),
+    raised AS (
+        INSERT INTO ringcast_state AS s (id, ver, lineage, view, owner)
+        SELECT '{FLOOR}', max(ver) OVER (), lineage, view, '' FROM removed ORDER BY view DESC LIMIT 1
+        ON CONFLICT (id) DO UPDATE SET ver = greatest(s.ver, excluded.ver), lineage = excluded.lineage,
+        view = CASE WHEN s.lineage = excluded.lineage THEN greatest(s.view, excluded.view) ELSE excluded.view END),
+    forgotten AS (DELETE FROM ringcast_reply WHERE $3::boolean AND id = ANY (ARRAY(SELECT id FROM removed)))
+    SELECT id, {DURABLY} FROM removed"""
+REMOVE_ITEMS = f"""DELETE FROM ringcast_item WHERE {_IS_OURS} AND ctid = ANY (ARRAY(
+    SELECT i.ctid FROM unnest($1::text[], $2::text[], $3::bytea[]) AS a (id, key, value), LATERAL (
+        SELECT ctid FROM ringcast_item WHERE id = a.id COLLATE "C" AND key = a.key COLLATE "C" AND value = a.value
+        LIMIT 1 FOR UPDATE SKIP LOCKED) AS i))"""
+LEFTOVERS = f"""SELECT max(id), array_agg(id) FILTER (WHERE is_empty OR (
+        SELECT key FROM ringcast_item WHERE id = part.id COLLATE "C" AND key > '{RECEIPT}' ORDER BY key LIMIT 1
+    ) IS NOT NULL)
+    FROM (SELECT id, payload IS NULL AS is_empty FROM ringcast_state WHERE id > $1 ORDER BY id LIMIT $2) AS part"""
 _CHANGE_ITEMS = """,
     changed AS (
         SELECT one.id, one.key, one.value FROM written

@@ -11,9 +11,10 @@ import uuid
 from collections.abc import AsyncGenerator, Generator
 from typing import Any
 
-from .interfaces import UNFINISHED, require_finished
+from .interfaces import FLOOR, UNFINISHED, require_finished
 from .postgresql_access import row_security
 from .postgresql_address import PostgreSQLAddress
+from .postgresql_floor import guard_floor
 from .postgresql_server import FAILURES, PostgreSQLServer
 from .postgresql_tables import DURABLY, prepare, prepare_items
 from .registers import ROW_PREFIX
@@ -31,8 +32,8 @@ _UNHURRIED = "SET LOCAL statement_timeout = 0; " + _LIFT.format(
 )
 _MAY_IDLE = _LIFT.format(is_local="false", names="'idle_session_timeout'")
 
-_VERSIONS = "SELECT sum(ver) FROM ringcast_state"
-"""Grows with every claim and write."""
+_VERSIONS = "SELECT sum(ver) || ' ' || count(*) FROM ringcast_state"
+"""Changes with every claim, write and removal."""
 
 _HAS_RECORDS = "SELECT EXISTS (SELECT FROM {} WHERE left(id, length($1::text)) <> $1)"
 
@@ -140,6 +141,9 @@ class PostgreSQLTransfer:
 
     async def finish(self) -> None:
         """See `Target`."""
+        with self._refusing():
+            if await self._connection.fetchval("SELECT true FROM ringcast_state WHERE id = $1", FLOOR):
+                await guard_floor(self._connection)  # for earlier releases. A role that may not can remove no row
         async with self._transaction() as connection:
             await self._require_mark()
             await connection.execute(f"UPDATE ringcast_store SET id = $1 RETURNING {DURABLY}", uuid.uuid4().hex)

@@ -44,6 +44,8 @@ from . import redis_scripts as scripts
 from .interfaces import (
     COMMITTED,
     FENCED,
+    FLOOR,
+    RECEIPT,
     Claim,
     Claimed,
     Entry,
@@ -96,6 +98,8 @@ _NEVER = 1e15
 
 class RedisStore:
     """A `Store` in Redis. The module docstring lists the limits of its durability."""
+
+    guards_floor = False
 
     def __init__(self, address: str, connections: int = CONNECTIONS) -> None:
         """Configure the store without connecting.
@@ -232,7 +236,7 @@ class RedisStore:
     async def claim(self, claim: Claim) -> Claimed | None:
         """See `Store`."""
         await self._check_settings()
-        keys = scripts.ID, scripts.CLOCK, scripts.STATE + claim.id
+        keys = scripts.ID, scripts.CLOCK, scripts.STATE + claim.id, scripts.STATE + FLOOR
         parts = claim.lineage, str(claim.view), claim.owner
         try:
             found = await self._change(scripts.CLAIM, keys, parts, lambda: room_for_claim(claim.id))
@@ -274,22 +278,27 @@ class RedisStore:
         except _OutcomeUnknown as lost:
             return Written(Outcome.UNKNOWN, str(lost))
         if count <= 0:
-            if count < 0 and write.ver > 0:
+            if count < 0 and write.ver > await self._floor():
                 self._log.error("the server has lost a row, or evicted it: see its maxmemory-policy", row=write.id)
             return FENCED
         self._seen = max(self._seen, count)
         if write.keep is not None:
-            await self._forget(write.id, write.keep)
+            with contextlib.suppress(StoreError):  # the write is already committed
+                await self._forget(write.id, write.keep)
         return COMMITTED
 
-    async def _forget(self, row: str, keep: int) -> None:
-        """Delete all but a row's newest replies. Errors are ignored, because the write is already committed."""
+    async def _floor(self) -> int:
         with contextlib.suppress(StoreError):
-            found: list[bytes] = await self._repeatable("ZRANGE", scripts.REPLIES + row, "0", str(-1 - keep))
-            names = [name.decode() for name in found]
-            keys = [scripts.REPLIES + row, *(scripts.reply_key(row, name) for name in names)]
-            if names:
-                await self._repeatable("EVAL", scripts.FORGET, str(len(keys)), *keys, *names)
+            return (await self._read_versions([FLOOR]))[FLOOR]
+        return 0
+
+    async def _forget(self, row: str, keep: int) -> None:
+        """Delete all but a row's newest replies."""
+        found: list[bytes] = await self._repeatable("ZRANGE", scripts.REPLIES + row, "0", str(-1 - keep))
+        names = [name.decode() for name in found]
+        keys = [scripts.REPLIES + row, *(scripts.reply_key(row, name) for name in names)]
+        if names:
+            await self._repeatable("EVAL", scripts.FORGET, str(len(keys)), *keys, *names)
 
     async def _read_versions(self, ids: list[str]) -> dict[str, int]:
         found = await self._repeatable(*self._script(scripts.VERSIONS, scripts.ID, *(scripts.STATE + id for id in ids)))
@@ -366,6 +375,29 @@ class RedisStore:
         """See `IndexStore`."""
         asked = self._script(scripts.COUNT_ENTRIES, scripts.ID, scripts.ITEM_KEYS + id)
         return cast("int", await self._repeatable(*asked, f"[{low}", f"({high}"))
+
+    async def remove_rows(self, rows: Sequence[tuple[str, int]], *, with_replies: bool = False) -> list[str]:
+        """See `RemovingStore`. The replies go first, so that a failure leaves none without its row."""
+        if with_replies:
+            for row in await self.read_rows([id for id, _ in rows], RECEIPT):
+                if (row.id, row.ver) in rows and row.payload is None and not await self.items(row.id, None, 1):
+                    await self._forget(row.id, 0)
+        keys = (prefix + id for id, _ in rows for prefix in (scripts.STATE, scripts.ITEM_KEYS))
+        asked = self._script(scripts.REMOVE_ROWS, scripts.ID, scripts.CLOCK, scripts.STATE + FLOOR, *keys)
+        return list(map(_id_of, await self._repeatable(*asked, *(str(ver) for _, ver in rows))))
+
+    async def remove_items(self, items: Sequence[tuple[str, str, bytes]]) -> None:
+        """See `RemovingStore`."""
+        keys = (prefix + id for id, _, _ in items for prefix in (scripts.ITEMS, scripts.ITEM_KEYS))
+        asked = self._script(scripts.REMOVE_ITEMS, scripts.ID, scripts.CLOCK, *keys)
+        await self._repeatable(*asked, *(part for item in items for part in item[1:]))
+
+    async def leftovers(self, after: str | None) -> tuple[list[str], str | None]:
+        """See `RemovingStore`."""
+        cursor, rows = await self._repeatable("SCAN", after or "0", "MATCH", _pattern(""), "COUNT", "1000")
+        keys = (prefix + _id_of(row) for row in rows for prefix in (scripts.STATE, scripts.ITEM_KEYS))
+        found = await self._repeatable(*self._script(scripts.LEFTOVERS, scripts.ID, *keys), f"({RECEIPT}")
+        return list(map(_id_of, found)), None if cursor == b"0" else cursor.decode()
 
     async def ids(self, prefix: str, limit: int = 1000) -> AsyncIterator[list[str]]:
         """See `ListingStore`. SCAN can repeat keys, so those seen are kept in memory until the end."""

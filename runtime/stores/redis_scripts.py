@@ -33,6 +33,7 @@ __all__ = [
     "ID",
     "ITEMS",
     "ITEM_KEYS",
+    "LEFTOVERS",
     "LIST_DUE",
     "LIST_ENTRIES",
     "LIST_ITEMS",
@@ -40,6 +41,8 @@ __all__ = [
     "OTHER",
     "READ_ROWS",
     "REGISTER",
+    "REMOVE_ITEMS",
+    "REMOVE_ROWS",
     "REPLIES",
     "REPLY",
     "ROWS_OF_ENTRIES",
@@ -81,15 +84,20 @@ end
 
 CLAIM = f"""{_SAME}{_COUNT}
 local found = redis.call('HMGET', KEYS[3], 'ver', 'lineage', 'view')
+local step = 1
+if not found[1] then
+  found = redis.call('HMGET', KEYS[4], 'ver', 'lineage', 'view')
+  step = string.format('%.0f', (found[1] or 0) + 1)
+end
 if found[1] and found[2] == ARGV[3] and tonumber(found[3]) > tonumber(ARGV[4]) then return false end
-local ver = redis.call('HINCRBY', KEYS[3], 'ver', 1)
+local ver = redis.call('HINCRBY', KEYS[3], 'ver', step)
 redis.call('HSET', KEYS[3], 'lineage', ARGV[3], 'view', ARGV[4], 'owner', ARGV[5])
 local state = redis.call('HMGET', KEYS[3], 'schema', 'payload')
 return {{now, ver, state[1] or '0', state[2]}}
 """
 """Claim a row. If the script fails, it has at most incremented the version, which is harmless.
 
-`KEYS`: id, clock, row. `ARGV`: store id, highest count seen, lineage, view, owner.
+`KEYS`: id, clock, row, floor. `ARGV`: store id, highest count seen, lineage, view, owner.
 """
 
 # Lua numbers are floats, exact up to 2**53, so versions are tested for equality as strings.
@@ -175,6 +183,47 @@ WRITE_ITEMS = _BEGIN_WRITE + _CHANGE_ITEMS.replace("PAIRS", "1") + _END_WRITE
 
 WRITE_ENTRIES = _BEGIN_WRITE + _CHANGE_ITEMS.replace("PAIRS", "2") + _END_WRITE
 """Like `WRITE_ITEMS`, with the index's two `KEYS` before those of the items. An entry has 1e or 0e in `ARGV`."""
+
+# After a write that deletes nothing, a full server lets a script go on.
+_BEGIN_REMOVAL = f"""{_SAME}
+redis.pcall('HDEL', KEYS[2], 'nothing'){_COUNT}"""
+
+REMOVE_ROWS = f"""{_BEGIN_REMOVAL}
+local removed = {{}}
+for at = 4, #KEYS, 2 do
+  local row = redis.call('HMGET', KEYS[at], 'ver', 'lineage', 'view', 'payload')
+  if row[1] == ARGV[at / 2 + 1] and not row[4] and not redis.call('ZRANGE', KEYS[at + 1], 0, 0)[1] then
+    local floor = redis.call('HMGET', KEYS[3], 'ver', 'lineage', 'view')
+    if floor[1] and tonumber(floor[1]) > tonumber(row[1]) then row[1] = floor[1] end
+    if floor[1] and floor[2] == row[2] and tonumber(floor[3]) > tonumber(row[3]) then row[3] = floor[3] end
+    redis.call('HSET', KEYS[3], 'ver', row[1], 'lineage', row[2] or '', 'view', row[3] or 0, 'owner', '')
+    redis.call('DEL', KEYS[at])
+    removed[#removed + 1] = KEYS[at]
+  end
+end
+return removed
+"""
+"""Remove empty rows. `KEYS`: id, clock, floor, each row and its item keys. `ARGV`: store id, count, the versions."""
+
+REMOVE_ITEMS = f"""{_BEGIN_REMOVAL}
+for at = 3, #KEYS, 2 do
+  if redis.call('HMGET', KEYS[at], ARGV[at])[1] == ARGV[at + 1] then
+    redis.call('ZREM', KEYS[at + 1], ARGV[at])
+    redis.call('HDEL', KEYS[at], ARGV[at])
+  end
+end
+"""
+"""Remove items. `KEYS`: id, clock, and each one's items and item keys. `ARGV`: store id, count, each key and value."""
+
+LEFTOVERS = f"""{_SAME}
+local found = {{}}
+for at = 2, #KEYS, 2 do
+  if redis.call('HEXISTS', KEYS[at], 'payload') == 0
+    or redis.call('ZRANGE', KEYS[at + 1], ARGV[3], '+', 'BYLEX', 'LIMIT', 0, 1)[1] then found[#found + 1] = KEYS[at] end
+end
+return found
+"""
+"""Return the rows without payload or with late items. `KEYS`: id, each row and its item keys. `ARGV`: …, the bound."""
 
 READ_ROWS = f"""{_SAME}
 local found = {{}}

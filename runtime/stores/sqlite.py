@@ -41,8 +41,11 @@ from .sqlite_jobs import (
     heads,
     ids,
     items,
+    leftovers,
     prune,
     read_rows,
+    remove_items,
+    remove_rows,
     reply,
     store_id,
     writing,
@@ -65,6 +68,8 @@ HEADS = 1000
 
 class SQLiteStore:
     """A `PromptStore` in an SQLite file."""
+
+    guards_floor = True
 
     def __init__(self, path: Path, busy: float = BUSY) -> None:
         """Configure the store. `open` creates the file and its directory.
@@ -169,6 +174,19 @@ class SQLiteStore:
     async def count_entries(self, id: str, low: str, high: str) -> int:
         """See `IndexStore`."""
         return await self._do(partial(count_entries, id, low, high))
+
+    async def remove_rows(self, rows: Sequence[tuple[str, int]], *, with_replies: bool = False) -> list[str]:
+        """See `RemovingStore`."""
+        return await self._do(partial(remove_rows, rows, with_replies), pages=2 + len(rows))
+
+    async def remove_items(self, items: Sequence[tuple[str, str, bytes]]) -> None:
+        """See `RemovingStore`."""
+        await self._do(partial(remove_items, items), pages=1 + len(items))
+
+    async def leftovers(self, after: str | None) -> tuple[list[str], str | None]:
+        """See `RemovingStore`."""
+        page = await self._do(partial(leftovers, after or "", HEADS))
+        return [id for id, is_left in page if is_left], page[-1][0] if len(page) == HEADS else None
 
     async def ids(self, prefix: str, limit: int = 1000) -> AsyncIterator[list[str]]:
         """See `ListingStore`."""

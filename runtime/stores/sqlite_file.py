@@ -35,7 +35,7 @@ from ringcast.errors import NOT_SENT, StoreError
 
 from .interfaces import Write, Written
 from .sqlite_errors import advice
-from .sqlite_jobs import TABLES, Answer, Job, write_row
+from .sqlite_jobs import TABLES, Answer, Job, guard_floor, write_row
 from .sqlite_location import FileChanged, FileGuard, LogLost
 from .sqlite_mark import is_settled, mark, why_incomplete
 
@@ -126,6 +126,7 @@ class SQLiteFile:
             self._retry_busy(lambda: connection.execute("BEGIN IMMEDIATE"))
             for table in TABLES:
                 connection.execute(table)
+            guard_floor(connection)
             named = connection.execute("INSERT OR IGNORE INTO ringcast_store VALUES (1, ?)", (uuid.uuid4().hex,))
             self.is_new = named.rowcount == 1
             connection.execute("COMMIT")

@@ -12,7 +12,23 @@ from functools import cache
 from itertools import chain
 from typing import TYPE_CHECKING, Any, cast
 
-from .interfaces import COMMITTED, FENCED, Claim, Claimed, Entry, Head, Outcome, Row, Told, Write, Written, item_changes
+from .interfaces import (
+    COMMITTED,
+    FENCED,
+    FLOOR,
+    RECEIPT,
+    UNFINISHED,
+    Claim,
+    Claimed,
+    Entry,
+    Head,
+    Outcome,
+    Row,
+    Told,
+    Write,
+    Written,
+    item_changes,
+)
 from .sqlite_mark import PADDING_TABLE
 
 if TYPE_CHECKING:
@@ -29,11 +45,15 @@ __all__ = [
     "due",
     "entries",
     "find_items",
+    "guard_floor",
     "heads",
     "ids",
     "items",
+    "leftovers",
     "prune",
     "read_rows",
+    "remove_items",
+    "remove_rows",
     "reply",
     "store_id",
     "write_row",
@@ -69,6 +89,22 @@ TABLES = (
         id TEXT NOT NULL, key TEXT NOT NULL, value BLOB NOT NULL, PRIMARY KEY (id, key)) WITHOUT ROWID""",
     PADDING_TABLE,
 )
+FLOOR_TRIGGER = f"""CREATE TRIGGER IF NOT EXISTS ringcast_floor BEFORE INSERT ON ringcast_state WHEN new.view >= 0 BEGIN
+    INSERT INTO ringcast_state (id, ver, lineage, view, owner)
+    SELECT new.id, ver, lineage, view, '' FROM ringcast_state WHERE id = '{FLOOR}'
+    AND NOT EXISTS (SELECT 1 FROM ringcast_state WHERE id = new.id)
+    AND (SELECT id FROM ringcast_store) NOT LIKE '{UNFINISHED}%'; END"""
+"""Lets the claim of a missing row meet a copy of `FLOOR`, whichever release claims. The first removal creates it."""
+
+_REMOVABLE = """SELECT s.id, s.ver, s.lineage, s.view
+    FROM (VALUES {}) AS asked CROSS JOIN ringcast_state AS s ON s.id = asked.column1
+    WHERE s.ver = asked.column2 AND s.payload IS NULL AND NOT EXISTS (SELECT 1 FROM ringcast_item WHERE id = s.id)"""
+_RAISE_FLOOR = f"""INSERT INTO ringcast_state AS s (id, ver, lineage, view, owner) VALUES ('{FLOOR}', ?, ?, ?, '')
+    ON CONFLICT (id) DO UPDATE SET ver = max(s.ver, excluded.ver), lineage = excluded.lineage,
+    view = CASE WHEN s.lineage = excluded.lineage THEN max(s.view, excluded.view) ELSE excluded.view END"""
+_LEFTOVERS = f"""SELECT id, typeof(payload) = 'null' OR EXISTS (
+    SELECT 1 FROM ringcast_item WHERE id = s.id AND key > '{RECEIPT}') FROM ringcast_state AS s
+    WHERE id > ? ORDER BY id LIMIT ?"""
 _CLAIM = """INSERT INTO ringcast_state AS s (id, ver, lineage, view, owner) VALUES {}
     ON CONFLICT (id) DO UPDATE SET ver = s.ver + 1, lineage = excluded.lineage, view = excluded.view,
     owner = excluded.owner WHERE s.lineage <> excluded.lineage OR s.view <= excluded.view"""
@@ -98,7 +134,7 @@ _ROWS = """INSERT INTO ringcast_state AS old (id, ver, op_id, schema, payload, d
     payload = excluded.payload, due = excluded.due WHERE old.ver = excluded.ver"""
 """Update many rows with an upsert, which looks up each row once. `UPDATE … FROM` takes a third longer.
 
-Claimed rows always exist. If one is missing, a trigger in `TABLES` aborts the statement.
+If a row is missing, a trigger in `TABLES` aborts the statement, and each write is tried alone.
 """
 _ROW = "(?,?,?,?,?,?,'',-1,'')"
 
@@ -214,6 +250,37 @@ def count_entries(id: str, low: str, high: str, connection: sqlite3.Connection) 
     """Count the entries in a range."""
     statement = "SELECT count(*) FROM ringcast_item WHERE id = ? AND key >= ? AND key < ?"
     return cast("int", connection.execute(statement, (id, low, high)).fetchone()[0])
+
+
+def guard_floor(connection: sqlite3.Connection) -> None:
+    """Create `FLOOR_TRIGGER` in a file that has got its floor from a copy."""
+    if connection.execute("SELECT 1 FROM ringcast_state WHERE id = ?", (FLOOR,)).fetchone():
+        connection.execute(FLOOR_TRIGGER)
+
+
+def remove_rows(rows: Sequence[tuple[str, int]], with_replies: bool, connection: sqlite3.Connection) -> list[str]:
+    """Remove the empty rows that have these versions, and raise the floor."""
+    found = [row for cursor in _in_bulk(connection, _REMOVABLE, "(?,?)", rows) for row in cursor]
+    if found:
+        connection.execute(FLOOR_TRIGGER)
+        newest = max(found, key=lambda row: row[3])
+        connection.execute(_RAISE_FLOOR, (max(row[1] for row in found), *newest[2:]))
+    for table in ("ringcast_state", "ringcast_reply") if with_replies else ("ringcast_state",):
+        _insert(connection, f"DELETE FROM {table} WHERE id IN ({{}})", "?", [row[:1] for row in found])
+    return [row[0] for row in found]
+
+
+def remove_items(items: Sequence[tuple[str, str, bytes]], connection: sqlite3.Connection) -> None:
+    """Remove the items that have these values."""
+    marks = "(id = ? AND key = ? AND value = ?)"
+    for start in range(0, len(items), _ROWS_MAX):
+        part = items[start : start + _ROWS_MAX]
+        connection.execute(f"DELETE FROM ringcast_item WHERE {' OR '.join([marks] * len(part))}", [*chain(*part)])
+
+
+def leftovers(after: str, limit: int, connection: sqlite3.Connection) -> list[tuple[str, bool]]:
+    """Return a sorted page of row ids, each with whether the row is empty or has receipts."""
+    return connection.execute(_LEFTOVERS, (after, limit)).fetchall()
 
 
 def _is_unknown(why: str) -> Written:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from .interfaces import UNFINISHED, require_finished
 from .sqlite_errors import advice
-from .sqlite_jobs import TABLES, store_id
+from .sqlite_jobs import TABLES, guard_floor, store_id
 from .sqlite_mark import why_incomplete
 from .transfer import Batch, Table, in_batches, no_store, not_empty, refusal, taken_over
 
@@ -26,8 +26,8 @@ _BUSY = 10.0
 _CACHE_KIB = 32 << 10
 """The target's page cache. Records from a server come unsorted, and touch pages all over the file."""
 
-_VERSIONS = "SELECT sum(ver) FROM ringcast_state"
-"""Grows with every claim and write."""
+_VERSIONS = "SELECT sum(ver) || ' ' || count(*) FROM ringcast_state"
+"""Changes with every claim, write and removal."""
 
 
 class SQLiteTransfer:
@@ -40,7 +40,7 @@ class SQLiteTransfer:
         self._cleanup = contextlib.ExitStack()
         self._connection: sqlite3.Connection
         self._mark = UNFINISHED + uuid.uuid4().hex
-        self._versions: int | None = None
+        self._versions: str | None = None
 
     async def open(self) -> None:
         """See `Source`."""
@@ -114,6 +114,7 @@ class SQLiteTransfer:
             self._connection.execute("PRAGMA synchronous = FULL")
         with self._transaction() as connection:
             self._require_mark()
+            guard_floor(connection)
             connection.execute("UPDATE ringcast_store SET id = ?", (uuid.uuid4().hex,))
 
     def _require_mark(self) -> None:

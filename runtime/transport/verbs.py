@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeAlias, TypeVar
 
+from ...discovery.member import ENDS
 from ...discovery.partitions import groups
 from ...discovery.partitions.versions import HOSTING
 
@@ -149,7 +150,15 @@ DELIVER: Verb[[str, Key, bytes | None, str, list[Parts], int], Parts] = Verb("de
 DELIVER_TRACED: Verb[[str, Key, bytes | None, str, list[Parts], int, dict[str, str]], Parts] = Verb(
     "deliver", feature=TRACED_SENDS
 )
+DELIVER_FROM: Verb[[str, Key, bytes | None, str, list[Parts], int, dict[str, str], tuple[str, str]], Parts] = Verb(
+    "deliver", feature=ENDS
+)
+"""`DELIVER_TRACED` with the sender's row, and the prefix of the messages' items in it."""
 SENDERS: Verb[[list[str]], list[str]] = Verb("senders")
+
+# ---- to an actor's owner: `durable.ends.erasure` -------------------------------------------------------------------
+
+ERASE: Verb[[str, Key, bytes | None], tuple[bool, str]] = Verb("erase", feature=ENDS)
 
 # ---- to a host of a class with indexes: `durable.indexes` -----------------------------------------------------------
 
@@ -182,4 +191,5 @@ EXPOSES: Verb[[str], bool] = Verb("exposes")
 TAKES: Verb[[str], bool] = Verb("takes")
 ANNOUNCE: Verb[[str, list[str], str], list[str]] = Verb("announce")
 WAKE: Verb[[str, Key], None] = Verb("wake")
+CLOSE_ACCOUNT: Verb[[str, Key], None] = Verb("close_account", feature=ENDS)
 SURVEY: Verb[[Key, Parts, list[ActorRef]], Parts] = Verb("survey")

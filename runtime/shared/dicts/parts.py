@@ -202,7 +202,7 @@ class DictPart(Part, DurableActor[dict[str, Any]], name="ringcast:Dict"):
         if keys := [*self.state["buffer"], *(key for key, _ in page)]:
             self._stage(self._items, dict.fromkeys(keys))
         if after is None:
-            self._items.forget_sizes()
+            await self.context.delete_state()  # so that the row can go
         return after is None
 
     def _stage(self, items: StoredItems, changes: Mapping[str, bytes | None]) -> None:

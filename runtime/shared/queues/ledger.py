@@ -8,6 +8,7 @@ to a new owner:
 * A request lists what its node holds. Anything else on the account was in a lost reply, and goes back.
 * A result counts only if the item is on the sender's account. The account ends when the view drops the incarnation,
   so a late result changes nothing. Time alone takes nothing away.
+* A node may close its account if all its requests were answered, so that none can arrive late or be repeated.
 
 Takers ask within a *lane*: a queue's lane is the taker's number of tries, and a log's is a cursor or a position.
 
@@ -117,7 +118,10 @@ class Ledger(ABC):
         self.accounts: dict[str, Account] = {}
         self.now: float = self.head.get("clock", 0.0)
         """Unix time, shifted so that it never goes back, nor stands still when the date does; see `_move_clock`."""
-        self.operations: dict[str, Callable[..., Awaitable[Any]]] = {"leaving": self._note_leaving}
+        self.operations: dict[str, Callable[..., Awaitable[Any]]] = {
+            "close": self._close,
+            "leaving": self._note_leaving,
+        }
         """What `Session.operate` can ask for, by name."""
         self.step = 0.0
         """The seconds by which the last `advance` has changed the stored shift."""
@@ -198,6 +202,13 @@ class Ledger(ABC):
     async def _note_leaving(self, sender: str) -> None:
         """Have whatever a node still holds at its end go back without counting a try."""
         self.head["leaving"] = sorted({*self.head.get("leaving", ()), sender})
+
+    async def _close(self, sender: str, number: int) -> None:
+        """Remove a node's account, unless it holds something or was used after the node drew `number`."""
+        if (account := self.accounts.get(sender)) is not None and account.number < number and not account.held:
+            del self.accounts[sender]
+            self._stored_accounts.discard(sender)
+            self.items.set(_ACCOUNT + sender, None)
 
     async def commit(self) -> None:
         """Write the changes."""

@@ -18,6 +18,7 @@ from ....actors.actor import Actor
 from ....actors.context import Timer
 from ....actors.durable import DurableActor
 from ....actors.reminders import At
+from ...stores.interfaces import RECEIPT
 from ...transport import verbs
 from ..items import MemoryItems, StoredItems
 from ..shared import cell_of, shared_of
@@ -185,6 +186,18 @@ class QueueOwner(DurableOwner, name="ringcast:Queue"):
         """Stop reporting the queue if it is empty."""
         if isinstance(self._ledger, QueueLedger) and not any(self._ledger.counts):
             self._shared.inventory.note(self._cell.key, None, is_durable=True)
+
+    async def command(self, verb: Any, argument: Any) -> Any:
+        """See `LedgerOwner`. A deleted queue asks the nodes to close their accounts, and its row goes with the last."""
+        result, ledger = await super().command(verb, argument), self._ledger
+        if isinstance(ledger, QueueLedger) and ledger.is_deleted and verb[0] in ("deleted", "close"):
+            members, request = self._cell.host.kinds.members, verbs.CLOSE_ACCOUNT(self._cell.kind.name, self._cell.key)
+            for sender in ledger.accounts if verb[0] == "deleted" else ():
+                if verbs.CLOSE_ACCOUNT.is_offered_by(members.get(node := sender.rpartition(" ")[0])):
+                    self._shared.post(node, Sessions, request)
+            if all(key.startswith(RECEIPT) for key, _ in (await ledger.items.page(""))[0]):  # receipts sort last
+                await self.context.delete_state()
+        return result
 
     def _new_ledger(self) -> Ledger:
         return QueueLedger(StoredItems(self))

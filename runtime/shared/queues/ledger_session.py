@@ -32,6 +32,7 @@ from ...flow.wakeup import Signal
 from ...routing.node_calls import Again
 from ...stores.interfaces import settle
 from ...transport import verbs
+from ..catalog import built_in_class
 from ..shared import Service, Shared
 from .ledger import BATCH, BATCH_BYTES, POSTPONED, Grant, Lane, Request, Response, decode, encode
 
@@ -265,6 +266,15 @@ class Session:
             with contextlib.suppress(RingcastError):
                 await self.operate("leaving", f"{self.host.node_id} {self._incarnation}")
 
+    async def close_account(self) -> None:
+        """Have the owner forget this node, if no request is under way and none was ever left unanswered."""
+        if not self.is_flushed:
+            await self.service.changed.wait(monotonic() + RETRY)
+        is_doubted = (self._owner._type_name, self._owner._key) in self.service.doubted
+        if self.is_flushed and not (is_doubted or self._puts or self._takers or self.held):
+            with contextlib.suppress(RingcastError):
+                await self.operate("close", f"{self.host.node_id} {self._incarnation}", next(self.service.numbers))
+
     def follow_incarnation(self) -> None:
         """Forget the takings of an incarnation that was declared lost. Its account is closed."""
         incarnation = self.service.shared.system.peers.incarnation
@@ -357,6 +367,8 @@ class Session:
             if error.certainty is NOT_SENT:
                 for put in puts:
                     put.doubts -= 1
+            else:
+                self.service.doubted.add((self._owner._type_name, self._owner._key))
             await self._back_off(error)
             return 0.0
         except Exception as error:  # repeating would not help, as when no store is configured
@@ -430,6 +442,8 @@ class Sessions(Service):
         self.sessions: dict[tuple[str, Any], Session] = {}
         self.numbers = itertools.count(1)
         """Numbers requests and puts. It outlives sessions, as accounts do."""
+        self.doubted: set[tuple[str, Any]] = set()
+        """The owners at which a request of this node may yet arrive."""
         self.random = random.Random()
         self.serving: dict[asyncio.Task[None], bool] = {}
         """The tasks of `Queue.serve`, and whether each is handling an item."""
@@ -440,6 +454,10 @@ class Sessions(Service):
         """The latest isolated item of any queue that was started here; see `queue_ledger`."""
         self.changed = Signal()
         self.serve(verbs.WAKE, self._wake)
+        self.serve(verbs.CLOSE_ACCOUNT, self._close_account)
+
+    async def _close_account(self, owner: str, key: Any) -> None:
+        await session_of(self.shared, self.shared.ref(built_in_class(owner), key), f"queue {key!r}").close_account()
 
     async def _wake(self, owner: str, key: Any) -> None:
         if (session := self.sessions.get((owner, key))) is not None:

@@ -132,9 +132,22 @@ class SimulatedStore(MemoryStore):
         await self._reach()
         return await super().count_entries(id, low, high)
 
+    async def remove_rows(self, rows: Sequence[tuple[str, int]], *, with_replies: bool = False) -> list[str]:
+        """See `RemovingStore`."""
+        await self._reach()
+        removed = await super().remove_rows(rows, with_replies=with_replies)
+        for row in removed:
+            self.rows.removed(row)
+        return removed
+
+    async def remove_items(self, items: Sequence[tuple[str, str, bytes]]) -> None:
+        """See `RemovingStore`."""
+        await self._reach()
+        await super().remove_items(items)
+
     async def _write(self, write: Write) -> Written:
         written = await super().write(write)
-        if self._version_of(write.id) != self.rows.version_of(write.id):  # what others did meanwhile is reported
+        if self._version_of(write.id) not in (0, self.rows.version_of(write.id)):  # what others did is reported
             self.rows.wrote(self._world.now, write, self._version_of(write.id))
         return written
 
@@ -161,13 +174,14 @@ class Rows(Checker):
     """Checks that versions grow by one, that only the newest claimant writes, and that no write is applied twice.
 
     The `op_id`s of one activation differ only in their last six bytes. The repair of a row's index entries fences
-    like a claim.
+    like a claim. After its removal, a row must come back with a higher version.
     """
 
     def __init__(self) -> None:
         """Start with an empty history."""
         super().__init__()
-        self.claims = self.writes = 0
+        self.claims = self.writes = self.removals = 0
+        self._removed: set[str] = set()
         self._versions: dict[str, int] = {}
         self._owners: dict[str, bytes | None] = {}
         """By row: the activation that has written since the newest claim."""
@@ -180,6 +194,12 @@ class Rows(Checker):
         self.claims += 1
         self._grows(now, claim.id, ver)
         self._fence(claim.id)
+
+    def removed(self, row: str) -> None:
+        """Note that a row was removed."""
+        self.removals += 1
+        self._removed.add(row)
+        self._fence(row)
 
     def _fence(self, row: str) -> None:
         owner = self._owners.get(row)
@@ -211,6 +231,6 @@ class Rows(Checker):
 
     def _grows(self, now: float, row: str, ver: int) -> None:
         before = self.version_of(row)
-        if ver != before + 1:
+        if ver <= before or (ver > before + 1 and row not in self._removed and (before or not self._removed)):
             self.objections.append(f"{now:.6f}: {row} goes from version {before} to {ver}")
         self._versions[row] = ver

@@ -5,7 +5,9 @@ A step is the name of a method of `Model` with its arguments. A further rule is 
 
 from __future__ import annotations
 
+import asyncio
 import sys
+import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any, Protocol
@@ -35,7 +37,7 @@ RELEASES: list[dict[str, tuple[int, Function]]] = [
 """The indexes of each release, with their versions."""
 
 
-def release(indexes: dict[str, tuple[int, Function]], schema: int = 1) -> Any:
+def release(indexes: dict[str, tuple[int, Function]], schema: int = 1, expire_after: float | None = None) -> Any:
     """Make this module's `Device` a new class with these indexes, as if the process had started with other code."""
 
     async def put(self: Any, customer: str, level: int, then: str = "") -> None:
@@ -55,14 +57,18 @@ def release(indexes: dict[str, tuple[int, Function]], schema: int = 1) -> Any:
     body: dict[str, Any] = {name: index(function, version=version) for name, (version, function) in indexes.items()}
     body |= {"__module__": __name__, "__orig_bases__": (DurableActor[Twin],), "schema": schema}
     cls = type(
-        "Device", (DurableActor,), body | {"put": put, "remove": remove, "migrate": migrate}, name="fleet.Device"
+        "Device",
+        (DurableActor,),
+        body | {"put": put, "remove": remove, "migrate": migrate},
+        name="fleet.Device",
+        expire_after=expire_after,
     )
     setattr(sys.modules[__name__], "Device", cls)  # noqa: B010
     return cls
 
 
 class Fleet(Protocol):
-    """Starts and ends the nodes of one cluster. Each offers `ref`, `find`, `count`, `read` and `stop`."""
+    """Starts and ends the nodes of one cluster. Each offers `ref`, `find`, `count`, `read`, `erase` and `stop`."""
 
     size: int
 
@@ -80,6 +86,8 @@ STEPS = st.lists(
         st.lists(_PUT, max_size=4),
         st.one_of(
             st.tuples(st.just("remove"), _KEYS),
+            st.tuples(st.just("erase"), _KEYS),
+            st.tuples(st.just("expire"), _RELEASES),
             st.tuples(st.just("deactivate"), _KEYS),
             st.tuples(st.just("replace_node"), st.integers(0, 1), _RELEASES, st.booleans()),
             st.tuples(st.just("restart_all"), _RELEASES),
@@ -116,6 +124,21 @@ class Model:
     async def remove(self, key: int) -> None:
         await self._ref(key).remove()
         self.saved.pop(key, None)
+
+    async def erase(self, key: int) -> None:
+        assert await self.nodes[0][0].erase(self._ref(key)) == (self.saved.pop(key, None) is not None)
+
+    async def expire(self, code: int) -> None:
+        """Run a release in which states expire at once, until all have."""
+        await self._end_all()
+        await self._start(0, code, expire_after=0.01)
+        node, cls, _ = self.nodes[0]
+        end = time.time() + 60
+        while [key async for key in node.keys(cls)]:
+            assert time.time() < end
+            await asyncio.sleep(0.1)
+        self.saved.clear()
+        await self.restart_all(code)
 
     async def deactivate(self, key: int) -> None:
         await self.nodes[0][0].stop(self._ref(key))
@@ -171,8 +194,8 @@ class Model:
         node, cls, _ = self.nodes[key % self.fleet.size]
         return node.ref(cls, key)
 
-    async def _start(self, number: int, code: int) -> None:
-        cls = release(RELEASES[code])
+    async def _start(self, number: int, code: int, expire_after: float | None = None) -> None:
+        cls = release(RELEASES[code], expire_after=expire_after)
         node = await self.fleet.start(number)
         node.ref(cls, 0)  # the node keeps this class, although the module gets others
         self.nodes[number] = node, cls, code

@@ -31,6 +31,9 @@ ROLLBACK_AND_SECOND_ROLL: list[tuple[Any, ...]] = [
     ("replace_node", 1, 3, False),
     ("put", 2, "ab", -1, "save and fail"),
     ("replace_node", 0, 3, True),
+    ("erase", 2),
+    ("expire", 3),
+    ("put", 2, "a", 1, ""),
 ]
 
 

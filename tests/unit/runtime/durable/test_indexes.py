@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import ringcast
-from ringcast import Actor, DurableActor, Node, NodeConfig, index, stored_list
+from ringcast import Actor, DurableActor, Node, NodeConfig, handler, index, stored_list, testing
 from ringcast.errors import ConfigError, NodeStopped, NotAllowed, StoreError
 from ringcast.stores import Claim, MemoryStore, Outcome, Write
 from ringcast.testing import cluster, simulated
@@ -284,3 +284,25 @@ async def test_a_class_that_is_sent_by_value_and_turns_that_share_a_commit() -> 
         assert [isinstance(one, StoreError) for one in outcomes] == [False, True, False] * 8
         for node in c.nodes:
             assert await keys(node, by=Score.by_share) == [1, 3, 5, 7, 0, 2, 4, 6]
+
+
+class Survey(DurableActor[int], name="test.IndexSurvey"):
+    by_number = index(lambda state: state)
+
+    @handler(resumable=True)
+    async def run(self) -> int:
+        context, index = self.context, Survey.by_number
+        for query in (
+            lambda: context.count(index),
+            lambda: context.read(context.me),
+            lambda: anext(context.find(index)),
+        ):
+            with pytest.raises(RuntimeError, match="make it a step"):
+                await query()
+        return await context.step("count", context.count, index)
+
+
+@testing.simulated
+async def test_a_run_queries_only_in_a_step() -> None:
+    async with testing.cluster(1) as c:
+        assert await c.ref(Survey, 0).run() == 0

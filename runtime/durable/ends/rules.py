@@ -1,0 +1,46 @@
+"""Decides what may leave the store. No I/O.
+
+**An empty row** may go at any time, if it still has the version at which it was seen empty. The store starts every new
+row above all versions that it has removed (see `FLOOR`). So a former owner's write finds no version that it knows, and
+epochs and the numbers of messages go on rising. Removing the row of a running actor would only fence it.
+
+**A receipt** may go once its sender has saved that the message is done with. A paused node may still repeat that
+message, so a target that finds no receipt looks into the sender's row, and runs the message only if it waits there. It
+must look after it has missed the receipt: in between, the message could be handled and its receipt removed.
+
+**A state** expires by its row's `due`, which each save sets to its own time plus the class's *span*. The span is stored
+too, in the item `SPAN`, so that a release may change it. A row that lacks either is of unknown age, and starts now.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+SPAN = "@expiry"
+"""The key of the item that holds the span with which a row's `due` was computed, as text."""
+
+_EARLIEST_DATE = 2.0
+"""A `due` below this is no date, but marks work."""
+
+
+def may_remove_row(claimant: str, me: str, members: Collection[str], *, is_owner: bool, is_active: bool) -> bool:
+    """Return whether this node is to remove an empty row. Only its last claimant knows that nobody uses it."""
+    return not is_active and (claimant == me or (is_owner and claimant not in members))
+
+
+def is_waiting(line: str, number: int, first_waiting: Mapping[str, int]) -> bool:
+    """Return whether a message, or an earlier one of its line, may still be delivered in earnest.
+
+    Args:
+        line: Names the sender and the target.
+        number: The message's number.
+        first_waiting: The lowest number of each line that is stored and not put aside, read after the message was sent.
+    """
+    return line in first_waiting and first_waiting[line] <= number
+
+
+def expiry(due: float | None, stored_span: float | None, span: float, now: float) -> float:
+    """Return the Unix time at which a state expires, given the `due` and the span in a row that has no work."""
+    if due is None or stored_span is None or due < _EARLIEST_DATE:
+        return now + span
+    return due + (span - stored_span)

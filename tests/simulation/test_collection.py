@@ -1,0 +1,124 @@
+"""Rows and receipts are removed while nodes pause, and while every write and every delivery may come again, late.
+
+No former owner's write may commit, and no message may take effect twice. A bug in either rule must be caught.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+from collections import Counter
+from typing import Any
+
+import pytest
+
+from ringcast import DurableActor, NodeConfig, handler, testing
+from ringcast.errors import RingcastError
+from ringcast.runtime.durable.post import Post
+from ringcast.runtime.simulation.checks.store import SimulatedStore
+from ringcast.runtime.stores import MemoryStore, Write, memory
+
+pytestmark = pytest.mark.slow
+
+KEYS, ROUNDS = 3, 8
+
+
+class Book(DurableActor[list[str]], name="collection.Book", idle_after=2):
+    async def note(self, what: str) -> None:
+        self.state.append(what)
+
+    @handler(shares_commit=True)
+    async def note_shared(self, what: str) -> None:
+        self.state.append(what)
+
+    async def notes(self) -> list[str]:
+        return self.state
+
+
+class Order(DurableActor[int], name="collection.Order", idle_after=1):
+    async def place(self, what: str) -> int:
+        self.state += 1
+        await self.context.send(self.context.ref(Book, 0).note, what)
+        await self.context.send(self.context.ref(Book, 1).note_shared, what)
+        await self.context.save()
+        await self.context.delete_state()
+        return self.context.epoch
+
+
+def faults_found(seed: int, patch: pytest.MonkeyPatch, *, is_origin_told: bool = True) -> set[str]:
+    """Run a story, and return the kinds of what went wrong in it."""
+    rng, writes, deliveries = random.Random(seed), list[Write](), list[tuple[Any, ...]]()
+    answer, write = Post._answer, SimulatedStore._write
+
+    async def noted_answer(self: Post, *request: Any) -> list[Any]:
+        deliveries.append(request if is_origin_told else request[:6])
+        return await answer(self, *request)
+
+    async def noted_write(self: SimulatedStore, one: Write) -> Any:
+        if one.id.startswith('["collection.'):
+            writes.append(one)
+        return await write(self, one)
+
+    patch.setattr(Post, "_answer", noted_answer)
+    patch.setattr(SimulatedStore, "_write", noted_write)
+
+    async def repeat(c: testing.Cluster) -> None:
+        for request in rng.sample(deliveries, min(len(deliveries), 6)):
+            for node in c.running:
+                with contextlib.suppress(RingcastError):
+                    await node.run(lambda node, request=request: answer(node._parts.store.post, *request))
+
+    async def main() -> set[str]:
+        placed, epochs = list[str](), dict[int, list[int]]()
+        async with testing.cluster(3, config=NodeConfig(ask_timeout=2, task_slots=0)) as c:
+            await c.degrade_store(delay=0.01, refuses=0.02, unanswered=0.1)
+            for number in range(ROUNDS):
+                for key in range(KEYS):
+                    with contextlib.suppress(RingcastError):
+                        epochs.setdefault(key, []).append(await c.ref(Order, key).place(f"{number} {key}"))
+                        placed.append(f"{number} {key}")
+                    for late in list(writes):
+                        await write(c.sim.store, late)
+                if paused := c.running[rng.randrange(3)] if number % 2 and len(c.running) == 3 else None:
+                    await c.pause(paused)
+                await asyncio.sleep(rng.choice([0.1, 6, 15]))
+                await repeat(c)
+                if paused:
+                    await c.resume(paused)
+                    await c.settled()
+            await c.heal_store()
+            await asyncio.sleep(20)
+            await repeat(c)
+            notes = [Counter(await c.ref(Book, key).notes()) for key in (0, 1)]
+            found = {
+                "too little has happened": len(placed) <= ROUNDS or c.sim.store.rows.removals <= KEYS,
+                "twice": any(count > 1 for book in notes for count in book.values()),
+                "lost": any(what not in book for book in notes for what in placed),
+                "former owner": any("goes from" not in text for text in c.sim.store.rows.objections),
+                "version falls": bool(c.sim.store.rows.objections) or any(e != sorted(e) for e in epochs.values()),
+            }
+        return {kind for kind, is_found in found.items() if is_found}
+
+    return testing.run(main, seed, limit=1e4)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_nothing_goes_wrong(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert faults_found(seed, monkeypatch, is_origin_told=seed % 3 > 0) == set()
+
+
+def test_a_row_that_starts_at_the_bottom_again_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+    def forgetful(self: MemoryStore) -> Any:
+        return memory._Row()
+
+    monkeypatch.setattr(MemoryStore, "_new_row", forgetful)
+    assert "former owner" in faults_found(1, monkeypatch)
+
+
+def test_a_target_that_trusts_a_missing_receipt_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def trusting(self: Post, cell: object, delivery: object) -> bool:
+        return True
+
+    monkeypatch.setattr(Post, "is_waiting", trusting)
+    assert "twice" in faults_found(1, monkeypatch)

@@ -1,0 +1,69 @@
+"""The contract of `RemovingStore`, on each kind of store."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+
+from ringcast.stores import Claim, Outcome, Reply, Store, Write, with_removal
+
+
+async def claimed(store: Store, row: str, view: int = 1, lineage: str = "one") -> int:
+    found = await store.claim(Claim(row, lineage, view, "node"))
+    assert found is not None
+    return found.ver
+
+
+async def test_a_new_row_starts_above_all_that_were_removed(store: Store) -> None:
+    for _ in range(3):
+        ver = await claimed(store, "old")
+    assert await with_removal(store).remove_rows([("old", ver), ("missing", 1)]) == ["old"]
+    late = Write("old", ver, os.urandom(16), 1, b"late")
+    assert (await store.write(late)).outcome is Outcome.FENCED
+    assert await asyncio.gather(claimed(store, "old"), claimed(store, "other")) == [ver + 1] * 2
+    assert (await store.write(late)).outcome is Outcome.FENCED
+
+
+async def test_an_older_view_cannot_claim_a_removed_row(store: Store) -> None:
+    kept = await claimed(store, "kept", view=3)
+    await with_removal(store).remove_rows([("row", await claimed(store, "row", view=5))])
+    await with_removal(store).remove_rows([("kept", kept + 1), ("other", await claimed(store, "other", view=5))])
+    assert await store.claim(Claim("row", "one", 4, "node")) is None
+    assert await claimed(store, "kept", view=4) == kept + 1
+    assert await claimed(store, "row", view=1, lineage="two") > 1
+
+
+async def test_only_an_empty_row_of_the_given_version_goes_and_its_replies_stay(store: Store) -> None:
+    removing, replies = with_removal(store), (Reply("key", b"reply", time.time() + 600),)
+    contents = {"state": (b"x", ()), "item": (None, (("~a", b"1"),)), "empty": (None, ()), "erased": (None, ())}
+    for row, (payload, items) in contents.items():
+        await store.write(Write(row, await claimed(store, row), os.urandom(16), 1, payload, None, replies, None, items))
+    assert await removing.remove_rows([("empty", 1)]) == []
+    assert await removing.remove_rows([("state", 2), ("item", 2), ("empty", 2)]) == ["empty"]
+    assert await removing.remove_rows([("erased", 2), ("state", 2)], with_replies=True) == ["erased"]
+    assert [row for row in contents if await store.reply(row, "key", 0.0)] == ["state", "item", "empty"]
+    await claimed(store, "empty")
+    assert await store.reply("empty", "key", 0.0) == b"reply"
+
+
+async def test_an_item_goes_only_with_its_value(store: Store) -> None:
+    removing, items = with_removal(store), (("a", b"0"), ("~a", b"1"), ("~b", b"2"))
+    for row, count in (("receipts", 3), ("plain", 1)):
+        await store.write(Write(row, await claimed(store, row), os.urandom(16), 1, b"x", items=items[:count]))
+    await claimed(store, "empty")
+    assert sorted((await removing.leftovers(None))[0]) == ["empty", "receipts"]
+    await removing.remove_items([("receipts", "~a", b"1"), ("receipts", "~b", b"1")])
+    assert await removing.items("receipts", None, 9) == [items[0], items[2]]
+    assert await claimed(store, "receipts") == 3
+
+
+async def test_claims_that_race_with_removals_never_see_a_version_again(store: Store) -> None:
+    async def churn(row: str) -> None:
+        last = 0
+        for _ in range(25):
+            _, ver = await asyncio.gather(with_removal(store).remove_rows([(row, last)]), claimed(store, row))
+            assert ver > last
+            last = ver
+
+    await asyncio.gather(*(churn(f"row {number}") for number in range(4)))
