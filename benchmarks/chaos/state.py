@@ -33,6 +33,9 @@ PROCESSES, ACTORS, HANDS = 5, 200, 24
 HOT = 3
 """The first keys, which get half of all operations."""
 
+START = 120.0
+"""The most seconds until every process has written."""
+
 ROOT = Path(__file__).resolve().parents[2]
 
 
@@ -173,6 +176,9 @@ async def durable(seconds: int) -> AsyncGenerator[Figure, None]:
 async def _on(store: str, name: str, seconds: int) -> AsyncGenerator[Figure, None]:
     chance = random.Random(1)
     async with _processes(store) as processes:
+        async with asyncio.timeout(START):  # on a busy machine the faults could end before any process has begun
+            while not all(process.said for process in processes):  # noqa: ASYNC110
+                await asyncio.sleep(0.1)
         end = time.monotonic() + seconds
         kills = stops = 0
         while time.monotonic() < end:
