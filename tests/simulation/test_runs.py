@@ -400,6 +400,30 @@ async def test_a_step_that_the_handler_has_given_up_does_not_run_in_a_later_pass
         assert (seen, calls["late"]) == (["gave up"] * 2, 1)
 
 
+@story
+async def leaky(job: Job) -> str:
+    async def leak() -> None:
+        calls["leak"] += 1
+        (reply := asyncio.get_running_loop().create_future()).cancel()
+        await reply
+
+    try:
+        await job.context.step("leak", leak, tries=2)
+    except RuntimeError as error:
+        seen.append(str(error))
+    await job.context.sleep(20, name="nap")
+    return await job.context.step("close", str, "closed")
+
+
+@simulated()
+async def test_a_step_whose_call_raises_a_cancellation_of_its_own_has_failed() -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        await tell(c.ref(Job, "one").run, leaky)
+        await asyncio.sleep(35)
+        assert (calls["leak"], len(seen), actors(c), logged(c)) == (2, 2, 0, [])
+        assert "raised CancelledError, although nobody" in seen[0]
+
+
 async def _turn(job: Job) -> None:
     async with job.context.turn():
         pass

@@ -65,7 +65,7 @@ class StepCall:
         if record.due is not None:
             await self._pass.rest(record, None, is_new=False)
         while True:
-            record = await self._try(record._replace(tries=record.tries + 1))
+            record = await self._try(record._replace(status=Status.WAITING, tries=record.tries + 1))
             if not record.is_open:
                 return record
             await self._pass.rest(record, None, is_new=False)
@@ -74,6 +74,7 @@ class StepCall:
         """Make one try, and save its outcome. The record stays open if another try is to follow."""
         cell, call, id = self._cell, self._call, step_id(self._pass.run.id, record.name)
         await self._may_call()
+        self._pass.check_open(record.name)
         owner = getattr(function := _unwrapped(call), "__self__", None)
         is_turn = owner is cell.actor and not _holds_no_turn(own_message(cell.kind.actor, cell.actor, function))
         is_keyed = isinstance(owner, ActorRef) and _takes_key(getattr(function, "__ringcast_message__", None))
@@ -83,7 +84,7 @@ class StepCall:
             try:
                 if is_turn:
                     return await self._call_as_turn(record)
-                value = await (self._ask(id) if is_keyed else _called(call))
+                value = await (self._ask(id) if is_keyed else self._called())
             except _Unstorable as unstorable:
                 ended = self._pass.failed(record, unstorable.args[0])
             except Exception as error:
@@ -96,6 +97,17 @@ class StepCall:
                 except CodecError as error:
                     ended = self._pass.failed(record, error)
             return await self._pass.finish(ended)
+
+    async def _called(self) -> Any:
+        try:
+            value = self._call()
+            return await value if inspect.isawaitable(value) else value
+        except asyncio.CancelledError as cancelled:
+            if self._pass.is_cut_off or (task := asyncio.current_task()) is None or task.cancelling():
+                raise
+            # Otherwise the step would count as given up by its handler, and each later pass would wait at it.
+            what = "a step raised CancelledError, although nobody has cancelled it: did it await a cancelled task?"
+            raise RuntimeError(what) from cancelled
 
     async def _may_call(self) -> None:
         """Wait for the lease. Stay if the activation ends, unless an ask would not find the run again."""
@@ -148,7 +160,7 @@ class StepCall:
                 with self._pass.finishing(name):
                     async with ExplicitTurn(cell):
                         self._pass.check_open(name)
-                        value = await _called(self._call)
+                        value = await self._called()
                         try:
                             done = record._replace(status=Status.DONE, outcome=self._pass.packed(record, value))
                         except CodecError as error:
@@ -195,11 +207,6 @@ class StepCall:
 
 class _Unstorable(Exception):
     """Rolls back the turn of a step whose result cannot be stored. Its argument is the error."""
-
-
-async def _called(call: Callable[[], Any]) -> Any:
-    value = call()
-    return await value if inspect.isawaitable(value) else value
 
 
 def _unwrapped(call: Callable[[], Any]) -> Any:

@@ -116,7 +116,7 @@ class Pass:
             if self._calls.lack_await:
                 raise self._unawaited()
         except asyncio.CancelledError as cancelled:
-            if self._is_cut_off:
+            if self.is_cut_off:
                 raise
             error = RuntimeError(f"{self.name} was cancelled by something other than context.cancel()")
             error.__cause__ = cancelled
@@ -171,7 +171,7 @@ class Pass:
         return id is not None and any(step_id(self.run.id, name) == id for name in self._tasks)
 
     @property
-    def _is_cut_off(self) -> bool:
+    def is_cut_off(self) -> bool:
         """Whether a cancellation comes from the end of the activation, rather than from the handler."""
         return self.is_put_away or not self.cell.life.is_serving or self.cell.host.runners.is_closed
 
@@ -261,7 +261,7 @@ class Pass:
             except (TimeoutError, _Interrupted):
                 assert self._interruption is not None, "`work` records the exceptions of its call"
             except asyncio.CancelledError:
-                if self._is_cut_off:
+                if self.is_cut_off:
                     self.put_away()
                 elif name in self._scopes:
                     last = self.run.records.get(name, record)
