@@ -15,7 +15,19 @@ from typing import Any
 
 import pytest
 
-from ringcast import Context, DurableActor, Node, NodeConfig, Seeds, StepInterrupted, handler, run, tell, using
+from ringcast import (
+    Context,
+    DurableActor,
+    Node,
+    NodeConfig,
+    Seeds,
+    StepInterrupted,
+    Unreachable,
+    handler,
+    run,
+    tell,
+    using,
+)
 from tests.released.check import extract
 from tests.servers import postgresql_server, redis_server
 from tests.unit.runtime.places import eventually, new_cluster
@@ -102,6 +114,12 @@ async def test_two_thousand_runs_survive_kills(tmp_path: Path) -> None:
         children.append(await python(*program, stdin=asyncio.subprocess.PIPE, cwd=Path(__file__).parents[2]))
         await eventually(lambda: len(node.members) == 2, 120)
 
+    async def start(node: Node, number: int) -> None:
+        while True:
+            with contextlib.suppress(Unreachable):  # a busy machine may cost a node its lease
+                return await using(node.ref(Order, number), idempotency_key="start").start(number, str(diary))
+            await asyncio.sleep(0.5)
+
     async def until_noted(what: str, count: int) -> None:
         async with asyncio.timeout(300):
             while len(noted(what)) < count:  # noqa: ASYNC110
@@ -114,7 +132,7 @@ async def test_two_thousand_runs_survive_kills(tmp_path: Path) -> None:
                     await add_child(node, server.address)
                     numbers = range(kill, RUNS, KILLS)
                     before = len(noted("reserve"))
-                    await asyncio.gather(*(node.ref(Order, n).start(n, str(diary)) for n in numbers))
+                    await asyncio.gather(*(start(node, number) for number in numbers))
                     await until_noted("reserve", before + len(numbers) // 2)
                     children[-1].kill()
                     assert len(noted("report")) < before + len(numbers), "runs are under way"

@@ -543,6 +543,32 @@ async def test_a_run_that_fails_with_nobody_to_tell_is_put_aside(command: str, n
         assert (actors(c), calls["a"], await c.ref(Job, "one").notes()) == (0, 1, notes)
 
 
+@story
+async def grouped(job: Job) -> None:
+    async def tool() -> None:
+        try:
+            await job._outside("once", 20)
+        except StepInterrupted:
+            await job.context.step("doubt", job._note, "interrupted")
+
+    async with asyncio.TaskGroup() as group:
+        for part in (job._outside("broken", failures=3), job._outside("slow", 10), tool()):
+            group.create_task(part)  # type: ignore[arg-type]
+        group.create_task(job.context.sleep(10, name="nap"))
+    await job.context.step("close", job._note, "done")
+
+
+@simulated()
+async def test_a_retry_repeats_the_failed_step_of_a_task_group_and_its_siblings() -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        await tell(c.ref(Job, "one").run, grouped)
+        await asyncio.sleep(9)
+        assert len((await operate(c, "retry sent"))["ids"]) == 1
+        await asyncio.sleep(20)
+        assert await c.ref(Job, "one").notes() == ["interrupted", "done"]
+        assert calls == {"broken": 4, "slow": 2, "once": 1, "passes": 2}
+
+
 @simulated()
 async def test_an_ask_with_its_key_gets_the_failure_of_a_run_and_starts_no_other() -> None:
     async with cluster(1, hosts=[__name__]) as c:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import enum
 import hashlib
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, cast
 
@@ -147,6 +147,24 @@ def read_runs(prefix: str, items: Iterable[tuple[str, bytes]]) -> list[StoredRun
             record = Record(*_decode(value))
             runs[id].records[record.name] = record
     return sorted(runs.values(), key=lambda run: run.head.began)
+
+
+def for_retry(records: Iterable[Record], failed: Collection[str]) -> dict[str, Record | None]:
+    """Return the changes after which a retry repeats the `failed` steps, if no other has followed. None removes.
+
+    Steps that were given up since, as a task group does with the siblings of a failed one, do not count as following.
+    Their records stay, so that one with ``once`` does not run twice, but the retry does not wait for long at them.
+    """
+    changes: dict[str, Record | None] = {}
+    given_up: dict[str, Record | None] = {}
+    for record in sorted(records, key=lambda record: -record.order):
+        if record.name in failed:
+            changes |= given_up | {record.name: None}
+        elif record.status == Status.ABANDONED:
+            given_up[record.name] = record._replace(ran=0.0)
+        else:
+            break
+    return changes
 
 
 def describe(

@@ -46,7 +46,7 @@ from ..row_items import AT_ONCE, RowItems
 from ..transaction import transact
 from .failures import raised_again, stored_error
 from .journal import Journal
-from .records import Head, as_text, describe
+from .records import Head, as_text, describe, for_retry
 from .settling import Settling
 from .steps import Pass
 from .table import Run, RunTable
@@ -373,13 +373,13 @@ class Runs:
     def _put_aside(
         self, run: Run, why: str, failure: list[Any] | None = None, error: BaseException | None = None
     ) -> None:
-        """Keep a failed run for an operator. A retry repeats the step that has ended it, if no other has followed."""
-        raised_by = run.current and run.current.raised_by
-        last = run.records[raised_by[0]] if raised_by and raised_by[1] is error else None
+        """Keep a failed run for an operator. A retry repeats the steps that have ended it; see `for_retry`."""
+        raised = run.current.raised if run.current else {}
+        failed = {name for name, its in raised.items() if _is_part(its, error)}
 
         def stage() -> None:
-            if last is not None and last.order == run.order:
-                self.table.stage_removal(run, last.name)
+            for name, record in for_retry(self.table.records(run), failed).items():
+                self.table.stage_removal(run, name) if record is None else self.table.stage_record(run, record)
             self.table.stage(run, error=why, failure=failure, lost=0)
 
         def report(saved: asyncio.Future[None]) -> None:
@@ -462,6 +462,12 @@ class Runs:
             self.cell.retire("moved")  # the next activation reads them
         else:
             self._start(run)
+
+
+def _is_part(part: BaseException, error: BaseException | None) -> bool:
+    return part is error or (
+        isinstance(error, BaseExceptionGroup) and error.subgroup(lambda one: one is part) is not None
+    )
 
 
 def _is_cancellation(error: BaseException) -> bool:

@@ -50,6 +50,9 @@ REPLAY_PATIENCE = 5.0
 REPLAYED_AT_ONCE = 256
 """The recorded steps that a pass goes through before it lets the event loop run."""
 
+RAISED_KEPT = 64
+"""The most exceptions of steps that a pass remembers, to tell which steps have ended its run."""
+
 Work = Callable[[Record], Awaitable[Record]]
 """Takes a step from its last record to its end, and returns the saved record of that."""
 
@@ -69,7 +72,7 @@ class Pass:
         calling: The steps that are making a try, with its number.
         is_put_away: Whether it is over, so that its steps raise `CancelledError`.
         waits: The deadline and the condition of each step that waits. They stay when the pass is put away.
-        raised_by: The last step whose exception the handler has got, with that exception.
+        raised: The latest exceptions that the handler has got, by step.
     """
 
     def __init__(self, runs: Runs, run: Run, envelope: Envelope) -> None:
@@ -80,7 +83,7 @@ class Pass:
         self.is_put_away = False
         self.waits: dict[str, tuple[float | None, Condition | None]] = {}
         self.calling: dict[str, int] = {}
-        self.raised_by: tuple[str, BaseException] | None = None
+        self.raised: dict[str, BaseException] = {}
         self._visited: set[str] = set()
         self._calls = AwaitedCalls()
         self._tasks: dict[str, asyncio.Task[Any] | None] = {}
@@ -122,8 +125,8 @@ class Pass:
             error.__cause__ = cancelled
         except (Exception, SystemExit, BaseExceptionGroup) as raised:
             error = raised
-            if self.raised_by is not None:
-                explain_lost_attribute(error, self.raised_by[1])
+            for failure in self.raised.values():
+                explain_lost_attribute(error, failure)
         if not self.is_put_away:
             self._task = None
             self.put_away()
@@ -286,8 +289,9 @@ class Pass:
         if record.status == Status.CANCELLED:
             what = f"{self.name} was cancelled by its actor, at the {record.kind} {record.name!r}"
             raise cell.error(RunCancelled, self.message, what, MAYBE_EXECUTED)
-        failure = raised_again(record.outcome, codec)
-        self.raised_by = record.name, failure
+        failure = self.raised[record.name] = raised_again(record.outcome, codec)
+        if len(self.raised) > RAISED_KEPT:
+            del self.raised[next(iter(self.raised))]
         raise failure
 
     # ---- for the work of a step ------------------------------------------------------------------

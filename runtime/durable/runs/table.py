@@ -126,6 +126,11 @@ class RunTable:
         """Return a run's head as the open transaction sees it; None if the run has ended."""
         return self._heads.get(run, run.head if run.id in self._runs else None)
 
+    def records(self, run: Run) -> list[Record]:
+        """Return a run's records as the open transaction sees them."""
+        seen = {**run.records, **{name: record for its, name, record in self._records if its is run}}
+        return [record for record in seen.values() if record is not None]
+
     def stage_new(self, run: Run) -> None:
         """Add a run."""
         self._heads[run] = run.head
