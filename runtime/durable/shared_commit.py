@@ -204,6 +204,7 @@ class SharedCommit:
                 self.stored_replies = await cell.store.replies(cell.row.name, keys)
             if senders:
                 await cell.open_items().load_receipts(senders)
+                await cell.store.post.look_ahead(cell, (one.sink for one in envelopes), cell.open_items().lacks_receipt)
 
     # ---- the end of a turn -----------------------------------------------------------------------
 
