@@ -15,6 +15,9 @@ JOBS ?= 4
 PYTEST = $(BIN)/python $(if $(COVER),-m coverage run) -m pytest -n $(JOBS) --dist worksteal
 # The quick tests that draw examples. They have a target of their own, because coverage must not depend on chance.
 RANDOMISED := tests/properties tests/simulation/test_agreement.py tests/simulation/test_seeds.py
+# The quick tests that take over a quarter of a second. ALL=1 runs them too, as does COVER=1: the bounds need them.
+COSTLY := tests/costly.txt
+SOURCE := ringcast/__init__.py actors discovery runtime security
 SEED ?= 0
 SEEDS ?= 200
 STORY ?= usual
@@ -24,7 +27,7 @@ SECONDS ?= 60
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := check
-.PHONY: setup demo test properties smoke test-all check lint style types mypy pyright coverage coverage-bounds format
+.PHONY: setup demo test costly properties smoke test-all check lint style types source-types mypy pyright coverage coverage-bounds format
 .PHONY: bench peers hostile chaos simulate swarm fuzz wheel docs
 
 setup: $(VENV)/dev
@@ -33,7 +36,12 @@ demo: $(VENV)/http
 	$(BIN)/python examples/census.py $(ARGS)
 
 test: $(VENV)/compiled
-	$(PYTEST) -m "not slow" $(addprefix --ignore=,$(RANDOMISED)) $(ARGS)
+	$(PYTEST) -m "not slow" $(addprefix --ignore=,$(RANDOMISED)) $(if $(ALL)$(COVER),,@$(COSTLY)) $(ARGS)
+
+# Writes that list anew. Run it on an idle machine.
+costly: $(VENV)/compiled
+	$(MAKE) --silent test ALL=1 JOBS=2 ARGS="--durations=0 --durations-min=0.25" | tee $(VENV)/durations
+	sed -n 's/^[0-9.]*s call  *\([^[]*\).*/--deselect=\1/p' $(VENV)/durations | LC_ALL=C sort -u >$(COSTLY)
 
 properties: $(VENV)/test
 	$(PYTEST) -m "not slow" $(ARGS) $(RANDOMISED)
@@ -56,8 +64,14 @@ style: $(VENV)/dev
 
 types: mypy pyright
 
-mypy pyright: $(VENV)/dev
-	$(BIN)/$@
+source-types:
+	$(MAKE) types MYPY=ringcast PYRIGHT="$(SOURCE)"
+
+mypy: $(VENV)/dev
+	$(BIN)/mypy $(MYPY)
+
+pyright: $(VENV)/dev
+	$(BIN)/pyright $(PYRIGHT)
 
 coverage: $(VENV)/dev
 	$(BIN)/coverage erase
