@@ -387,7 +387,8 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         if type(turn) is not BetweenSteps or turn.cell is not self._provider:
             raise RuntimeError(
                 f"context.{what} of {self.me!r} was called outside a resumable handler, or inside a step: it belongs "
-                f"in the body of a method with @handler(resumable=True), or of a function that this awaits directly"
+                f"in the body of a method with @handler(resumable=True), or of a function that this awaits directly. "
+                f"To start another run as a step, pass self.context.me.method"
             )
         return turn.steps
 

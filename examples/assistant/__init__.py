@@ -8,5 +8,5 @@ Add a node while answers stream, and end it with Ctrl-C:
 
     cd examples && ringcast up --node assistant.web:node
 
-The actors are in chats.py, the models in models.py, and the routes in web.py.
+The actors are in chats.py and accounts.py, the models in models.py, and the routes in web.py.
 """

@@ -1,33 +1,19 @@
-"""The actors: one `Chat` for each conversation, and one `Account` for each user."""
+"""One `Chat` for each conversation."""
 
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 
 from ringcast import DurableActor, StepInterrupted, handler, provided, stored_list
 
-from .models import MAIL, LanguageModel, Message
-
-
-class Account(DurableActor[int], name="assistant.Account"):
-    async def charge(self, tokens: int) -> None:
-        self.state += tokens
-
-    @handler(read_only=True)
-    async def used(self) -> int:
-        return self.state
-
-
-async def send_mail(text: str) -> str:
-    """The model's tool. It stands for a service that takes no idempotency key, so it must not be called twice."""
-    print(f"mail: {text!r}", flush=True)
-    return "The mail was sent."
+from .accounts import Account
+from .models import LanguageModel, Message
+from .tools import MAIL, send_mail
 
 
 @dataclass
 class Settings:
     owner: str = "guest"
-    unanswered: list[int] = field(default_factory=list[int])
-    """The numbers of the questions whose answers are under way."""
+    unanswered: list[int] = field(default_factory=list[int])  # the numbers of questions
 
 
 class Chat(DurableActor[Settings], name="assistant.Chat"):
@@ -46,8 +32,6 @@ class Chat(DurableActor[Settings], name="assistant.Chat"):
 
     @handler(resumable=True, timeout=300)
     async def answer(self, number: int) -> None:
-        """Let the model speak and use its tool, whether or not anybody listens."""
-
         async def think() -> str:  # a function holds no turn, so the chat answers other calls meanwhile
             self.drafts[number] = ""
             async for token in self.model.stream(await self.history.last(50)):
@@ -93,6 +77,4 @@ class Chat(DurableActor[Settings], name="assistant.Chat"):
 
     @handler(read_only=True)
     async def recent(self) -> list[Message]:
-        """Return the last messages, and an empty one for each answer that is under way."""
-        waiting = [Message("draft", "", number) for number in self.state.unanswered]
-        return await self.history.last(50) + waiting
+        return await self.history.last(50) + [Message("draft", "", number) for number in self.state.unanswered]

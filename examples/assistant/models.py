@@ -11,8 +11,7 @@ import httpx
 
 from ringcast import named
 
-MAIL = "@mail "
-"""Begins an answer with which the model sends a mail."""
+from .tools import MAIL
 
 
 @named("assistant.Message")

@@ -11,7 +11,8 @@ from fastapi.responses import FileResponse, StreamingResponse
 
 from ringcast import CallError, Node
 
-from .chats import Account, Chat
+from .accounts import Account
+from .chats import Chat
 from .models import LanguageModel, Message, open_model
 
 

@@ -21,7 +21,7 @@ from ...actors.actor import Actor
 from ...actors.durable import DurableActor
 from ...actors.messages import Message
 from ...actors.stored import Stored
-from ...actors.turn import Turn, current_turn, refuse_between_steps
+from ...actors.turn import IN_A_METHOD, Turn, current_turn, refuse_between_steps
 from ...discovery.partitions.groups import BUILT_IN
 from ..activation.cell import NOT_NOW, Cell
 from ..activation.context import open_transaction
@@ -279,6 +279,8 @@ class DurableCell(Cell):
         """Return the transaction of the running code, or raise `RuntimeError` about `what`."""
         if self.transaction is None or not self.is_in_transaction():
             refuse_between_steps(what)
+            if self.is_in_plain_step():
+                raise RuntimeError(f"{what} was called in a step of {self.name} that holds no turn: {IN_A_METHOD}")
             raise RuntimeError(
                 f"{what} must be called during a handler or hook of {self.name} that is not read_only, or inside "
                 f"`async with self.context.turn():`"
