@@ -351,7 +351,9 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         tries: int = 1,
         once: bool = False,
     ) -> Coroutine[Any, Any, A]: ...
-    def step(self, name: str, call: Any, /, *args: Any, tries: int = 1, once: bool = False) -> Any:
+    def step(  # type: ignore[misc]  # mypy cannot match `*args` to a TypeVarTuple
+        self, name: str, call: Any, /, *args: Any, tries: int = 1, once: bool = False
+    ) -> Any:
         """Call ``call(*args)`` in a resumable handler, and record its outcome: ``await step("charge", charge, cents)``.
 
         When the run is resumed, the step returns the recorded result or raises the recorded exception. A step that was

@@ -187,7 +187,7 @@ async def measure(large: str, small: str, count: int) -> None:
         if large.startswith("sqlite"):
             file = sqlite3.connect(large.removeprefix("sqlite:///"), check_same_thread=False)
             stack.callback(file.close)
-            driver, fetch = "sqlite3 on a thread", cast("Any", partial(asyncio.to_thread, _all, file))
+            driver, fetch = "sqlite3 on a thread", partial(cast("Any", asyncio.to_thread), _all, file)
         else:
             connection = await _asyncpg.connect(large)
             stack.push_async_callback(connection.close)

@@ -178,7 +178,7 @@ async def long_run(address: str, steps: int) -> str:
 
     async def step(key: str) -> float:
         turns[key].put_nowait(answer := asyncio.get_running_loop().create_future())
-        return await answer
+        return float(await answer)
 
     pairs = min(PAIRS, steps // 2)
     turns.update(early=asyncio.Queue(), late=asyncio.Queue())

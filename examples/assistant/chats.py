@@ -60,8 +60,7 @@ class Chat(DurableActor[Settings], name="assistant.Chat"):
 
     @handler(read_only=True, timeout=300)
     async def follow(self, number: int) -> AsyncIterator[Message]:
-        """Yield the whole answer so far, each time that it changes."""
-        shown = ""
+        shown = ""  # each item is the whole answer so far
 
         def has_news() -> bool:
             return number not in self.state.unanswered or self.drafts.get(number, "") != shown

@@ -173,9 +173,9 @@ class SharedCommit:
             if look_up is not None:
                 await self._look_up(look_up)
             value = await cell.run_transaction(envelope)
-        except asyncio.CancelledError as error:
+        except asyncio.CancelledError as cancelled:
             self.is_closed = True
-            self._has_failed_actor |= cell.handle_error(envelope, error)
+            self._has_failed_actor |= cell.handle_error(envelope, cancelled)
         except BaseException as raised:
             error = classify_error(cell, envelope.message, raised)
             whose = blame(error, is_asked=sink is not None, has_run=True, failures=cell.kind.actor.failures)

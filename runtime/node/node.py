@@ -301,7 +301,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         """
         self._require_own("provided")
         name, values = dependency_name(key), self._run.providers.values
-        if name in values:
+        if name is not None and name in values:
             return cast(A, values[name])
         if name not in self._options.provide:
             has = ", ".join(self._options.provide) or "nothing"

@@ -102,8 +102,8 @@ class Entries:
                     keys = self.of(key, key_part(key), self._states.load(key, row.schema, payload), errors.append)
                 except StoreError as error:
                     errors, is_starting = [error], False
-        for error in errors:
-            self._report(error)
+        for reason in errors:
+            self._report(reason)
         stamp = bytes(stamps.STAMP_BYTES) if errors and not is_starting else self.stamp
         op_id = stamps.repair_operation(stamp, os.urandom(6), row.ver + 1)
         write = Write(row.id, row.ver, op_id, row.schema, row.payload, row.due)

@@ -38,7 +38,7 @@ async def answer(indexes: NodeIndexes, class_name: str, method: str, key: Any, a
     if hosts and indexes.host.node_id not in hosts:
         return await indexes.store.call(hosts[0], verbs.QUERY(class_name, method, key, args, may_all))
     kind = kinds.named(class_name)
-    if not (kind.is_here and kind.actor.options.expose and getattr(kind.actor.cls, "__indexes__", ())):
+    if not (kind.is_here and kind.actor.options.expose and getattr(kind.actor.cls, "__indexes__", False)):
         raise closed
     if method in kind.actor.messages and not may_all:
         raise NotAllowed(f"{class_name} has a handler named {method}, so the query needs a credential for all methods")

@@ -64,7 +64,7 @@ class NodeIndexes:
     async def standing(self, class_name: str) -> verbs.IndexStanding:
         """Tell another node which indexes of a class are whole."""
         kind = self.host.kinds.named(class_name)
-        if not (kind.is_here and getattr(kind.actor.cls, "__indexes__", ())):
+        if not (kind.is_here and getattr(kind.actor.cls, "__indexes__", False)):
             raise CallError(f"node {self.host.node_id} has no index of {class_name:.200}", certainty=NOT_SENT)
         await self.store.index_store_for(kind.actor)
         return await self.of(kind.actor).standing()

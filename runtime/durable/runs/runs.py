@@ -423,7 +423,7 @@ class Runs:
     def describe(self, limit: int) -> list[dict[str, Any]]:
         """Describe the oldest runs, also with the steps that they are calling."""
         return [
-            describe(run.id, run.head, run.records.values(), run.current and run.current.calling)
+            describe(run.id, run.head, run.records.values(), run.current.calling if run.current else None)
             | {"error": run.trouble}
             for run in islice(self.table, limit)
         ]

@@ -113,7 +113,8 @@ class Pass:
         cell, message = self.cell, self.envelope.message
         unbounded = replace(message.options, timeout=None)
         guarded = replace(message, function=partial(self._between_steps, message.function), options=unbounded)
-        value, error = None, None
+        value = None
+        error: BaseException | None = None
         try:
             value = await cell.host.invoke(cell, replace(self.envelope, message=guarded))
             if self._calls.lack_await:
