@@ -15,7 +15,7 @@ JOBS ?= 4
 PYTEST = $(BIN)/python $(if $(COVER),-m coverage run) -m pytest -n $(JOBS) --dist worksteal
 # The quick tests that draw examples. They have a target of their own, because coverage must not depend on chance.
 RANDOMISED := tests/properties tests/simulation/test_agreement.py tests/simulation/test_seeds.py
-# The quick tests that take over a quarter of a second. ALL=1 runs them too, as does COVER=1: the bounds need them.
+# The quick tests that take over a fifth of a second. ALL=1 runs them too, as does COVER=1: the bounds need them.
 COSTLY := tests/costly.txt
 SOURCE := ringcast/__init__.py actors discovery runtime security
 SEED ?= 0
@@ -40,7 +40,7 @@ test: $(VENV)/compiled
 
 # Writes that list anew. Run it on an idle machine.
 costly: $(VENV)/compiled
-	$(MAKE) --silent test ALL=1 JOBS=2 ARGS="--durations=0 --durations-min=0.25" | tee $(VENV)/durations
+	$(MAKE) --silent test ALL=1 JOBS=2 ARGS="--durations=0 --durations-min=0.2" | tee $(VENV)/durations
 	sed -n 's/^[0-9.]*s call  *\([^[]*\).*/--deselect=\1/p' $(VENV)/durations | LC_ALL=C sort -u >$(COSTLY)
 
 properties: $(VENV)/test

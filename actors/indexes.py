@@ -6,7 +6,7 @@ import inspect
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, cast
 
 from .turn import refuse_between_steps
 
@@ -15,6 +15,15 @@ if TYPE_CHECKING:
 
 S = TypeVar("S")
 V = TypeVar("V")
+S_co = TypeVar("S_co", covariant=True)
+
+
+class Stateful(Protocol[S_co]):
+    """The ref of a durable actor. Unlike `DurableActor`, it lets a type checker widen the type of the state."""
+
+    @property
+    def state(self) -> S_co: ...  # noqa: D102
+
 
 NAME_BYTES_MAX = 60
 
@@ -154,7 +163,7 @@ class IndexAccess(ABC):
         refuse_between_steps("count()", _AS_STEP)
         return cast("int", await self._open("finder").count(index, equal, start, stop))
 
-    async def read(self, ref: DurableActor[S], /) -> S | None:
+    async def read(self, ref: Stateful[S], /) -> S | None:
         """Return a copy of a keyed actor's saved state, or None if it has none.
 
         Raises:
