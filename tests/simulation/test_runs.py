@@ -739,3 +739,14 @@ async def test_a_step_that_a_release_no_longer_gives_up_runs() -> None:
         await tell(c.ref(Job, "one").run, patient_later)
         await asyncio.sleep(130)
         assert (seen, calls["late"]) == (["ended"], 2)
+
+
+@simulated()
+async def test_an_ask_does_not_start_its_run_anew_in_an_erased_actor() -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        ask = asyncio.ensure_future(using(c.ref(Job, "one"), idempotency_key="k").run(approval))
+        await asyncio.sleep(1)
+        assert await c.erase(c.ref(Job, "one"))
+        with pytest.raises(RunCancelled, match="its actor is being deleted"):
+            await ask
+        assert calls["passes"] == 1

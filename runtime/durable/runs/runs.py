@@ -167,6 +167,7 @@ class Runs:
         self.settling.stop()
         post.runs.pop(self, None)
         has_next = not cell.host.is_leaving or cell.host.lifecycle.has_successors()
+        is_deleted = cell.life.reason == "stopped" and cell.row.name in cell.store.held_rows
         for run in self.table:
             if run.current is not None:
                 run.current.put_away()
@@ -175,7 +176,10 @@ class Runs:
                 if len(post.survived) > RECENT:
                     post.survived.popitem(last=False)
             for asker in run.askers if run.is_awaited else ():
-                if isinstance(asker.sink, Remembered) and has_next:
+                if is_deleted and asker.sink is not None:  # at the next activation it would start the run anew
+                    what = f"{cell.name}.{run.head.method} was stopped, because its actor is being deleted"
+                    asker.sink.fail(asker.number, cell.error(RunCancelled, asker.message, what, MAYBE_EXECUTED))
+                elif isinstance(asker.sink, Remembered) and has_next:
                     cell.put_back(asker)
                 elif asker.sink is not None:
                     what = (
