@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from contextvars import Context
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from ..activation.delivery import Delivery
@@ -51,6 +52,11 @@ class Intake:
             self._doors[cell] = _Door()
         self._doors[cell].waiting.append((delivery, envelope))
         self._let_in(cell)
+
+    def waiting_for(self, cell: Cell, most: int) -> list[Delivery]:
+        """Return the first messages that wait to be let into a mailbox."""
+        door = self._doors.get(cell)
+        return [] if door is None else [delivery for delivery, _ in islice(door.waiting, most)]
 
     def ended(self, delivery: Delivery) -> None:
         """Note the end of a delivery."""

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.host import Host
     from ..activation.kinds import Kind
+    from .durable_cell import DurableCell
     from .node_store import NodeStore
     from .outbox import Outbox, Sent
     from .runs.runs import Runs
@@ -55,6 +56,9 @@ ANSWER = 5.0
 
 PEER_PATIENCE = 0.5
 """Seconds that a search for stranded messages waits for the other members."""
+
+AHEAD = 64
+"""The waiting messages whose receipts and senders a target reads at once."""
 
 LISTED = 1000
 """The most messages that a node lists for an operator."""
@@ -104,16 +108,14 @@ class Mail(Delivery):
 
     Attributes:
         origin: Where the message is stored; None if its sender's node is of an earlier release.
-        found_in: The epoch of the target's activation that has missed its receipt, and then found it there.
     """
 
-    __slots__ = ("found_in", "origin")
+    __slots__ = ("origin",)
 
     def __init__(self, origin: Origin | None, *parts: Any) -> None:
         """See `Delivery` for the other arguments."""
         super().__init__(*parts)
         self.origin = origin
-        self.found_in = 0
 
 
 class NodeCalls(Protocol):
@@ -287,25 +289,35 @@ class Post:
 
     # ---- on the target's node ----------------------------------------------------------------------
 
-    async def is_waiting(self, cell: Cell, delivery: Delivery) -> bool:
+    async def is_waiting(self, delivery: Delivery) -> bool:
         """Return whether a message is still in its sender's row. Call it only after missing its receipt."""
         assert isinstance(delivery, Mail)
-        epoch, found_in, delivery.found_in = cell.epoch, delivery.found_in, 0
-        return found_in == epoch or await self._holds(delivery.origin, delivery.sender, delivery.number)
+        return await self._holds(delivery.origin, delivery.sender, delivery.number)
 
-    async def look_ahead(self, cell: Cell, sinks: Iterable[object], lacks_receipt: Callable[[str], bool]) -> None:
-        """Do the reads of `is_waiting` side by side, for the messages that are about to share a commit."""
+    async def look_ahead(
+        self, cell: DurableCell, sinks: Iterable[object], lacks_receipt: Callable[[str], bool]
+    ) -> None:
+        """In a turn of their target, do the reads of `is_waiting` for several messages side by side."""
 
         async def look(mail: Mail) -> None:
-            with contextlib.suppress(StoreError):  # its turn reads again
-                mail.found_in = epoch if await self._holds(mail.origin, mail.sender, mail.number) else 0
+            with contextlib.suppress(StoreError):  # its own turn reads again
+                if await self.is_waiting(mail):
+                    items.note_waiting(mail.sender, mail.number)
 
-        epoch, firsts = cell.epoch, dict[str, Mail]()
+        items, firsts = cell.open_items(), dict[str, Mail]()
         for sink in sinks:
-            if isinstance(sink, Mail) and lacks_receipt(sink.sender):
+            if isinstance(sink, Mail) and lacks_receipt(sink.sender) and not items.is_known_to_wait(sink.sender):
                 firsts.setdefault(sink.sender, sink)
         if len(firsts) > 1:  # the tasks must not belong to the running turn
             await Context().run(asyncio.gather, *map(look, firsts.values()))
+
+    async def prepare(self, cell: DurableCell, delivery: Delivery) -> None:
+        """In the turn of a message from a new sender, read at once what it and those behind it need."""
+        if behind := self._intake.waiting_for(cell, AHEAD):
+            items, mails = cell.open_items(), [delivery, *behind]
+            with contextlib.suppress(StoreError):
+                await items.load_receipts([mail.sender for mail in mails])
+                await self.look_ahead(cell, mails, items.lacks_receipt)
 
     async def _answer(
         self,

@@ -79,8 +79,10 @@ async def run_sent(cell: DurableCell, delivery: Delivery, envelope: Envelope) ->
         delivery.end_with(("the message before it has not taken effect", False))
         return
     items, sender = cell.open_items(), delivery.sender
-    receipt = await items.take_receipt(sender)
-    if receipt[0] < delivery.number and (receipt[0] or await cell.store.post.is_waiting(cell, delivery)):
+    if cell.shared is None and not items.has_looked_for(sender):
+        await cell.store.post.prepare(cell, delivery)
+    receipt, is_waiting = await items.take_receipt(sender), items.take_waiting(sender) == delivery.number
+    if receipt[0] < delivery.number and (receipt[0] or is_waiting or await cell.store.post.is_waiting(delivery)):
         receipt = delivery.number, delivery.is_giving_up
 
         async def run() -> None:

@@ -111,6 +111,7 @@ class RowItems:
         "_row",
         "_staged_bytes",
         "_store",
+        "_waiting",
         "changes",
         "committed",
         "extents",
@@ -133,6 +134,8 @@ class RowItems:
         self._committed_garbage = self._garbage
         self._receipts: dict[str, tuple[int, bool]] = {}
         self._may_have_receipts = not is_new
+        self._waiting: dict[str, int] = {}
+        """By sender, the number of a message that was found in its row after its receipt was missed."""
         self._replaced: dict[str, bytes | None] = {}
         """The committed values of the items that were passed to `change`."""
         self._readers: weakref.WeakSet[ItemReader] | None = None
@@ -325,6 +328,24 @@ class RowItems:
         for sender in senders:
             stored = found.get(f"~{sender}")
             self.cache_receipt(sender, known.get(sender) or ((0, False) if stored is None else tuple(decode(stored))))
+
+    def has_looked_for(self, sender: str) -> bool:
+        """Return whether a sender's receipt, or its absence, is in the cache."""
+        return sender in self._receipts
+
+    def note_waiting(self, sender: str, number: int) -> None:
+        """Remember that a message was found in its sender's row, until the sender's next turn here."""
+        self._waiting[sender] = number
+        if len(self._waiting) > RECEIPTS_CACHED:
+            del self._waiting[next(iter(self._waiting))]
+
+    def is_known_to_wait(self, sender: str) -> bool:
+        """Return whether `note_waiting` holds for a sender."""
+        return sender in self._waiting
+
+    def take_waiting(self, sender: str) -> int | None:
+        """Return and forget what `note_waiting` was told."""
+        return self._waiting.pop(sender, None)
 
     def lacks_receipt(self, sender: str) -> bool:
         """Return whether a sender's receipt was looked for in vain."""

@@ -21,6 +21,7 @@ from tests.unit.runtime.stores.conftest import empty
 pytestmark = pytest.mark.slow
 
 ORDERS = int(os.environ.get("ORDERS", "2000"))
+STOCKS = 99
 
 EARLIER = """
 import asyncio, sys
@@ -62,7 +63,7 @@ class Order(DurableActor[int], name="ends.Order", idle_after=0.5):
     async def place(self) -> int:
         self.state += 1
         for key in range(3):
-            await self.context.send(self.context.ref(Stock, key).add, 1)
+            await self.context.send(self.context.ref(Stock, (3 * self.context.key + key) % STOCKS).add, 1)
         return self.context.epoch
 
     async def drop(self) -> None:
@@ -138,19 +139,21 @@ async def test_a_backup_has_no_byte_of_an_erased_actor(store: str, tmp_path: Pat
 
 
 async def test_the_store_shrinks_while_the_node_serves(store: str, tmp_path: Path) -> None:
-    """Set ORDERS=20000 for the size that the guide names."""
+    """The variable ORDERS sets the size."""
     numbers, watcher = iter(range(ORDERS)), store_at(store)
 
     async def order(node: Node) -> None:
         for number in numbers:
             await node.ref(Order, number).place()
             await node.ref(Order, number).drop()
+            while len(node._parts.store.post.outboxes) > 300:  # noqa: ASYNC110
+                await asyncio.sleep(0.1)
 
     async with node_on(store) as node:
         await asyncio.gather(*(order(node) for _ in range(50)))
         await watcher.open()
         async with asyncio.timeout(500):
-            while [await node.ref(Stock, key).add(0) for key in range(3)] != [ORDERS] * 3:  # noqa: ASYNC110
+            while sum([await node.ref(Stock, key).add(0) for key in range(STOCKS)]) != 3 * ORDERS:  # noqa: ASYNC110
                 await asyncio.sleep(0.2)
             began, after, left = time.monotonic(), None, ["any"]
             while left:
@@ -165,7 +168,7 @@ async def test_the_store_shrinks_while_the_node_serves(store: str, tmp_path: Pat
         seconds = time.monotonic() - began
     found = json.loads(await python("-m", "ringcast", "store", "backup", tmp_path / "all", "--store", store, "--json"))
     print(f"{ORDERS} orders, {seconds:.1f} s after the last message: {found}")
-    assert (found["rows"] < 15, found["items"]) == (True, 0)
+    assert (found["rows"] < STOCKS + 15, found["items"]) == (True, 0)
 
 
 @pytest.mark.parametrize("commit", ["02c5fa4", "e849f8e", "c998b3c"])

@@ -117,7 +117,7 @@ def test_a_row_that_starts_at_the_bottom_again_is_caught(monkeypatch: pytest.Mon
 
 
 def test_a_target_that_trusts_a_missing_receipt_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def trusting(self: Post, cell: object, delivery: object) -> bool:
+    async def trusting(self: Post, delivery: object) -> bool:
         return True
 
     monkeypatch.setattr(Post, "is_waiting", trusting)

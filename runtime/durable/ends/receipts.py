@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import AsyncIterator
+from contextvars import Context
 from typing import TYPE_CHECKING
 
 from ringcast.errors import NOT_SENT, CodecError, StoreError
@@ -74,22 +75,25 @@ class Senders:
 
     async def _search(self) -> dict[str, int]:
         first: dict[str, int] = {}
-        async for row in self._rows_with_work():
+
+        async def read(row: str) -> None:
             async for item in items_of(self._store, row, "o"):  # begins the keys of an outbox, and no others
                 if (sent := self._decoded(row, item)).error is None:
                     line = line_name(row, sent.target[:2])
                     first[line] = min(first.get(line, sent.number), sent.number)
+
+        async for rows in self._rows_with_work():
+            await Context().run(asyncio.gather, *map(read, rows))  # the tasks must not belong to a running turn
         return first
 
-    async def _rows_with_work(self) -> AsyncIterator[str]:
+    async def _rows_with_work(self) -> AsyncIterator[list[str]]:
         """Yield at least each row that has a message all the while. Its `due` then stays `AT_ONCE`."""
         last = 0.0, ""
         while page := await self._store.due(AT_ONCE + 1, last, PAGE):
             last = page[-1]
             for start in range(0, len(page), ROWS):
-                for row in await self._store.read_rows([id for _, id in page[start : start + ROWS]], SPAN):
-                    if split_head(row.payload)[1] is not None:
-                        yield row.id
+                rows = await self._store.read_rows([id for _, id in page[start : start + ROWS]], SPAN)
+                yield [row.id for row in rows if split_head(row.payload)[1] is not None]
 
     def _decoded(self, row: str, item: tuple[str, bytes]) -> Sent:
         try:
