@@ -8,7 +8,6 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
-from datetime import timedelta
 from typing import Any, ClassVar, Literal, TypeVar, overload
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -116,14 +115,14 @@ def handler(function: F, /) -> F: ...
 def handler(
     *,
     resumable: Literal[True],
-    timeout: float | timedelta | None = None,
+    timeout: float | None = None,
     background: bool = False,
     expose: bool | None = None,
 ) -> Callable[[C], C]: ...
 @overload
 def handler(
     *,
-    timeout: float | timedelta | None = None,
+    timeout: float | None = None,
     read_only: bool = False,
     background: bool = False,
     resumable: Literal[False] = False,
@@ -136,7 +135,7 @@ def handler(
     function: Any = None,
     /,
     *,
-    timeout: float | timedelta | None = None,
+    timeout: float | None = None,
     read_only: bool = False,
     background: bool = False,
     resumable: bool = False,
@@ -174,7 +173,6 @@ def handler(
         TypeError: If `timeout` is not a positive number, `expose` is not a bool, the target is not a function, or a
             `background` or `resumable` handler has an option that does not apply to it.
     """
-    timeout = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
     if timeout is not None and not is_timeout(timeout):
         raise TypeError(f"@handler(timeout={timeout!r}): give a positive number of seconds, or None")
     if expose not in (None, True, False):

@@ -12,10 +12,12 @@ from typing import TYPE_CHECKING
 from ringcast.errors import RingcastError
 
 from ...actors.ref import display
+from ..durable.durable_cell import DurableCell
 from ..reports.names import parse_actor
 from ..reports.rows import failure
 
 if TYPE_CHECKING:
+    from ...actors.actor import Actor
     from ..activation.cell import Cell
     from ..reports.reports import Reports
 
@@ -60,11 +62,14 @@ class Restarts:
         return {"done": task.done() and not task.cancelled(), "failure": self._failures.get(name)}
 
     async def _restart(self, name: str, old: Cell) -> None:
+        was_kept = old.is_kept
         cell = await (self._keyed(old) if old.spawn_state is None else self._spawned(old))
         if cell is not None:
             not_before, on_start = cell.life.not_before, cell.kind.hooks["on_start"]
             while cell.is_registered and cell.life.not_before == not_before:  # a failure sets the next start's time
                 if cell.actor is not None and (cell.current is None or cell.current.message is not on_start):
+                    if was_kept and not cell.is_kept:  # the stop has ended that
+                        await _keep_running(cell, cell.actor)
                     return
                 await asyncio.sleep(POLL)
         is_here = cell is not None and cell.is_registered
@@ -77,6 +82,7 @@ class Restarts:
         while cell.is_registered:
             await host.retired(cell)
         overdue.cancel()
+        host.lifecycle.keeper.leave_to_row(cell)  # or it would stay stopped
         if key not in kind.cells and not host.is_leaving and host.kinds.owner_or_none(kind, key) == host.node_id:
             host.activate(kind, key).start()  # so that `on_start` sets its timers and subscriptions up again
         return kind.cells.get(key)
@@ -89,3 +95,8 @@ class Restarts:
         is_running = cell.current is not None or cell.side
         if is_running and cell.epoch == epoch and cell.life.is_ending and not cell.is_saving:
             cell.cancel_turns()
+
+
+async def _keep_running(cell: Cell, actor: Actor) -> None:
+    keep = actor.context.keep_running
+    await (cell.upkeep.run(keep) if isinstance(cell, DurableCell) else keep())

@@ -18,7 +18,7 @@ SCHEDULES = {"after": After(timedelta(seconds=30)), "at": At(0), "every": Every(
 class Caller(DurableActor[int], name="schedules.Caller"):
     ticks = 0
 
-    @handler(timeout=timedelta(seconds=5))
+    @handler(timeout=5)
     async def plan(self, schedule: str, seconds: float = 0.0) -> str | None:
         await self.context.remind("call", SCHEDULES[schedule], self.call, seconds)
         return self.context.message_id

@@ -14,7 +14,7 @@ import json
 from typing import TYPE_CHECKING, Any
 
 from ....actors.shared import checked_name
-from ...durable.admin import _plain
+from ...durable.admin import plain
 from .handles import QueueHandle, id_of
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ async def answer(shared: Shared, request: dict[str, Any]) -> dict[str, Any]:
 def _shown(item: object) -> str:
     """Return an item as JSON text, which may be nested deeper than a control message."""
     try:
-        text = json.dumps(_plain(item))
+        text = json.dumps(plain(item))
     except (RecursionError, ValueError) as error:
         return json.dumps(f"cannot be shown: {error}")
     return text if len(text) <= SHOWN_MAX else json.dumps(f"{text[:SHOWN_MAX]}…")

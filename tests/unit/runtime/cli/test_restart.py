@@ -82,6 +82,17 @@ async def test_a_keyed_actor_keeps_its_state(place: Place, tmp_path: Path, monke
     assert (entry["actor"], entry["node"], "@" in entry["by"]) == ("restart.Tab[7]", place.owner.id, True)
 
 
+class Kept(DurableActor[int], name="restart.Kept"):
+    async def keep(self) -> None:
+        await self.context.keep_running()
+
+
+async def test_an_actor_that_keeps_running_goes_on_doing_so(here: Place) -> None:
+    await here.node.ref(Kept, 1).keep()
+    assert (await command(here, "Kept[1]"))[0] == 0
+    assert [cell.is_kept for cell in here.node._parts.host.cells() if cell.kind.name == "restart.Kept"] == [True]
+
+
 async def test_a_stuck_turn_is_cancelled_only_by_force(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(restart, "WAIT", 0.05)
     here.node._parts.lifecycle.patience = 600
