@@ -31,7 +31,7 @@ from ringcast import (
 from ringcast.runtime.cli.commands import cli
 from ringcast.runtime.durable import admin
 from ringcast.runtime.durable.row_names import row_id
-from ringcast.runtime.stores import Claim, Store, Write
+from ringcast.runtime.stores import Claim, Store, Write, with_indexes
 
 Command = Callable[..., Awaitable[Result]]
 events: dict[str, asyncio.Event] = {}
@@ -213,3 +213,15 @@ async def test_without_a_terminal_only_what_is_named_is_dropped(ringcast_node: N
     assert (dropped.exit_code, dropped.stdout) == (0, "2 messages are dropped\n")
     assert (dropped.stderr.count("put aside: "), "--yes" in dropped.stderr) == (2, True)
     assert "Warning" not in (await command("state", "delete", "Catalog", "june", "--yes")).stderr
+
+
+async def test_erase_removes_the_row_even_if_it_does_not_load(
+    ringcast_node: Node, ringcast_store: Store, command: Command
+) -> None:
+    await ringcast_store.claim(Claim(row := row_id("state:Sale", 1), "other", 1, "other"))
+    await ringcast_store.write(Write(row, 1, bytes(16), 1, b"\xc1", items=(("left", b"over"),)))
+    for said in ("state:Sale[1]: erased\n", "state:Sale[1] had no stored state; nothing is left\n"):
+        result = await command("state", "erase", "Sale", "--int", "1", "--yes")
+        assert (result.exit_code, result.stdout) == (0, said)
+        assert await with_indexes(ringcast_store).read_rows([row], "left") == []
+    assert await ringcast_node.ref(Sale, 1).bid("ann") == 1
