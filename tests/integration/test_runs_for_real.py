@@ -69,15 +69,17 @@ class Order(DurableActor[list[str]], name="real.Order", idle_after=0.5):
         await context.step("ask", calls.append, "ask")
         receipt = await context.step("receipt", lambda: os.urandom(4).hex())
         await context.step("note", self._add, receipt)
-        lines = await context.until(lambda: "approved" in self.state and self.state, timedelta(days=3), name="approval")
-        assert lines
-        return [line.replace(receipt, "the same receipt") for line in lines]
+        lines = await context.until(self._lines_if_approved, timedelta(days=3), name="approval")
+        return [line.replace(receipt, "the same receipt") for line in lines or ()]
 
     async def start(self, number: int, diary: str) -> None:
         await self.context.send(self.place, number, diary)
 
     async def approve(self) -> None:
         self._add("approved")
+
+    def _lines_if_approved(self) -> list[str]:
+        return self.state if "approved" in self.state else []
 
     def _add(self, line: str) -> None:
         self.state.append(line)

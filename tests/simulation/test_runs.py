@@ -12,6 +12,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -479,7 +480,7 @@ MISTAKES: dict[str, tuple[Callable[[Job], Any], type[Exception], str]] = {
     "duration": (lambda job: job.context.sleep(float("nan"), name="a"), ConfigError, "no duration"),
     "condition": (lambda job: job.context.until(job.notes, name="a"), TypeError, "cannot await"),
 }
-STORIES |= {name: mistake for name, (mistake, _, _) in MISTAKES.items()}
+STORIES.update({name: mistake for name, (mistake, _, _) in MISTAKES.items()})
 
 
 @simulated()
@@ -641,7 +642,7 @@ async def test_a_run_waits_for_code_that_fits_it(monkeypatch: pytest.MonkeyPatch
         await tell(c.ref(Job, "one").run, approval)
         await asyncio.sleep(20)
         with monkeypatch.context() as release:
-            release.setattr("ringcast.runtime.durable.runs.runs.why_not_bound", lambda *_: "it takes two now")
+            release.setattr("ringcast.runtime.durable.runs.runs.why_not_bound", Mock(return_value="it takes two now"))
             await c.ref(Job, "one").approve()
             await asyncio.sleep(1)
             [listed] = (await operate(c, "unsent"))["messages"]

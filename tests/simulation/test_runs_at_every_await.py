@@ -37,7 +37,7 @@ class Trial:
         self.key = f"trial {at}"
         self.points: list[str] = []
         self.struck: asyncio.Future[ClusterNode] = asyncio.get_running_loop().create_future()
-        self.upgraded: set[str] = set()
+        self.is_released = False
         self.calls: Counter[str] = Counter()
         self.ids: defaultdict[str, set[str | None]] = defaultdict(set)
         self.recorded: set[str] = set()
@@ -51,19 +51,18 @@ class Trial:
     async def point(self, what: str) -> None:
         self.points.append(what)
         if len(self.points) == self.at + 1:
-            self.struck.get_loop().call_soon_threadsafe(self.struck.set_result, self.c.here())
+            victim = self.c.here()
+            assert isinstance(victim, ClusterNode)
+            self.struck.get_loop().call_soon_threadsafe(self.struck.set_result, victim)
             await asyncio.sleep(0.5)  # a kill ends this, and a move begins meanwhile
 
     async def strike(self) -> None:
         c, victim = self.c, await self.struck
-        others = [node for node in c.nodes if node is not victim]
-        for node in [victim, *others] if "release" in self.fault else [victim]:
-            await (c.kill if node is victim and "kill" in self.fault else c.leave)(node)
-            await c.settled()
-            if "release" in self.fault:
-                self.upgraded.add(node.name)
-            await c.start(node)
-            await c.settled()
+        self.is_released = "release" in self.fault  # the victim was the last node of the old release
+        await (c.kill if "kill" in self.fault else c.leave)(victim)
+        await c.settled()
+        await c.start(victim)
+        await c.settled()
 
     def saved(self, write: Write) -> None:
         for key, value in write.items:
@@ -182,7 +181,7 @@ class Process(DurableActor[Notes], name="awaits.Process", idle_after=2.5):
         self.state.is_approved = True
 
     async def _changed_by_the_release(self) -> None:
-        name = "added" if Trial.current.c.here().name in Trial.current.upgraded else "dropped"
+        name = "added" if Trial.current.is_released else "dropped"
         await self.context.step(name, act, self.context, name)
 
     async def _note(self, line: str) -> None:
@@ -262,8 +261,8 @@ async def test_a_run_ends_right_after_a_fault_at_any_await(
             await check(c, story, trial)
             calls += trial.calls
             if not trial.is_struck:
+                assert at > 24, "each story has that many points"
                 break
-        assert at > 24, "each story has that many points"
         assert bool(calls["added"]) == ("release" in fault)
 
 

@@ -18,7 +18,7 @@ from contextvars import Context
 from dataclasses import astuple, replace
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.errors import (
     MAYBE_EXECUTED,
@@ -379,7 +379,7 @@ class Runs:
     ) -> None:
         """Keep a failed run for an operator. A retry repeats the steps that have ended it; see `for_retry`."""
         raised = run.current.raised if run.current else {}
-        failed = {name for name, its in raised.items() if _is_part(its, error)}
+        failed = {name for name, its in raised.items() if any(its is one for one in (error, *_leaves(error)))}
 
         def stage() -> None:
             for name, record in for_retry(self.table.records(run), failed).items():
@@ -468,13 +468,13 @@ class Runs:
             self._start(run)
 
 
-def _is_part(part: BaseException, error: BaseException | None) -> bool:
-    return part is error or (
-        isinstance(error, BaseExceptionGroup) and error.subgroup(lambda one: one is part) is not None
-    )
+def _leaves(error: BaseException | None) -> list[BaseException]:
+    """Return the exceptions in a group, or else the one."""
+    if isinstance(error, BaseExceptionGroup):
+        parts = cast("BaseExceptionGroup[BaseException]", error).exceptions
+        return [leaf for part in parts for leaf in _leaves(part)]
+    return [] if error is None else [error]
 
 
 def _is_cancellation(error: BaseException) -> bool:
-    return isinstance(error, RunCancelled) or (
-        isinstance(error, BaseExceptionGroup) and error.split(RunCancelled)[1] is None
-    )
+    return all(isinstance(leaf, RunCancelled) for leaf in _leaves(error))
