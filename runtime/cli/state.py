@@ -91,6 +91,8 @@ def erase(options: QueryOptions, wanted: str, key: str, kind: str | None, yes: b
         print_json(found)
     else:
         print_line(f"{found['actor']}{': erased' if found['erased'] else ' had no stored state; nothing is left'}")
+        if not found["erased"] and kind is None:
+            print_line("The key was taken as text. If it is of another type, add --int, --uuid or --tuple.")
 
 
 @state.command()

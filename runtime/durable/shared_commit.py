@@ -217,11 +217,13 @@ class SharedCommit:
             return False
         if len(packed := state.pack()) > cell.store.max_state_bytes // 2:  # so that it fails alone if it is too large
             return False
-        if packed != (self._state or state.last_saved):
+        if has_changed := packed != (self._state or state.last_saved):
+            if not cell.row.is_stored:  # a later turn may go back to the initial state, which is not stored
+                return False
             cell.row.check_entries()
         state.encode_reminders()
         if (whole := self._whole) is None:
-            self._whole, self._parts = turn, state.parts
+            self._whole, self._parts = (whole := turn), state.parts
             turn.stand_for_all()
         else:
             whole.items += turn.items
@@ -229,6 +231,7 @@ class SharedCommit:
             whole.has_company |= turn.has_company
             for effect in turn.effects or ():
                 whole.keep(*effect)
+        whole.has_changed |= has_changed
         self._state, self._point, state.parts = packed, Savepoint.of(cell), None
         return True
 

@@ -76,6 +76,7 @@ class Transaction:
         turn: The running turn.
         deleted: The encoded initial state that `delete_state` has set. The save deletes the state if it still is that.
         timers: The timers that the turn has made.
+        has_changed: Whether the next save writes in any case, because turns that share it have changed the state.
         has_failed_save: Whether a save of the turn has raised.
         has_saved: Whether a save has written something or released effects, which no rollback takes back.
         is_in_doubt: Whether the last early save was cancelled or got no answer, so that it may have been written.
@@ -95,6 +96,7 @@ class Transaction:
         "cell",
         "deleted",
         "effects",
+        "has_changed",
         "has_company",
         "has_failed_save",
         "has_saved",
@@ -113,6 +115,7 @@ class Transaction:
         self.cell = cell
         self.turn = Turn(cell, cell.turn, envelope)
         self.has_failed_save = self.is_over = self.has_company = self.has_saved = self.is_in_doubt = False
+        self.has_changed = False
         self.items: ItemChanges = ()
         self.receipt: ItemChanges = ()
         self.replies: tuple[Reply, ...] = ()
@@ -229,7 +232,7 @@ class Transaction:
                 f"state during it. {self.advice.capitalize()}"
             )
         packed = packed or state.pack()
-        has_changed = packed != state.last_saved
+        has_changed = packed != state.last_saved or self.has_changed
         if len(packed) > SLICED_STATE:
             state.form.writers[self.method] = has_changed
         if is_deletion := packed == self.deleted and not cell.reminders.known:

@@ -65,6 +65,8 @@ class Single(DurableActor[State], name="shared.Single"):
             case "add":
                 self.state.total += value
                 self.state.last[:] = [*self.state.last[-2:], value]
+            case "move":
+                self.state.total += value
             case "raise":
                 raise ValueError(self.state.total if value % 4 else self.state.last)
             case "append":
@@ -240,6 +242,17 @@ async def test_a_slow_turn_does_not_hold_up_the_answers_before_it() -> None:
         await asyncio.sleep(1)
         assert [call.done() for call in calls] == [True, True, False]
         await calls[2]
+
+
+@simulated()
+async def test_turns_that_cancel_each_other_out_leave_a_saved_state() -> None:
+    async def both(node: Node) -> State | None:
+        ref = node.ref(Sharing, "new")
+        await asyncio.gather(ref.act(0, [("move", 1)]), ref.act(1, [("move", -1)]))
+        return await node.read(ref)
+
+    async with cluster(1, hosts=[__name__]) as c:
+        assert await c.node(0).run(both) == State()
 
 
 def test_the_option_is_refused_where_nothing_is_saved() -> None:
