@@ -158,7 +158,7 @@ async def test_the_store_shrinks_while_the_node_serves(store: str, tmp_path: Pat
             began, after, left = time.monotonic(), None, ["any"]
             while left:
                 await asyncio.sleep(0.5)
-                left = []
+                left.clear()
                 while True:
                     page, after = await with_removal(watcher).leftovers(after)
                     left += [id for id in page if id.startswith('["ends.')]

@@ -71,7 +71,8 @@ class _Noted(Generic[K, V]):
 
     def take(self, now: float) -> dict[K, tuple[V, int]]:
         rested = list(takewhile(lambda key: self.waiting[key][1] <= now, self.waiting))
-        return {key: self.waiting.pop(key)[::2] for key in rested}
+        taken = {key: self.waiting.pop(key) for key in rested}
+        return {key: (value, tries) for key, (value, _, tries) in taken.items()}
 
     def put_back(self, taken: dict[K, tuple[V, int]], *, is_try: bool) -> None:
         for key, (value, tries) in taken.items():

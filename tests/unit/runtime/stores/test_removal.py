@@ -16,8 +16,7 @@ async def claimed(store: Store, row: str, view: int = 1, lineage: str = "one") -
 
 
 async def test_a_new_row_starts_above_all_that_were_removed(store: Store) -> None:
-    for _ in range(3):
-        ver = await claimed(store, "old")
+    ver = max([await claimed(store, "old") for _ in range(3)])
     assert await with_removal(store).remove_rows([("old", ver), ("missing", 1)]) == ["old"]
     late = Write("old", ver, os.urandom(16), 1, b"late")
     assert (await store.write(late)).outcome is Outcome.FENCED
