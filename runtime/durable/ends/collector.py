@@ -52,7 +52,7 @@ IDLE_SHARE = 2.0
 """The pause after each piece of work, as a multiple of its duration."""
 
 PAUSE_MAX = 3.0
-"""The longest such pause after a round that needs no walk. On a busy node, a round mostly waits for its turn."""
+"""The longest such pause, or a fifth of it where a round walks the store. On a busy node, a round mostly waits."""
 
 LAST_ROUND = 2.0
 """Seconds that a stopping node spends on what it has noted."""
@@ -133,7 +133,7 @@ class Collector:
                         self._host.log.warning("rows of deleted actors and receipts are kept", error=str(error))
                 else:
                     pause, backoff, failures = max(ROUND, IDLE_SHARE * (monotonic() - began)), delays(1.0, 600.0), 0
-                    pause = min(pause, PAUSE_MAX) if self.store.guards_floor else pause
+                    pause = min(pause, PAUSE_MAX if self.store.guards_floor else 5 * PAUSE_MAX)
                 self._is_failing = failures > 0
         finally:
             self._is_running = False
