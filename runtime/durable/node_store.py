@@ -437,7 +437,7 @@ class NodeStore:
         """Return what `reply` would for each key. A store with the method ``replies`` is asked only once."""
         store, now = self._made, self._host.dates.earliest()
         assert store is not None, "a claim has opened the store"
-        found: list[bytes | None]
+        found: Sequence[bytes | None]
         if (read := getattr(store, "replies", None)) is not None:
             found = await read(row, keys, now)
         else:  # the tasks must not belong to the running turn

@@ -26,7 +26,7 @@ import hashlib
 import os
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Collection, Iterator
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from ringcast.clock import monotonic
 from ringcast.delays import delays
@@ -434,7 +434,7 @@ class Outbox:
 
     def restore(self, draft: Any) -> None:
         """Replace the changes since the last write by a `draft`, or by none."""
-        staged, counts, self._planned, self._planned_marks = draft or ({}, ({}, 0, 0), {}, {})
+        staged, counts, self._planned, self._planned_marks = draft or cast("Any", ({}, ({}, 0, 0), {}, {}))
         added, self._added_count, self._added_bytes = counts
         self._staged, self._added = dict(staged), dict(added)
 

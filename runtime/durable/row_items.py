@@ -194,7 +194,7 @@ class RowItems:
 
     def restore(self, draft: Any) -> None:
         """Replace the changes since the last write by a `draft`, or by none."""
-        changes, extents, self._garbage = draft or ({}, None, self._committed_garbage)
+        changes, extents, self._garbage = draft or cast("Any", ({}, None, self._committed_garbage))
         self.changes, self.extents = dict(changes), self.committed if extents is None else dict(extents)
 
     def subtract(self, draft: Any) -> None:

@@ -193,7 +193,8 @@ class HeldCall:
     def __await__(self) -> Generator[Any, None, Any]:
         """Return the reply."""
         yield from self._shared.earlier_saved().__await__()
-        return (yield from self._ask().__await__())
+        asking: Generator[Any, None, Any] = self._ask().__await__()
+        return (yield from asking)
 
     def done(self) -> bool:
         """Return True."""
