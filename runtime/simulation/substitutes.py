@@ -1,8 +1,8 @@
 """Replaces clocks, randomness, sockets, files, threads and loggers while a simulation runs.
 
 The runtime imports `time.monotonic`, `socket`, `os.urandom` and so on directly. A simulation patches these globals in
-ringcast's modules and in modules that define actors, and restores them at the end. A module that is imported meanwhile
-is patched when the next node starts.
+ringcast's modules and in modules that define actors, and restores them at the end. A module of ringcast that is
+imported meanwhile is patched at once, and one of the application when the next node starts.
 
 Injecting a clock would cost every real call an extra look-up. Patching `time` itself would affect other threads and the
 test runner.
@@ -51,6 +51,7 @@ from ..tasks.hardware import Hardware, hardware
 from ..tasks.pool import WorkerPool
 from .dates import date_classes
 from .disk import VirtualFolder
+from .late_imports import LateImports
 from .threads import ContestedShare, VirtualLoopThread, VirtualTickThread
 from .workers import CORES, MEMORY, VirtualPool
 
@@ -120,6 +121,7 @@ class Substitutes:
         self._modules = tuple(modules)
         self._replaced: list[tuple[dict[str, Any], str, Any]] = []
         self._seen: set[int] = set()
+        self._late_imports = LateImports(PATCHED_PREFIX, self._patch)
         self._table = self._made(log, profile)
         # ringcast's own modules keep the real classes: the codec and certificates depend on their identity.
         dates = date_classes(self._table[id(time.time)][1])
@@ -232,26 +234,30 @@ class Substitutes:
 
     def install(self) -> None:
         """Patch the modules that are not patched yet."""
+        if self._late_imports not in sys.meta_path:
+            sys.meta_path.insert(0, self._late_imports)
         theirs = {*self._modules, *defined_modules()}
         for name, module in list(sys.modules.items()):
-            if (
-                id(module) in self._seen
-                or not (name.startswith(PATCHED_PREFIX) or name in theirs)
-                or name.startswith(UNPATCHED_PREFIXES)
-            ):
-                continue
-            self._seen.add(id(module))
-            names = vars(module)
-            table = self._table if name.startswith(PATCHED_PREFIX) else self._application_table
-            for key, value in list(names.items()):
-                real = _resolved(value)
-                found = table.get(id(real))
-                if found is not None and found[0] is real:
-                    self._replaced.append((names, key, value))
-                    names[key] = found[1]
+            if name.startswith(PATCHED_PREFIX) or name in theirs:
+                self._patch(name, module)
+
+    def _patch(self, name: str, module: types.ModuleType) -> None:
+        if id(module) in self._seen or name.startswith(UNPATCHED_PREFIXES):
+            return
+        self._seen.add(id(module))
+        names = vars(module)
+        table = self._table if name.startswith(PATCHED_PREFIX) else self._application_table
+        for key, value in list(names.items()):
+            real = _resolved(value)
+            found = table.get(id(real))
+            if found is not None and found[0] is real:
+                self._replaced.append((names, key, value))
+                names[key] = found[1]
 
     def remove(self) -> None:
         """Restore all patched globals."""
+        if self._late_imports in sys.meta_path:
+            sys.meta_path.remove(self._late_imports)
         for names, key, value in reversed(self._replaced):
             names[key] = value
         self._replaced.clear()
