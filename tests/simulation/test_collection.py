@@ -8,13 +8,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
+import sys
 from collections import Counter
 from typing import Any
 
 import pytest
 
 from ringcast import DurableActor, NodeConfig, handler, testing
-from ringcast.errors import RingcastError
+from ringcast.errors import RingcastError, StoreError
+from ringcast.runtime.durable import ends
 from ringcast.runtime.durable.post import Post
 from ringcast.runtime.simulation.checks.store import SimulatedStore
 from ringcast.runtime.stores import MemoryStore, Write, memory
@@ -44,6 +46,9 @@ class Order(DurableActor[int], name="collection.Order", idle_after=1):
         await self.context.save()
         await self.context.delete_state()
         return self.context.epoch
+
+    async def hand_in(self) -> None:
+        await self.context.send(self.context.ref(Book, 0).note, "tea")
 
 
 def faults_found(seed: int, patch: pytest.MonkeyPatch, *, is_origin_told: bool = True) -> set[str]:
@@ -122,3 +127,45 @@ def test_a_target_that_trusts_a_missing_receipt_is_caught(monkeypatch: pytest.Mo
 
     monkeypatch.setattr(Post, "is_waiting", trusting)
     assert "twice" in faults_found(1, monkeypatch)
+
+
+def test_an_erasure_that_waits_is_replayed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The first erasure of a process imports its module, which must not keep the real clock."""
+    monkeypatch.delitem(sys.modules, f"{ends.__name__}.erasure", raising=False)
+    monkeypatch.delattr(ends, "erasure", raising=False)
+    finders = list(sys.meta_path)
+
+    async def main() -> float:
+        async with testing.cluster(2, config=NodeConfig(ask_timeout=4, task_slots=0)) as c:
+            book = c.ref(Book, 0)
+            order = next(one for key in range(99) if c.owner(one := c.ref(Order, key)) is not c.owner(book))
+            await order.hand_in()
+            await c.cut_store(c.owner(order))
+            await asyncio.sleep(1)
+            began = c.now
+            with pytest.raises(StoreError, match=r"Book\[0\] .* its key and replies stay .* erase it again"):
+                await c.erase(book)
+            took = c.now - began
+            await c.heal_store()
+            return took
+
+    assert testing.run(main, 1) == testing.run(main, 1) < 4.1
+    assert sys.meta_path == finders
+
+
+@pytest.mark.parametrize("fault", ["slow", "cut"])
+def test_an_erasure_that_is_cut_short_says_what_is_left(fault: str) -> None:
+    async def main() -> None:
+        async with testing.cluster(2, config=NodeConfig(ask_timeout=2, task_slots=0)) as c:
+            await (book := c.ref(Book, 0)).note("tea")
+            await (c.degrade_store(delay=3) if fault == "slow" else c.cut_store(c.owner(book)))
+            began = c.now
+            with pytest.raises(StoreError, match=r"Book\[0\] on node .* may be left; erase it again"):
+                await c.erase(book)
+            assert c.now - began < 2.1
+            await c.heal_store()
+            await asyncio.sleep(5)
+            await c.erase(book)
+            assert await c.read(book) is None
+
+    testing.run(main, 1)

@@ -38,6 +38,7 @@ MOVE_PATIENCE = 10.0
 """Seconds for which a request is repeated while the actor has no owner, or is busy."""
 
 _PAUSE = 0.05
+_UNKNOWN = "its state, key and replies may be left; erase it again"
 
 
 class _NotNow(StoreError):
@@ -50,23 +51,31 @@ async def erase(host: Host, store: NodeStore, ref: ActorRef) -> bool:
     kind = kinds.named(name) if ref._actor_type is None else kinds.of(ref._actor_type)
     if is_spawned(key) or name.startswith(BUILT_IN) or (ref._actor_type is not None and not kind.is_durable):
         raise TypeError(f"erase({display(name, key)}): only a keyed DurableActor can be erased")
-    was_stored = False
-    while True:
-        node = kinds.owner(kind, key, None)
-        if not verbs.ERASE.is_offered_by(kinds.members.get(node)):
-            raise _too_old(display(name, key), node)
-        try:
-            is_stored, why = await store.call(node, verbs.ERASE(name, key, kinds.blob(name)))
-        except CallError as error:
-            if host.ended is not None or error.certainty is not NOT_SENT or monotonic() > end:
-                raise
-        else:
-            was_stored |= is_stored
-            if not why:
-                return was_stored
-            if monotonic() > end:
-                raise StoreError(why, certainty=NOT_SENT)
-        await asyncio.sleep(4 * _PAUSE)
+    actor, was_stored, why = display(name, key), False, ""
+    node = kinds.owner(kind, key, None)
+    try:
+        async with asyncio.timeout(host.router.ask_timeout):
+            while True:
+                if not verbs.ERASE.is_offered_by(kinds.members.get(node)):
+                    raise _too_old(actor, node)
+                try:
+                    is_stored, why = await store.call(node, verbs.ERASE(name, key, kinds.blob(name)))
+                except CallError as error:
+                    if host.ended is not None or error.certainty is not NOT_SENT or monotonic() > end:
+                        raise
+                else:
+                    was_stored |= is_stored
+                    if not why:
+                        return was_stored
+                    if monotonic() > end:
+                        raise StoreError(why, certainty=NOT_SENT, actor=actor, node=node)
+                await asyncio.sleep(4 * _PAUSE)
+                node = kinds.owner(kind, key, None)
+    except (CallError, TimeoutError) as error:
+        if host.ended is not None and isinstance(error, CallError):
+            raise
+        why = why or f"{actor} on node {node}: the node has not answered, so {_UNKNOWN}"
+        raise StoreError(why, actor=actor, node=node) from error
 
 
 def _too_old(actor: str, node: str) -> StoreError:
@@ -99,6 +108,16 @@ class Erasure(StoredActor):
         assert collector is not None
         if lacking := collector.lacking:
             raise _too_old(self.name, lacking[0])
+        try:
+            await self._erase_rows(collector)
+        except _NotNow:
+            raise
+        except StoreError as error:
+            why = f"{self.name} on node {self._host.node_id}: the store has failed ({error.args[0]}), so {_UNKNOWN}"
+            raise StoreError(why, actor=self.name, node=self._host.node_id) from error
+        return {"erased": self.was_stored}
+
+    async def _erase_rows(self, collector: Collector) -> None:
         async with self._held() as cell:
             await self._stop(cell, "stopped")
             self._store.alarms.forget(self._kind, self._key)
@@ -108,7 +127,6 @@ class Erasure(StoredActor):
                 if await collector.store.read_rows([mark := mark_row(name)], SPAN):
                     await self._erase(collector, mark, is_mark=True)
             self._store.alarms.forget(self._kind, self._key)
-        return {"erased": self.was_stored}
 
     async def _erase(self, collector: Collector, name: str, *, is_mark: bool = False) -> None:
         store, row = collector.store, await self._claim_row(name)
