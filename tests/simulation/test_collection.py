@@ -169,3 +169,19 @@ def test_an_erasure_that_is_cut_short_says_what_is_left(fault: str) -> None:
             assert await c.read(book) is None
 
     testing.run(main, 1)
+
+
+def test_a_row_that_its_former_owner_has_forgotten_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with testing.cluster(1, config=NodeConfig(task_slots=0)) as c:
+            with monkeypatch.context() as patch:
+                patch.setattr("ringcast.runtime.durable.ends.collector.NOTED_MAX", 0)
+                for key in range(8):
+                    await c.ref(Book, key).notes()
+                await asyncio.sleep(4)
+            await c.add()
+            assert len((await c.sim.store.heads('["collection.', None))[0]) == 8
+            await asyncio.sleep(70)
+            assert (await c.sim.store.heads('["collection.', None))[0] == []
+
+    testing.run(main, 1)

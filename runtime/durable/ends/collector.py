@@ -214,19 +214,21 @@ class Collector:
         await self.remove_receipts(receipts)
 
     async def walk(self) -> None:
-        """Note what the store holds of the actors that this node owns."""
+        """Note the receipts of the actors that this node owns, and all rows, since a former owner may have to act."""
         if self._is_walking or not self._may_collect:
             return
         self._is_walking = True
         try:
             async for row in self._leftovers():
                 name, key = actor_of_row(row) or ("", "")
-                if (kind := self._node_store.kind_of_rows(name)) is not None and self._owns(kind, key):
+                if (kind := self._node_store.kind_of_rows(name)) is None or is_spawned(key):
+                    continue
+                if self._owns(kind, key):
                     async for receipt in receipts_of(self.store, row):
                         self.note_receipt(*receipt)
                         await self._wait_for_room()
-                    self.note_row(row, kind, key)
-                    await self._wait_for_room()
+                self.note_row(row, kind, key)
+                await self._wait_for_room()
         except StoreError as error:
             self._host.log.info("the search for rows of deleted actors is put off", error=str(error))
         finally:
