@@ -360,6 +360,16 @@ async def old_entries_stay(real: Method, store: MemoryStore, write: Write) -> An
     return await real(store, write._replace(entries=tuple(entry for entry in write.entries if entry[1])))
 
 
+@bug("epoch-falls", "ends", around(MemoryStore, "_new_row"))
+def removed_row_starts_at_the_bottom_again(real: Method, store: MemoryStore) -> Any:
+    return type(real(store))()
+
+
+@bug("not-removed", "ends", around(MemoryStore, "remove_items"))
+async def receipts_stay(real: Method, *args: Any) -> None:
+    pass
+
+
 # ---- resumable handlers --------------------------------------------------------------------------------------
 
 

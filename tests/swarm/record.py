@@ -330,6 +330,22 @@ class Addition(Operation):
     is_cleared: bool = False
 
 
+@dataclass(eq=False, kw_only=True)
+class Visit(Operation):
+    """A message that short-lived actors send on, one to the next."""
+
+    route: list[Name]
+    epoch: int = 0
+    """That of the first actor."""
+
+
+@dataclass(eq=False, kw_only=True)
+class Erasure(Operation):
+    """An attempt to erase an actor."""
+
+    target: Name
+
+
 class Fault(NamedTuple):
     at: float
     kind: str
@@ -355,6 +371,10 @@ class Survey:
     has_marks: bool = False
     """Whether the marks of the runs were read."""
     tallies: dict[str, list[int]] = field(default_factory=dict[str, list[int]])
+    signatures: list[int] | None = None
+    """The ids of the visits that have reached their end."""
+    remains: list[tuple[str, str]] = field(default_factory=list[tuple[str, str]])
+    """The kind and the name of each thing that should have left the store."""
     at: float = 0.0
     """When the survey began."""
 
@@ -418,6 +438,9 @@ class Record:
         self.additions: list[Addition] = []
         self.findings: list[tuple[str, object, object]] = []
         """Each query of an index, with what it has found and what it had to find."""
+
+        self.visits: dict[int, Visit] = {}
+        self.erasures: list[Erasure] = []
 
         self.open_spans: dict[int, OpenSpan] = {}
         self.traces_with_spans: set[int] = set()

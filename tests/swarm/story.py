@@ -14,7 +14,7 @@ from . import checks
 from .checks.promises import Violation
 from .faults import STORE_DELAY, Faults, first_size
 from .record import record
-from .workload import accounts, actors, beacons, calls, chats, long_work, runs, supervision, tallies, traces
+from .workload import accounts, actors, beacons, calls, chats, ends, long_work, runs, supervision, tallies, traces
 from .workload.load import start_load
 from .workload.operations import TIMEOUT
 from .workload.survey import survey
@@ -26,7 +26,7 @@ REST_MAX = 90.0
 LIMIT = 600.0
 LETTERS = 100_000
 """Dead letters that each process keeps: all of them, for the checks count them."""
-HOSTS = [module.__name__ for module in (accounts, actors, beacons, calls, chats, long_work, runs, tallies)]
+HOSTS = [module.__name__ for module in (accounts, actors, beacons, calls, chats, ends, long_work, runs, tallies)]
 
 Verdict = dict[str, list[str]]
 """The evidence of each kind of violation."""
@@ -51,7 +51,7 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
 
     record.begin(seed, on)
     try:
-        with traces.provider():
+        with traces.provider(), ends.frequent_walks():
             run(story, seed, limit=LIMIT, tls="clients" in on, keeps_log=True)
     except Exception as error:
         if not str(error).startswith("exceptions that nobody caught"):  # the checks list those
@@ -126,7 +126,7 @@ async def _wake_targets(node: Node) -> None:
 
 async def _rest(c: Cluster) -> None:
     """Wait until every call has timed out, the backlog is worked off, and the last reminder is due."""
-    has_due_rows = {"reminders", "durable"} <= record.on or bool({"transfers", "kept", "runs"} & record.on)
+    has_due_rows = {"reminders", "durable"} <= record.on or bool({"transfers", "kept", "runs", "ends"} & record.on)
     end, quiet = c.now + REST_MAX, 11.0 if has_due_rows else 5.0
 
     def is_busy() -> bool:

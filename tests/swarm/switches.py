@@ -49,6 +49,7 @@ FEATURES = {
     "runs": 0.35,  # resumable handlers
     "shares_commit": 0.4,  # for the durable actors
     "indexes": 0.3,
+    "ends": 0.2,  # delete_state, expire_after and erase
     "provided": 0.3,  # one node lacks a dependency
     "callers": 0.2,  # one node hosts nothing, and does not vote
     "long": 0.35,  # work with a timeout of its own

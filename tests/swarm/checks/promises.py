@@ -44,6 +44,8 @@ PROMISES = {
     "money": "Transfers neither make nor destroy money.",
     "shared-commit": "Turns that share a commit give the replies and the state of the same calls one at a time.",
     "index": "An index agrees with the states as soon as a call has returned, and after every fault.",
+    "epoch-falls": "context.epoch never falls, even if the actor's row was removed meanwhile.",
+    "not-removed": "The rows of deleted, expired and erased actors leave the store, and so do receipts.",
     # resumable handlers
     "run-stopped": "A run reaches its end after every fault, without a call.",
     "run-not-cancelled": "After context.cancel a run's next step raises RunCancelled.",

@@ -10,7 +10,7 @@ from typing import Any
 from ringcast import Client, Node, ViewChanged
 
 from ..record import record
-from . import accounts, calls, chats, long_work, runs, shared, supervision, tallies, tasks
+from . import accounts, calls, chats, ends, long_work, runs, shared, supervision, tallies, tasks
 from .operations import ERRORS
 
 Activity = Callable[[Any, Random], Coroutine[Any, Any, None]]
@@ -38,6 +38,9 @@ REPEATED: list[tuple[str, Activity, float]] = [
     ("shares_commit", tallies.crowd, 1.0),
     ("indexes", tallies.crowd_and_count, 0.5),
     ("indexes", tallies.look_up, 0.5),
+    ("ends", ends.visit, 0.6),
+    ("ends", ends.come_back, 0.15),
+    ("ends", ends.erase, 0.15),
 ]
 """The switch of each activity, and how often a process starts it in a second."""
 

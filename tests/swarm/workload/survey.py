@@ -10,7 +10,7 @@ from ringcast import Client, Node, tell
 from ringcast.testing import Cluster, Quality
 
 from ..record import record
-from . import accounts, chats, runs, shared, tallies
+from . import accounts, chats, ends, runs, shared, tallies
 from .calls import ref_of
 from .operations import ERRORS
 from .supervision import find_tree
@@ -40,6 +40,8 @@ async def survey(c: Cluster) -> None:
         await client.run(_probe)
     c.sim.network.quality = Quality()
     await c.running[0].run(_read)
+    if "ends" in record.on:
+        await ends.wait_until_gone(c)
     for node in c.running:
         for gauge in GAUGES:
             with contextlib.suppress(AssertionError):
@@ -114,6 +116,9 @@ async def _read(node: Node) -> None:
         with _asking("the runs"):
             await runs.read_marks(node)
             found.has_marks = True
+    if "ends" in record.on:
+        with _asking("the guestbook"):
+            await ends.read_guestbook(node)
     if record.additions:
         with _asking("the tallies"):
             await tallies.read_tallies(node)
