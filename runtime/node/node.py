@@ -387,8 +387,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         Raises:
             TypeError: If the actor is spawned, or not durable.
             ConfigError: If the store is the application's own, and cannot remove rows.
-            StoreError: If something may be left; the error says why. Erasing again is safe.
-            CallError: If the actor's node does not answer.
+            StoreError: If something may be left, at the latest after `ask_timeout`. Erasing again is safe.
             NodeStopped: If this node is not running.
         """
         self._require_running("erase")
