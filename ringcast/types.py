@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from .actors.actor import ClassKeywords
 from .actors.dicts import CacheOptions, SchemaOptions
-from .actors.indexes import DeclaredIndex, Index
+from .actors.indexes import DeclaredIndex, Index, Stateful
 from .actors.keys import ActorKey
 from .actors.placement import Placement
 from .actors.queues import QueueOptions
@@ -53,6 +53,7 @@ __all__ = [
     "Schedule",
     "SchemaOptions",
     "Source",
+    "Stateful",
     "Stored",
     "Strategy",
     "TaskExecutor",

@@ -18,9 +18,8 @@ def has_plain_timeout(task: asyncio.Task[Any] | None) -> bool:
         if frame.f_code in _WAITS and frame.f_locals.get("timeout") is not None:
             return True
         for held in (*gc.get_referents(waiting), *gc.get_referents(frame)):  # `async with` holds its `__aexit__`
-            if type(held) is MethodType:
-                scope = held.__self__
-                if isinstance(scope, asyncio.Timeout) and scope.when() is not None:
-                    return True
+            scope = held.__self__ if type(held) is MethodType else held  # from Python 3.14 on, it is not bound
+            if type(scope) is asyncio.Timeout and scope.when() is not None:
+                return True
         waiting = waiting.cr_await
     return False
