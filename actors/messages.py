@@ -80,6 +80,7 @@ class Message:
         is_shared: Whether its turn may share a commit with others.
         number: A process-local id, sent on links instead of the class and method names.
         is_side: Whether the handler runs as a side turn, beside others: it is `read_only` or `background`.
+        has_company: Whether it is a side turn, or may share a commit. Other turns then need only one test.
         may_begin: Whether a turn may start inline on delivery. Streams, background calls and runs start from the
             mailbox.
         waits_for_readers: Whether a turn starts only after the running `read_only` handlers. `on_terminated` does not
@@ -97,6 +98,7 @@ class Message:
     is_shared: bool = False
     number: int = field(default_factory=lambda: next(_numbers))
     is_side: bool = field(init=False)
+    has_company: bool = field(init=False)
     may_begin: bool = field(init=False)
     waits_for_readers: bool = field(init=False)
 
@@ -104,6 +106,7 @@ class Message:
         """Precompute the flags that each turn reads."""
         options = self.options
         object.__setattr__(self, "is_side", options.read_only or options.background)
+        object.__setattr__(self, "has_company", self.is_side or self.is_shared)
         is_queued = self.streams or options.background or options.resumable
         object.__setattr__(self, "may_begin", self.function is not None and not is_queued)
         object.__setattr__(self, "waits_for_readers", not options.read_only and self.name != "on_terminated")

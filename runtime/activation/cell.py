@@ -448,10 +448,10 @@ class Cell(Mailbox):
                 self.room()
             if now > envelope.deadline:
                 self.expire(envelope)
-            elif message.is_side:
-                self.start_side_turn(envelope)
-            elif message.is_shared and mailbox and self._can_share(envelope, mailbox[0]):
-                if await self._share(envelope):
+            elif message.has_company and (message.is_side or (mailbox and self._can_share(envelope, mailbox[0]))):
+                if message.is_side:
+                    self.start_side_turn(envelope)
+                elif await self._share(envelope):
                     return
             else:
                 self.number = self.turn = turn = self.number + 1

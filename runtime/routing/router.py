@@ -136,7 +136,8 @@ class Router:
         try:
             if turn is not None:
                 cell: Cell = turn.cell
-                check_not_fenced(cell)
+                if cell.life.reason is not None or type(turn) is not Turn:  # saves a call in the usual case
+                    check_not_fenced(cell)
                 trace = trace or self.trace_of(turn)
                 if (options is None or not options.detached) and cell.is_running(turn.number):  # tasks may outlive it
                     chain = (*turn.envelope.chain, (cell.kind.name, cell.key, cell.epoch, turn.number))
