@@ -106,7 +106,7 @@ def erase(options: QueryOptions, wanted: str, key: str, kind: str | None, yes: b
 @click.option("--after", metavar="CURSOR", help="Continue behind the result with this cursor.")
 @click.option("--limit", type=click.IntRange(1), help="Print at most this many. By default all.")
 @click.option("--count", is_flag=True, help="Print only the number of actors.")
-def find(options: QueryOptions, wanted: str, limit: int | None, **query: Any) -> None:
+def find(options: QueryOptions, /, wanted: str, limit: int | None, **query: Any) -> None:
     """Print the actors in an index as JSON Lines, without activating them.
 
     A VALUE is JSON, such as 7 or '["acme", false]', or else a plain text.

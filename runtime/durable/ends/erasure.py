@@ -64,7 +64,7 @@ async def erase(host: Host, store: NodeStore, ref: ActorRef) -> bool:
                     if host.ended is not None or error.certainty is not NOT_SENT or monotonic() > end:
                         raise
                 else:
-                    was_stored |= is_stored
+                    was_stored |= bool(is_stored)
                     if not why:
                         return was_stored
                     if monotonic() > end:
