@@ -60,8 +60,12 @@ SESSION = {
     "statement_timeout": str(int(TIMEOUT * 1000)),
     "lock_timeout": "0",
     "client_min_messages": "warning",  # see `_Connection`
+    # Every statement is written for an index. Messages and runs come and go, so their table is often analyzed when it
+    # is nearly empty, and a plan from then would scan it for each key until the next analysis.
+    "enable_seqscan": "off",
+    "jit": "off",  # the setting above makes the scan of `ringcast_store`, which has one row, look worth compiling
 }
-"""Session settings that avoid needless retries. No guarantee depends on them, because poolers drop them."""
+"""Session settings that avoid needless work. No guarantee depends on them, because poolers drop them."""
 
 POOLED = 1.5, 5.0
 """Idle timeout and maximum lifetime, in seconds, of a connection to a pooler.

@@ -282,3 +282,25 @@ async def test_a_plan_that_is_made_for_an_empty_table_scans_no_rows(admin: Any) 
         plan = "\n".join(row[0] for row in await admin.fetch(f"EXPLAIN {statement}", *parts))
         assert "Seq Scan on ringcast_state" not in plan
         assert "Seq Scan on ringcast_reply" not in plan
+
+
+async def test_items_are_not_scanned_after_an_analysis_of_their_empty_table(store: Store, admin: Any) -> None:
+    ver = await claim(store)
+
+    async def change(keys: range, value: bytes | None) -> None:
+        nonlocal ver
+        await commit(store, write(ver)._replace(items=tuple((str(key), value) for key in keys)), 5.0)
+        ver += 1
+
+    await change(range(1), b"")
+    await admin.execute("ANALYZE ringcast_item")
+    for key in range(1, 11):  # the server settles on a plan
+        await change(range(key, key + 1), None)
+    await change(range(1000), b"")
+    await change(range(1000), None)
+    await store.close()  # which sends the statistics
+    counts = "SELECT n_tup_del, seq_tup_read FROM pg_stat_user_tables WHERE relname = 'ringcast_item'"
+    async with asyncio.timeout(20):
+        while (row := await admin.fetchrow(counts))["n_tup_del"] < 1000:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+    assert row["seq_tup_read"] < 1000
