@@ -20,9 +20,13 @@ class AwaitedCalls:
 
     def add(self, call: Coroutine[Any, Any, Any]) -> None:
         """Note a call that the handler must await."""
+        self._trimmed().append(call)
+
+    def _trimmed(self) -> list[Coroutine[Any, Any, Any]]:
+        """Forget the latest calls that have begun, and return the rest."""
         while self._calls and _has_begun(self._calls[-1]):
             del self._calls[-1]
-        self._calls.append(call)
+        return self._calls
 
     @property
     def lack_await(self) -> bool:
@@ -32,10 +36,10 @@ class AwaitedCalls:
     @property
     def has_dropped_call(self) -> bool:
         """Whether a call can never begin, because no variable or task has it."""
-        calls, unused = self._calls, _references([object()], 0)
-        return self._forgotten is not None or any(
-            _references(calls, index) <= unused and not _has_begun(calls[index]) for index in range(len(calls))
-        )
+        if self._forgotten is not None or not (calls := self._trimmed()):
+            return self._forgotten is not None
+        unused = _references([object()], 0)
+        return any(_references(calls, index) <= unused and not _has_begun(calls[index]) for index in range(len(calls)))
 
     def refuse(self) -> str:
         """Close the calls that have not begun, and return the first one's name. It stays, as a handler may go on."""

@@ -8,9 +8,8 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import inspect
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -78,7 +77,7 @@ class StepCall:
         owner = getattr(function := _unwrapped(call), "__self__", None)
         is_turn = owner is cell.actor and not _holds_no_turn(own_message(cell.kind.actor, cell.actor, function))
         is_keyed = isinstance(owner, ActorRef) and _takes_key(getattr(function, "__ringcast_message__", None))
-        with self._calling(record, id, holds_actor=not is_keyed):
+        with _Calling(self._pass, record, id, holds_actor=not is_keyed):
             if self._once and not (is_turn or is_keyed):
                 await self._pass.save(record._replace(status=Status.BEGUN))
             try:
@@ -120,26 +119,6 @@ class StepCall:
         is_finishing = cell.life.is_graceful and self._pass.run.head.key is None and self._pass.run.is_awaited
         if not (cell.is_sound and cell.host.gate.is_open and (cell.life.is_serving or is_finishing)):
             await self._pass.stay()
-
-    @contextlib.contextmanager
-    def _calling(self, record: Record, id: str, *, holds_actor: bool) -> Generator[None]:
-        """Run a block as the code of a step. A move waits for one that `holds_actor`."""
-        cell, run = self._cell, self._pass.envelope
-        assert isinstance(run.sink, Unanswered)
-        envelope = Envelope(self._pass.message, sink=Unanswered(run.sink.peer, id, run.sink.caller), trace=run.trace)
-        turn = cell.number = cell.number + 1
-        if holds_actor:
-            task = asyncio.current_task()
-            assert task is not None
-            cell.add_side_turn(turn, envelope, task)
-        self._pass.calling[record.name] = record.tries
-        try:
-            with as_turn(Turn(cell, turn, envelope)):
-                yield
-        finally:
-            del self._pass.calling[record.name]
-            if holds_actor:
-                cell.end_side_turn(turn)
 
     async def _plan_try(self, failed: Record) -> Record:
         cell = self._cell
@@ -222,13 +201,45 @@ def _takes_key(message: Message | None) -> bool:
     return message is not None and message.is_transaction and not message.streams
 
 
-@contextlib.contextmanager
-def as_turn(turn: Turn) -> Generator[None]:
-    """Run a block as the code of a turn."""
-    outer = running_turn()
-    set_turn(turn)
-    try:
-        yield
-    finally:
-        if running_turn() is turn:  # the garbage collector closes a coroutine in another context
-            set_turn(outer)
+class AsTurn:
+    """Runs a block as the code of a turn."""
+
+    __slots__ = ("_outer", "_turn")
+
+    def __init__(self, turn: Turn) -> None:
+        """Prepare to replace the running turn."""
+        self._turn, self._outer = turn, running_turn()
+
+    def __enter__(self) -> None:
+        """Make the turn the running one."""
+        set_turn(self._turn)
+
+    def __exit__(self, *_: object) -> None:
+        """Go back to the outer turn."""
+        if running_turn() is self._turn:  # the garbage collector closes a coroutine in another context
+            set_turn(self._outer)
+
+
+class _Calling(AsTurn):
+    """Runs a block as the code of a step. A move waits for one that `holds_actor`."""
+
+    __slots__ = ("_holds_actor", "_name", "_pass")
+
+    def __init__(self, of: Pass, record: Record, id: str, *, holds_actor: bool) -> None:
+        cell, run = of.cell, of.envelope
+        assert isinstance(run.sink, Unanswered)
+        envelope = Envelope(of.message, sink=Unanswered(run.sink.peer, id, run.sink.caller), trace=run.trace)
+        cell.number += 1
+        super().__init__(Turn(cell, cell.number, envelope))
+        self._pass, self._name, self._holds_actor = of, record.name, holds_actor
+        of.calling[record.name] = record.tries
+        if holds_actor:
+            task = asyncio.current_task()
+            assert task is not None
+            cell.add_side_turn(cell.number, envelope, task)
+
+    def __exit__(self, *_: object) -> None:
+        super().__exit__()
+        del self._pass.calling[self._name]
+        if self._holds_actor:
+            self._pass.cell.end_side_turn(self._turn.number)

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Callable
 from contextvars import Context
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic
 from ringcast.delays import delays
 
 from ....actors.messages import HandlerOptions, Message
-from ...activation.cell import UPKEEP
+from ...activation.cell import NOT_NOW, SUSPENDED, UPKEEP
 from ...activation.envelope import Envelope
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ class Journal:
         self._waiting: list[tuple[Change, asyncio.Future[None]]] = []
         self._staged = 0
         """How many of the waiting changes the running turn has taken."""
-        self._is_requested = self._is_ended = self._has_warned = False
+        self._is_requested = self._is_inline = self._is_ended = self._has_warned = False
         self._pauses = delays(_FIRST_PAUSE, _LONGEST_PAUSE)
         self._pause = 0.0
 
@@ -57,9 +57,23 @@ class Journal:
             saved.cancel()
 
     def _request(self) -> None:
+        cell = self._cell
         if self._waiting and not (self._is_requested or self._is_ended):
-            self._is_requested = True
-            self._cell.request_turn(self)
+            self._is_requested, self._staged = True, 0
+            if cell.task is None and cell.life.is_serving:  # the tasks that are ready now add their changes first
+                cell.host.loop.call_soon(self._begin_inline, context=Context())
+            else:
+                cell.request_turn(self)
+
+    def _begin_inline(self) -> None:
+        if self._is_ended:
+            return
+        cell, self._is_inline = self._cell, True
+        if (result := cell.run_now(self.envelope, monotonic()) if cell.is_sound else NOT_NOW) is NOT_NOW:
+            self._is_inline = False
+            cell.request_turn(self)
+        elif result is not SUSPENDED:
+            self.reply(0, None)
 
     async def _stage(self, _actor: object) -> None:
         cell = self._cell
@@ -76,17 +90,22 @@ class Journal:
 
     def may_begin(self) -> bool:
         """Return whether the turn is still wanted, and could be saved."""
-        self._staged, self._pause = 0, _LONGEST_PAUSE
+        self._pause = _LONGEST_PAUSE
         return self._cell.is_sound and not self._is_ended
 
     async def run(self, turn: Awaitable[Any]) -> None:
-        """Await the turn, and tell those whose changes it has saved."""
-        await turn
+        """Await the turn."""
+        self.reply(0, await turn)
+
+    def reply(self, number: int, value: Any) -> None:
+        """Tell those whose changes the turn has saved."""
         done, self._waiting = self._waiting[: self._staged], self._waiting[self._staged :]
         self._pause = 0.0
         for _, saved in done:
-            with contextlib.suppress(asyncio.InvalidStateError):
+            if not saved.done():
                 saved.set_result(None)
+        if self._is_inline:
+            self.close()
 
     def fail(self, number: int, error: BaseException) -> None:
         """Note that the turn was not saved."""
@@ -94,9 +113,12 @@ class Journal:
         if self._cell.is_sound and not self._is_ended:
             what = "the steps of a run could not be saved, and it waits for that"
             self._cell.host.log.warning(what, actor=self._cell.name, error=str(error))
+        if self._is_inline:
+            self.close()
 
     def close(self) -> None:
         """Ask for the next turn, if anything waits."""
+        self._is_inline = False
         if self._pause:
             self._cell.host.loop.call_later(self._pause, self._go_on, context=Context())
         else:
@@ -106,10 +128,8 @@ class Journal:
         self._is_requested = False
         self._request()
 
-    def reply(self, number: int, value: Any) -> None:
-        """Do nothing: `run` knows of the success."""
-
-    item = reply
+    def item(self, number: int, value: Any) -> None:
+        """Do nothing: the turn does not stream."""
 
     def end(self, number: int) -> None:
         """Do nothing: the turn does not stream."""

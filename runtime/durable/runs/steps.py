@@ -30,7 +30,7 @@ from ....actors.turn import BetweenSteps, Turn, running_turn, set_turn
 from ...activation.conditions import Condition, conditions_of, tried
 from ...activation.envelope import Envelope
 from ..awaited_calls import AwaitedCalls
-from .calls import StepCall, as_turn
+from .calls import AsTurn, StepCall
 from .failures import explain_lost_attribute, raised_again, stored_error
 from .plain_timeouts import has_plain_timeout
 from .records import Record, Status, step_id
@@ -141,7 +141,7 @@ class Pass:
         """Run the handler itself under the rule for runs. Middleware stays outside, and may call actors."""
         outer = running_turn()
         assert outer is not None
-        with as_turn(BetweenSteps(outer.cell, outer.number, outer.envelope, self)):
+        with AsTurn(BetweenSteps(outer.cell, outer.number, outer.envelope, self)):
             return await function(*args, **kwargs)
 
     def put_away(self) -> None:
@@ -253,9 +253,9 @@ class Pass:
 
     async def _perform(self, record: Record, work: Work) -> Record:
         """Take an open step to its end, unless the run is cancelled."""
-        name, cancelled = record.name, record._replace(status=Status.CANCELLED)
+        name = record.name
         if self.run.head.is_cancelled and not self._has_raised_cancel:
-            await self.save(cancelled)
+            await self.save(record._replace(status=Status.CANCELLED))
         else:
             scope, began = asyncio.timeout(None), monotonic()
             try:
@@ -275,7 +275,7 @@ class Pass:
                 self._scopes.pop(name, None)
             await asyncio.shield(self._interruption)
         self._has_raised_cancel = True
-        return cancelled
+        return record._replace(status=Status.CANCELLED)
 
     async def _outcome(self, record: Record) -> Any:
         cell, codec = self.cell, self.cell.store.codec
@@ -335,16 +335,17 @@ class Pass:
 
     def packed(self, record: Record, value: object) -> bytes:
         """Encode a result, or raise an error that names the step."""
-        store, what = self.cell.store, f"{self.name}: the result of its {record.kind} {record.name!r}"
+        store = self.cell.store
         try:
             packed = store.codec.pack([value])
         except CodecError:
-            why = store.codec.explain(value, "result")
-            raise CodecError(f"{what} cannot be stored: {why}. Return only the data that the run needs") from None
-        if len(packed) > store.max_state_bytes:
+            why = f"cannot be stored: {store.codec.explain(value, 'result')}. Return only the data that the run needs"
+        else:
+            if len(packed) <= store.max_state_bytes:
+                return packed
             most = f"NodeConfig(max_state_bytes={store.max_state_bytes}) is the most"
-            raise CodecError(f"{what} takes {len(packed)} bytes, and {most}. Return its location instead")
-        return packed
+            why = f"takes {len(packed)} bytes, and {most}. Return its location instead"
+        raise CodecError(f"{self.name}: the result of its {record.kind} {record.name!r} {why}")
 
     def failed(self, record: Record, error: BaseException) -> Record:
         """Return the record of a step that has ended with an exception."""
