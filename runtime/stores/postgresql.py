@@ -74,6 +74,9 @@ WRITERS = 2
 GROUP_MAX, GROUP_BYTES = 256, 1 << 20
 """Maximum requests and bytes per group, which bounds a group's latency."""
 
+PAGES_MAX = 16
+"""Maximum pages of items per group. Each may have 16 MiB."""
+
 CLAIMS_MAX = 32
 """Maximum claims per group. Their states come in one response, and their actors start in one loop iteration."""
 
@@ -126,6 +129,7 @@ class PostgreSQLStore:
         self._writes = Batcher(self._write_all, at_once=WRITERS, most=GROUP_MAX, size=_bytes_of, most_bytes=GROUP_BYTES)
         self._claims = Batcher(self._claim_all, at_once=2 * WRITERS, most=CLAIMS_MAX)
         self._replies = Batcher(self._reply_all, at_once=WRITERS, most=GROUP_MAX)
+        self._pages = Batcher(self._read_pages, at_once=2 * WRITERS, most=PAGES_MAX)
         self._log = get_logger("ringcast").bind(store=self.name)
         self.is_new = False
         self.versions = Versions(self._read_versions)
@@ -328,7 +332,19 @@ class PostgreSQLStore:
     async def items(self, id: str, after: str | None, limit: int) -> list[tuple[str, bytes]]:
         """See `ItemStore`."""
         await self._require_items()
-        return [(key, value) for key, value in await self._fetch(sql.ITEMS, id, after or "", limit)]
+        return await self._pages.ask((id, after or "", limit))
+
+    async def _read_pages(self, asked: list[tuple[str, str, int]]) -> Sequence[list[tuple[str, bytes]] | Exception]:
+        try:
+            rows = await self._fetch(sql.PAGES, *zip(*asked, strict=True))
+        except StoreError as error:
+            if len(asked) == 1 or not _may_succeed_separately(error):
+                return [error] * len(asked)
+            return [(await self._read_pages([one]))[0] for one in asked]
+        pages: list[list[tuple[str, bytes]]] = [[] for _ in asked]
+        for number, key, value in rows:  # a nested loop keeps the order of each page
+            pages[number - 1].append((key, value))
+        return pages
 
     async def find_items(self, id: str, keys: Sequence[str]) -> dict[str, bytes]:
         """See `ItemStore`."""
@@ -416,6 +432,7 @@ class PostgreSQLStore:
                     await self._writes.end()
                     await self._replies.end()
                     await self._claims.end()
+                    await self._pages.end()
             except TimeoutError:
                 pass  # pending requests fail when their connections close
             await connections.close()

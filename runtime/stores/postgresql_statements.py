@@ -68,7 +68,9 @@ PRUNE = """DELETE FROM ringcast_reply WHERE expires <= $1 AND ctid = ANY (ARRAY(
 # The index of ids has the database's collation, in which the ids with one prefix need not be adjacent.
 IDS = """SELECT max(id) AS last, array_agg(id) FILTER (WHERE has_state AND left(id, length($1::text)) = $1) AS ids
     FROM (SELECT id, payload IS NOT NULL AS has_state FROM ringcast_state WHERE id > $2 ORDER BY id LIMIT $3) AS part"""
-ITEMS = "SELECT key, value FROM ringcast_item WHERE id = $1 AND key > $2 ORDER BY key LIMIT $3"
+PAGES = """SELECT a.number, p.key, p.value
+    FROM unnest($1::text[], $2::text[], $3::bigint[]) WITH ORDINALITY AS a (id, after, most, number),
+    LATERAL (SELECT key, value FROM ringcast_item WHERE id = a.id AND key > a.after ORDER BY key LIMIT a.most) AS p"""
 # LATERAL with LIMIT forces one index lookup per key. A plan cached while the table was small would scan all items.
 FIND_ITEMS = """SELECT one.key, found.value FROM unnest($2::text[]) AS one (key),
     LATERAL (SELECT value FROM ringcast_item WHERE id = $1 AND key = one.key LIMIT 1) AS found"""
