@@ -2,6 +2,9 @@
 
 Requests that queue up while a group is in flight form the next group. A request is never delayed to fill a group.
 
+A group takes no more than its share of all open requests. Callers who were answered together come back together, so
+they would otherwise end up in one group, and node and server would take turns at waiting for each other.
+
 References:
     DeWitt et al. "Implementation techniques for main memory database systems". SIGMOD 1984: group commit.
 """
@@ -10,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import math
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -22,6 +26,9 @@ __all__ = ["Batcher"]
 
 A = TypeVar("A")
 R = TypeVar("R")
+
+SHARE_LEAST = 32
+"""Requests that a group may take in any case. Splitting fewer costs more than it gains."""
 
 
 class Batcher(Generic[A, R]):
@@ -53,6 +60,8 @@ class Batcher(Generic[A, R]):
         self._waiting: OrderedDict[int, tuple[A, Told[R]]] = OrderedDict()
         """The queued requests by ticket, so that a cancelled one is removed without a search."""
         self._ticket = 0
+        self._open = 0
+        """Number of requests that are being executed, or whose callers have had no time to come back."""
         self._running = 0
         """Number of tasks still draining the queue. `_tasks` keeps a finished task for one more tick."""
         self._is_expected = False
@@ -92,11 +101,13 @@ class Batcher(Generic[A, R]):
             await asyncio.wait(self._tasks)
 
     async def _run(self) -> None:
+        group: list[tuple[A, Told[R]]] = []
         try:
             while group := self._next():
                 if self._waiting:
                     self._add_task()
                 answers: Sequence[R | Exception]
+                self._open += len(group)
                 try:
                     answers = await self._do([request for request, _ in group])
                 except Exception as error:
@@ -113,17 +124,20 @@ class Batcher(Generic[A, R]):
                             "exception": error,
                         }
                         asyncio.get_running_loop().call_exception_handler(context)
-                if not self._waiting:  # the answered callers often come back at once, and a new task costs more
+                if len(self._waiting) < SHARE_LEAST:  # the answered callers often come back at once, and fill the group
                     self._is_expected = True
                     await asyncio.sleep(0)
+                self._open -= len(group)
         finally:  # no await since the queue was found empty, so the next request starts a new task
+            self._open -= len(group)
             self._is_expected = False
             self._running -= 1
 
     def _next(self) -> list[tuple[A, Told[R]]]:
         group: list[tuple[A, Told[R]]] = []
         length, self._is_expected = 0, False
-        for waiting in islice(self._waiting.values(), self._most):
+        share = max(math.ceil((len(self._waiting) + self._open) / self._at_once), SHARE_LEAST)
+        for waiting in islice(self._waiting.values(), min(share, self._most)):
             length += self._size(waiting[0])
             if group and length > self._most_bytes:
                 break

@@ -49,6 +49,24 @@ async def test_requests_during_a_commit_form_the_next_group() -> None:
     assert work.groups == [[1], [2], [3, 4, 5], [6]]
 
 
+async def test_callers_who_come_back_together_keep_both_groups_busy() -> None:
+    sizes: list[int] = []
+
+    async def work(numbers: list[int]) -> list[int]:
+        sizes.append(len(numbers))
+        for _ in range(5):
+            await asyncio.sleep(0)
+        return numbers
+
+    async def caller(number: int) -> None:
+        for _ in range(5):
+            assert await grouped.ask(number) == number
+
+    grouped = Batcher(work, at_once=2, most=256)
+    await asyncio.gather(*map(caller, range(100)))
+    assert sizes == [50] * 10
+
+
 async def test_a_groups_size_in_bytes_is_bounded() -> None:
     work = Work()
     tasks = await asked(Batcher(work, at_once=1, most=9, size=lambda number: number, most_bytes=10), [1, 50, 6, 4, 1])
