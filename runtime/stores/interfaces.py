@@ -136,7 +136,8 @@ class Write(NamedTuple):
         payload: The new state, or None to delete the state.
         due: Unix time of the earliest reminder, or None if there is no reminder.
         replies: Replies to store. They replace older replies with the same keys.
-        keep: Keep only this many of the row's newest replies, at least `len(replies)`. None keeps all.
+        keep: Keep only this many of the row's newest replies, at least `len(replies)`. None keeps all. Those
+            of one write may all stay while one of them does.
         items: Items to set, or to delete if the value is None; for an `ItemStore` only. The last entry for a key wins.
             A key has 1 to 1,000 bytes of UTF-8, without NUL. Deleting the state does not delete the items.
         index_id: The id under which `entries` are items.

@@ -31,13 +31,14 @@ _REMEMBER = f"""{_WRITTEN},
         SELECT $1, one.key, written.ver, one.reply, one.expires
         FROM written, unnest($7::text[], $8::bytea[], $9::float8[]) AS one (key, reply, expires)
         ON CONFLICT (id, key) DO UPDATE SET ver = excluded.ver, reply = excluded.reply, expires = excluded.expires)"""
-# The DELETE does not see the replies that this statement inserts, so the offset leaves room for them.
+# The DELETE does not see the replies that this statement inserts, so the offset leaves room for them. NOT IN hashes
+# their keys. The limit, which the planner cannot know, favours a walk along the index: a bitmap scan would visit every
+# reply that was deleted since the last vacuum.
 _REMEMBER_AND_FORGET = f"""{_REMEMBER},
     forgotten AS (
-        DELETE FROM ringcast_reply WHERE id = $1 AND NOT key = ANY ($7::text[]) AND EXISTS (SELECT FROM written)
-        AND ver <= coalesce((
-            SELECT ver FROM ringcast_reply WHERE id = $1 AND NOT key = ANY ($7::text[])
-            ORDER BY ver DESC LIMIT 1 OFFSET greatest($10::int - cardinality($7::text[]), 0)), -1))"""
+        DELETE FROM ringcast_reply WHERE EXISTS (SELECT FROM written) AND ctid = ANY (ARRAY(
+            SELECT ctid FROM ringcast_reply WHERE id = $1 AND key NOT IN (SELECT unnest($7::text[])) ORDER BY ver DESC
+            LIMIT (SELECT NULL::int) OFFSET greatest($10::int - cardinality($7::text[]), 0))))"""
 # ANY rules out a hash join, which would scan all rows if its plan was cached while the table was small.
 _ALL_WRITES = f"""WITH written AS (
         UPDATE ringcast_state AS s SET ver = s.ver + 1, op_id = a.op_id, schema = a.schema, payload = a.payload,

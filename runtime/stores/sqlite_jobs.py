@@ -114,8 +114,8 @@ _WRITE = """UPDATE ringcast_state SET ver = ver + 1, op_id = ?, schema = ?, payl
 _REMEMBER = "INSERT OR REPLACE INTO ringcast_reply (id, key, ver, reply, expires) VALUES {}"
 _SET_ITEMS = """INSERT INTO ringcast_item (id, key, value) VALUES {}
     ON CONFLICT (id, key) DO UPDATE SET value = excluded.value"""
-_KEEP = """DELETE FROM ringcast_reply WHERE id = ? AND ver <= coalesce(
-    (SELECT ver FROM ringcast_reply WHERE id = ? ORDER BY ver DESC LIMIT 1 OFFSET ?), -1)"""
+_KEEP = """DELETE FROM ringcast_reply WHERE id = ? AND ver < (
+    SELECT ver FROM ringcast_reply WHERE id = ? ORDER BY ver DESC LIMIT 1 OFFSET ? - 1)"""
 _DUE = """SELECT due, id FROM ringcast_state WHERE due IS NOT NULL AND due < ? AND (due, id) > (?, ?)
     ORDER BY due, id LIMIT ?"""
 _PRUNE = """DELETE FROM ringcast_reply WHERE (id, key) IN (

@@ -157,6 +157,15 @@ async def test_replies_expire(store: Store) -> None:
     assert await store.reply("a", "young", now) == b"2"
 
 
+async def test_replies_of_one_write_do_not_take_the_newest_with_them(store: Store) -> None:
+    now, ver = time.time(), (await claimed(store)).ver
+    for number in range(4):
+        replies = tuple(Reply(f"k{3 * number + place:02}", b"x", now + 60) for place in range(3))
+        await store.write(write(ver + number, replies=replies, keep=7))
+    kept = {number for number in range(12) if await store.reply("a", f"k{number:02}", now) is not None}
+    assert set(range(6, 12)) < kept <= set(range(3, 12))
+
+
 @pytest.mark.parametrize("keep", [1, 2, 4])
 async def test_stored_replies_are_bounded(store: Store, keep: int) -> None:
     now = time.time()
