@@ -75,9 +75,6 @@ if TYPE_CHECKING:
     from .store_use import Use
     from .store_user import StoreUser
 
-KEEP_ROUND = 256
-"""The number of replies that an actor stores between two prunings of its oldest replies."""
-
 POLL_INTERVAL = 5.0
 """Seconds between polls for reminders that are due soon."""
 

@@ -51,6 +51,8 @@ def stored_failure(cell: DurableCell, method: str, key: str, arguments: bytes | 
 async def stored_reply(cell: DurableCell, sink: Remembered, envelope: Envelope) -> tuple[Any] | None:
     """Return the stored result of a call with an idempotency key, if there is one, or raise its stored failure."""
     key = reply_key(envelope.message.name, sink.key)
+    if not cell.row.may_have_reply(key):
+        return None
     if cell.shared is not None and key in cell.shared.stored_replies:
         found = cell.shared.stored_replies[key]
     else:

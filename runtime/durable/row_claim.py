@@ -22,7 +22,7 @@ from ..activation.idempotency import REMEMBERED_MAX
 from ..activation.tracer import NO_SPAN
 from ..stores import Claimed, Reply, Write, Written
 from .ends.rules import SPAN
-from .node_store import KEEP_ROUND
+from .recent_replies import KEEP_ROUND, RecentReplies
 from .reminder_table import NO_REMINDERS
 from .row_format import is_only_head, split_head, with_reminders
 from .row_items import AT_ONCE, OUTBOX, RESERVED, RUNS, RowItems
@@ -59,6 +59,7 @@ class RowClaim:
         "_entries",
         "_operation",
         "_plain_name",
+        "_recent",
         "_replies_since_prune",
         "has_span",
         "is_claiming",
@@ -79,6 +80,7 @@ class RowClaim:
         self.is_claiming = self.is_stale = self.is_stored = self.is_new = self.has_span = False
         self._replies_since_prune = KEEP_ROUND
         """Replies stored since old ones were last pruned. An activation's first reply triggers a pruning."""
+        self._recent: RecentReplies | None = None
 
     async def take(self) -> Claimed | None:
         """Claim the row, and load its unsent messages and pages of reminders. Return it with its bare state.
@@ -92,7 +94,7 @@ class RowClaim:
         store = self._cell.store
         while (released := store.held_rows.get(self._plain_name)) is not None:
             await released.wait()
-        self.is_claiming = True
+        self.is_claiming, self._recent = True, None
         store.alarms.store_requests += 1
         failures = store.failures.count
         try:
@@ -277,11 +279,18 @@ class RowClaim:
     def committed(self, write: Write) -> None:
         """Note that the store has taken a write."""
         self.version += 1
+        if write.replies:
+            self._recent = self._recent or RecentReplies()
+            self._recent.add(write.replies)
         if write.due is not None and write.items and not self.has_span:
             self.has_span = any(key == SPAN and value for key, value in write.items)
         if self._entries is not None:
             self._entries.committed()
         self.is_stored = write.payload is not None if self._cell.items is None else not is_only_head(write.payload)
+
+    def may_have_reply(self, key: str) -> bool:
+        """Return whether the store must be asked for a reply; see `recent_replies`."""
+        return self._recent is None or self.is_stale or not self._recent.rule_out(key)
 
     def content(self) -> Claimed | None:
         """Return the row as of the last save, or None if only the store knows it."""

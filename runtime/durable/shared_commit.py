@@ -200,7 +200,7 @@ class SharedCommit:
         keys = [reply_key(one.message.name, one.sink.key) for one in envelopes if isinstance(one.sink, Remembered)]
         senders = [one.sink.sender for one in envelopes if isinstance(one.sink, Delivery)]
         with contextlib.suppress(StoreError):
-            if keys:
+            if keys := list(filter(cell.row.may_have_reply, keys)):
                 self.stored_replies = await cell.store.replies(cell.row.name, keys)
             if senders:
                 await cell.open_items().load_receipts(senders)
