@@ -7,8 +7,8 @@ PYTHON ?= $(shell for python in $(CANDIDATES); do \
   $$python -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && { echo $$python; break; }; done)
 VENV := .venv
 BIN := $(VENV)/bin
-# .ci/ passes uv in its place.
-PIP := PIP_DISABLE_PIP_VERSION_CHECK=1 $(BIN)/python -m pip install --quiet
+# .ci/ passes uv in its place. Modules are compiled when they are first imported, and most never are.
+PIP := PIP_DISABLE_PIP_VERSION_CHECK=1 $(BIN)/python -m pip install --quiet --no-compile
 PURE = $(shell $(BIN)/python .ci/pure.py)
 # More workers than two cores, because tests spend about half of their time waiting.
 JOBS ?= 4
