@@ -22,6 +22,8 @@ P = ParamSpec("P")
 T = TypeVar("T")
 R = TypeVar("R")
 
+_NO_OPTIONS = CallOptions()
+
 
 def message_parts(method: object, verb: str) -> tuple[ActorRef, Message]:
     """Return the ref and the message behind a bound method of a ref.
@@ -95,7 +97,7 @@ def using(
     limit = checked_timeout(timeout)
     if idempotency_key is not None and (not isinstance(idempotency_key, str) or len(idempotency_key) > 1024):
         raise ConfigError(f"using(idempotency_key={idempotency_key!r:.60}): it takes a str of at most 1,024 characters")
-    before = actor._options or CallOptions()
+    before = actor._options or _NO_OPTIONS
     options = CallOptions(
         before.timeout if limit is None else limit,
         before.detached if detached is None else detached,
