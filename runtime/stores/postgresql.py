@@ -2,7 +2,7 @@
 
 Each commit is one statement, so it costs one round trip and one WAL flush. Writes that queue up during a commit share
 the next statement (*group commit*), each with its own compare-and-set. If the server rejects a group, nothing was
-written, and each write is retried separately. Claims and reply lookups are grouped likewise.
+written, and each write is retried separately. Claims, and lookups of replies and items, are grouped likewise.
 
 Acknowledged writes survive a server crash and a failover to a synchronous standby. A failover to an asynchronous
 standby can lose them. After a restart or a cancelled commit, a write may exist on the primary but not on the standby.
@@ -62,6 +62,7 @@ from .versions import Versions
 
 __all__ = ["PostgreSQLStore"]
 
+A = TypeVar("A")
 T = TypeVar("T")
 _asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
 
@@ -78,7 +79,7 @@ PAGES_MAX = 16
 """Maximum pages of items per group. Each may have 16 MiB."""
 
 CLAIMS_MAX = 32
-"""Maximum claims per group. Their states come in one response, and their actors start in one loop iteration."""
+"""Maximum claims, or lookups of items, per group. Their values come in one response, and are used in one iteration."""
 
 KNOWN = 10_000
 """Number of recently written rows whose versions a node remembers in order to detect a rollback."""
@@ -128,8 +129,9 @@ class PostgreSQLStore:
         self._opening = asyncio.Lock()
         self._writes = Batcher(self._write_all, at_once=WRITERS, most=GROUP_MAX, size=_bytes_of, most_bytes=GROUP_BYTES)
         self._claims = Batcher(self._claim_all, at_once=2 * WRITERS, most=CLAIMS_MAX)
-        self._replies = Batcher(self._reply_all, at_once=WRITERS, most=GROUP_MAX)
-        self._pages = Batcher(self._read_pages, at_once=2 * WRITERS, most=PAGES_MAX)
+        self._replies = Batcher(_or_separately(self._reply_all), at_once=WRITERS, most=GROUP_MAX)
+        self._pages = Batcher(_or_separately(self._read_pages), at_once=2 * WRITERS, most=PAGES_MAX)
+        self._finds = Batcher(_or_separately(self._find_all), at_once=2 * WRITERS, most=CLAIMS_MAX)
         self._log = get_logger("ringcast").bind(store=self.name)
         self.is_new = False
         self.versions = Versions(self._read_versions)
@@ -302,24 +304,15 @@ class PostgreSQLStore:
 
     async def replies(self, id: str, keys: Sequence[str], now: float) -> list[bytes | None]:
         """Return what `reply` would for each key."""
-        found = await self._reply_all([(id, key, now) for key in keys])
-        if (error := next((one for one in found if isinstance(one, Exception)), None)) is not None:
-            raise error
-        return cast("list[bytes | None]", found)
+        return await self._reply_all([(id, key, now) for key in keys])
 
-    async def _reply_all(self, asked: list[tuple[str, str, float]]) -> list[bytes | Exception | None]:
+    async def _reply_all(self, asked: list[tuple[str, str, float]]) -> list[bytes | None]:
         ids, keys = [id for id, _, _ in asked], [key for _, key, _ in asked]
         earliest = min(now for _, _, now in asked)
-        try:
-            rows = await self._repeatable(lambda connection: connection.fetch(sql.ALL_REPLIES, ids, keys))
-            there = sorted((row["id"], row["key"]) for row in rows if row["expires"] > earliest)
-            if there:  # rare: only retried calls have a stored reply
-                parts = [id for id, _ in there], [key for _, key in there]
-                rows = await self._repeatable(lambda connection: connection.fetch(sql.FOUND_REPLIES, *parts))
-        except StoreError as error:
-            if len(asked) == 1 or not _may_succeed_separately(error):
-                return [error] * len(asked)
-            return [(await self._reply_all([one]))[0] for one in asked]
+        rows = await self._fetch(sql.ALL_REPLIES, ids, keys)
+        there = sorted((row["id"], row["key"]) for row in rows if row["expires"] > earliest)
+        if there:  # rare: only retried calls have a stored reply
+            rows = await self._fetch(sql.FOUND_REPLIES, [id for id, _ in there], [key for _, key in there])
         found = {(row["id"], row["key"]): (row["reply"], row["expires"]) for row in rows} if there else {}
         return [None if (one := found.get((id, key))) is None or one[1] <= now else one[0] for id, key, now in asked]
 
@@ -334,13 +327,8 @@ class PostgreSQLStore:
         await self._require_items()
         return await self._pages.ask((id, after or "", limit))
 
-    async def _read_pages(self, asked: list[tuple[str, str, int]]) -> Sequence[list[tuple[str, bytes]] | Exception]:
-        try:
-            rows = await self._fetch(sql.PAGES, *zip(*asked, strict=True))
-        except StoreError as error:
-            if len(asked) == 1 or not _may_succeed_separately(error):
-                return [error] * len(asked)
-            return [(await self._read_pages([one]))[0] for one in asked]
+    async def _read_pages(self, asked: list[tuple[str, str, int]]) -> list[list[tuple[str, bytes]]]:
+        rows = await self._fetch(sql.PAGES, *zip(*asked, strict=True))
         pages: list[list[tuple[str, bytes]]] = [[] for _ in asked]
         for number, key, value in rows:  # a nested loop keeps the order of each page
             pages[number - 1].append((key, value))
@@ -349,7 +337,15 @@ class PostgreSQLStore:
     async def find_items(self, id: str, keys: Sequence[str]) -> dict[str, bytes]:
         """See `ItemStore`."""
         await self._require_items()
-        return dict(await self._fetch(sql.FIND_ITEMS, id, keys))
+        return await self._finds.ask((id, keys))
+
+    async def _find_all(self, asked: list[tuple[str, Sequence[str]]]) -> list[dict[str, bytes]]:
+        places = [place for place, (_, keys) in enumerate(asked) for _ in keys]
+        parts = places, [id for id, _ in asked], [key for _, keys in asked for key in keys]
+        found = [dict[str, bytes]() for _ in asked]
+        for place, key, value in await self._fetch(sql.FIND_ITEMS, *parts):
+            found[place][key] = value
+        return found
 
     async def read_rows(self, ids: Sequence[str], item: str) -> list[Row]:
         """See `IndexStore`."""
@@ -432,6 +428,7 @@ class PostgreSQLStore:
                     await self._writes.end()
                     await self._replies.end()
                     await self._claims.end()
+                    await self._finds.end()
                     await self._pages.end()
             except TimeoutError:
                 pass  # pending requests fail when their connections close
@@ -541,6 +538,22 @@ def _may_succeed_separately(error: StoreError) -> bool:
     if isinstance(cause, ValueError):  # the driver could not encode a value
         return True
     return isinstance(cause, _asyncpg.PostgresError) and str(cause.sqlstate)[:2] in ("21", "22", "23", "40", "54")
+
+
+def _or_separately(
+    read: Callable[[list[A]], Awaitable[Sequence[T]]],
+) -> Callable[[list[A]], Awaitable[Sequence[T | Exception]]]:
+    """Return a function that reads a group, or else each request alone if one of them may have made it fail."""
+
+    async def read_group(asked: list[A]) -> Sequence[T | Exception]:
+        try:
+            return await read(asked)
+        except StoreError as error:
+            if len(asked) == 1 or not _may_succeed_separately(error):
+                return [error] * len(asked)
+        return [(await read_group([one]))[0] for one in asked]
+
+    return read_group
 
 
 async def _or_error(answer: Awaitable[Written]) -> Written | Exception:

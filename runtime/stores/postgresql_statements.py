@@ -73,8 +73,9 @@ PAGES = """SELECT a.number, p.key, p.value
     FROM unnest($1::text[], $2::text[], $3::bigint[]) WITH ORDINALITY AS a (id, after, most, number),
     LATERAL (SELECT key, value FROM ringcast_item WHERE id = a.id AND key > a.after ORDER BY key LIMIT a.most) AS p"""
 # LATERAL with LIMIT forces one index lookup per key. A plan cached while the table was small would scan all items.
-FIND_ITEMS = """SELECT one.key, found.value FROM unnest($2::text[]) AS one (key),
-    LATERAL (SELECT value FROM ringcast_item WHERE id = $1 AND key = one.key LIMIT 1) AS found"""
+FIND_ITEMS = """SELECT one.place, one.key, found.value FROM unnest($1::integer[], $3::text[]) AS one (place, key),
+    LATERAL (SELECT value FROM ringcast_item
+        WHERE id = ($2::text[])[one.place + 1] COLLATE "C" AND key = one.key LIMIT 1) AS found"""
 READ_ROWS = """SELECT s.*, (SELECT value FROM ringcast_item WHERE id = one.id COLLATE "C" AND key = $2)
     FROM unnest($1::text[]) AS one (id),
     LATERAL (SELECT id, ver, owner, op_id, schema, payload, due FROM ringcast_state WHERE id = one.id LIMIT 1) AS s"""

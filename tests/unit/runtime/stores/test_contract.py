@@ -166,6 +166,15 @@ async def test_replies_of_one_write_do_not_take_the_newest_with_them(store: Stor
     assert set(range(6, 12)) < kept <= set(range(3, 12))
 
 
+async def test_lookups_of_items_at_the_same_time_each_get_their_own(store: Store) -> None:
+    for id in "abc":
+        items = (("x", id.encode()), (id, b"own"))
+        await store.write(write((await claimed(store, id)).ver, id=id, items=items))
+    asked = [("a", ["x", "b"]), ("b", []), ("none", ["x"]), ("b", ["b", "x"]), ("a", ["a"]), ("c", ["x", "x"])] * 10
+    found = await asyncio.gather(*(with_items(store).find_items(id, keys) for id, keys in asked))
+    assert found == [{"x": b"a"}, {}, {}, {"b": b"own", "x": b"b"}, {"a": b"own"}, {"x": b"c"}] * 10
+
+
 @pytest.mark.parametrize("keep", [1, 2, 4])
 async def test_stored_replies_are_bounded(store: Store, keep: int) -> None:
     now = time.time()
