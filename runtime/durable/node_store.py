@@ -364,8 +364,11 @@ class NodeStore:
         store = await self._store_for(None if name.startswith(BUILT_IN) else name)  # shared objects call `register`
         entries = self.entries_of(actor)
         owner = self._host.node_id if entries is None else stamped_owner(self._host.node_id, entries.stamp)
-        with self.counting_failures():
+        try:  # `counting_failures`, without a generator for each activation
             claimed = await store.claim(Claim(row, lineage, view, owner))
+        except StoreError as error:
+            self.failures.add(error, self.successes)
+            raise
         self.failures.conflicts += claimed is None
         self._counts["state_claims" if claimed is not None else "state_fenced"] += 1
         return claimed
@@ -630,7 +633,7 @@ class NodeStore:
 
     def is_readable(self, row: str) -> bool:
         """Return whether the actor's key can be recovered from a row's name."""
-        return actor_of_row(row) is not None
+        return not row.endswith("}]") or actor_of_row(row) is not None  # a digest is in an object
 
     def form_of(self, actor: ActorType) -> RowFormat:
         """Return the format of a class's rows."""

@@ -13,8 +13,8 @@ from uuid import UUID
 
 from ...actors.keys import plain_key
 
-_quoted = json.encoder.encode_basestring_ascii
-"""Gives the same as `json.dumps` for a text, in a fifth of the time."""
+_quoted, _text = json.encoder.encode_basestring_ascii, json.encoder.encode_basestring
+"""Give the same as `json.dumps` for a text, with and without ``ensure_ascii``, in a fifth of the time."""
 
 ROW_BYTES_MAX = 1500
 """Maximum bytes of a row name. PostgreSQL indexes at most 2,700 for the name and a reply key together."""
@@ -31,13 +31,13 @@ def row_id(class_name: str, key: Any) -> str:
         class_name: The class name used in rows.
         key: A key that `check_key` accepts, or the key of a spawned actor.
     """
-    parts = [class_name, _plain(plain_key(key))]
-    text = f"[{_encode(class_name)},{key if type(key) is int else _encode(parts[1])}]"  # a list is much slower
+    written = key if type(key) is int else _text(key) if type(key) is str else _encode(_plain(plain_key(key)))
+    text = f"[{_text(class_name)},{written}]"  # a list is much slower
     try:
         if len(text.encode()) <= ROW_BYTES_MAX:
             return text
     except UnicodeEncodeError:  # a lone surrogate, which no store takes
-        text = json.dumps(parts, separators=(",", ":"))
+        text = json.dumps([class_name, _plain(plain_key(key))], separators=(",", ":"))
         if len(text) <= ROW_BYTES_MAX:
             return text
     digest = hashlib.blake2b(text.encode(), digest_size=32).hexdigest()
