@@ -24,23 +24,28 @@ if TYPE_CHECKING:
 async def run_keyed(cell: DurableCell, sink: Remembered, envelope: Envelope) -> Any:
     """Answer a call with an idempotency key from what is stored, or run it and store its reply."""
     method = envelope.message.name
+    key = reply_key(method, sink.key)
 
     def reply_of(value: Any) -> Reply:
         try:
-            return stored_result(cell, method, sink.key, sink.arguments, value)
+            return _reply(cell, key, [sink.arguments, value])
         except CodecError as error:
             assert cell.transaction is not None
             why = f"its reply cannot be stored with its key: {error}"
             raise CodecError(f"{cell.name}.{method} was {cell.transaction.undone} because {why}") from error
 
-    if (found := await stored_reply(cell, sink, envelope)) is not None:
+    if cell.row.may_have_reply(key) and (found := await stored_reply(cell, sink, envelope)) is not None:
         return found[0]
     return await transact(cell, cell.invoke(envelope), envelope, reply_of)
 
 
 def stored_result(cell: DurableCell, method: str, key: str, arguments: bytes | None, *outcome: object) -> Reply:
     """Return the reply to store under an idempotency key, or raise `CodecError`. `outcome` is the result."""
-    return Reply(reply_key(method, key), cell.store.codec.pack([arguments, *outcome]), cell.host.dates.latest() + KEEP)
+    return _reply(cell, reply_key(method, key), [arguments, *outcome])
+
+
+def _reply(cell: DurableCell, key: str, parts: list[object]) -> Reply:
+    return Reply(key, cell.store.codec.pack(parts), cell.host.dates.latest() + KEEP)
 
 
 def stored_failure(cell: DurableCell, method: str, key: str, arguments: bytes | None, failure: list[Any]) -> Reply:
@@ -51,8 +56,6 @@ def stored_failure(cell: DurableCell, method: str, key: str, arguments: bytes | 
 async def stored_reply(cell: DurableCell, sink: Remembered, envelope: Envelope) -> tuple[Any] | None:
     """Return the stored result of a call with an idempotency key, if there is one, or raise its stored failure."""
     key = reply_key(envelope.message.name, sink.key)
-    if not cell.row.may_have_reply(key):
-        return None
     if cell.shared is not None and key in cell.shared.stored_replies:
         found = cell.shared.stored_replies[key]
     else:
