@@ -76,8 +76,10 @@ def has_large_bytes(value: object) -> bool:
     return False
 
 
-def has_view(value: object) -> bool:
+def has_view(value: Any) -> bool:
     """Return whether `value`, or a list or dict in it at any depth, holds a bytearray or a memoryview."""
+    if value.__class__ is list and _MAY_HOLD_VIEWS.isdisjoint(map(type, value)):  # most frames
+        return False
     waiting: list[Any] = [(value,)]
     for items in waiting:
         if len(items) <= _SAMPLE or not _MAY_HOLD_VIEWS.isdisjoint(map(type, items)):

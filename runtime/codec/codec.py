@@ -6,6 +6,7 @@
 * The fast path is one Packer call. Two cases need a second pass, which replaces the value in copies of its containers.
   msgpack writes bytearray and memoryview as bytes, so output that contains a bin marker is checked again, unless all
   its markers lie in inner extensions, as that of a UUID does. msgpack also rejects a str with lone surrogates.
+* Two kinds of values skip the checks and the packers of the levels: `constants`, and `extensions.LEAVES`.
 * `pack_parts` keeps large buffers out of the frame, so that the transport can send them in pieces.
 * Other types are `registered`, or pickled where that is allowed, or else written by `adapters`. Codecs for stored state
   never allow pickle.
@@ -23,7 +24,7 @@ import functools
 import operator
 import uuid
 from collections import OrderedDict
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from types import FunctionType
@@ -55,7 +56,7 @@ from .decoder import Decoder
 from .digests import Digest, digest_of, digest_parts
 from .error_parts import EditedError, take_apart_error
 from .explain import ACTOR_REFUSED, TOO_DEEP, explain, is_deeper_than
-from .extensions import Code, NeedsPickle, TakeApart
+from .extensions import LEAVES, Code, NeedsPickle, TakeApart
 from .hints import classes_in, hints_of
 from .local_objects import WithOwnLocks, local_reason
 from .nesting import MAX_DEPTH, NESTED_FACTOR, check_levels, check_nested_bytes
@@ -141,7 +142,8 @@ class Codec(Decoder):
             Digest: (Code.MEMORYVIEW, digest_parts),
             DumpedField: (Code.FIELD, DumpedField.parts),
         }
-        self._constants: dict[type, tuple[Callable[[Any], Hashable], dict[Hashable, object]] | None] = {}
+        self._encoders: dict[type, Callable[[Any], object]] = {}
+        self._pack_leaf = self._packer()
         self._flatteners: dict[type, tuple[str, Flatten] | None] = {}
         self._with_scripts: dict[bool, Codec] = {}
         self._copiers: dict[type, Callable[[Any], object]] = {datetime: self._copied_time, time: self._copied_time}
@@ -274,11 +276,14 @@ class Codec(Decoder):
 
     def pack_compact(self, frame: Any, values: Any = None) -> tuple[bytes, list[memoryview]]:
         """Like `pack_parts`, but pack each list of records among `values` as one extension; see `record_lists`."""
-        compact, is_scalar = frame, True
+        compact, is_scalar, has_only_records = frame, True, True
         for value in frame if values is None else values:
-            kind: object = type(value)  # pyright: ignore[reportUnknownVariableType]
+            kind: Any = type(value)  # pyright: ignore[reportUnknownVariableType]
             if kind not in _SCALARS:
                 is_scalar = False
+                if (known := self._take_apart.get(kind)) and known[0] in RECORD_CODES:
+                    continue
+                has_only_records = False
                 if kind is list and len(value) >= SHORTEST and (records := self._record_list(value)):
                     compact = replaced(compact, value, records)
         if is_scalar:
@@ -287,7 +292,7 @@ class Codec(Decoder):
             with contextlib.suppress(CodecError):  # raised again below, with a path in the original frame
                 head, apart = self.pack_parts(compact, ())
                 return CompactFrame(head), apart
-        return self.pack_parts(frame, values)
+        return self.pack_parts(frame, () if has_only_records else values)
 
     def pack_lists(self, frame: Any) -> bytes:
         """Like `pack`, which copies all buffers, but pack each list of records in `frame` as one extension."""
@@ -523,25 +528,53 @@ class Codec(Decoder):
 
     def _encode(self, value: object) -> object:
         """Return the extension for a value that msgpack lacks."""
-        try:
-            remembered = self._constants[type(value)]
-        except KeyError:
-            remembered = self._constants_of(type(value))
-        if remembered is None or self._depth >= _DEPTH_CHECK_AT or (key := remembered[0](value)) is None:
+        if self._depth >= _DEPTH_CHECK_AT:
             return self._extension(value)
-        table = remembered[1]
-        extension: Any = table.get(key)
-        if extension is None and len((extension := self._extension(value))[1]) <= constants.PAYLOAD_MAX:
-            if len(table) >= constants.REMEMBERED_MAX:
-                table.clear()
-            table[key] = extension
-        return extension
+        return (self._encoders.get(type(value)) or self._encoder_for(type(value)))(value)
 
-    def _constants_of(self, cls: type) -> tuple[Callable[[Any], Hashable], dict[Hashable, object]] | None:
-        key = None if self._defines and self._defines(cls) else constants.key_function(cls)
-        if cls in self._take_apart or constants.is_parsed_zone(cls):  # pickled classes are not kept alive
-            self._constants[cls] = key and (key, {})
-        return self._constants.get(cls)
+    def _encoder_for(self, cls: type) -> Callable[[Any], object]:
+        """Return the quickest function that gives instances of a class the result of `_extension`."""
+        known = self._take_apart.get(cls)
+        if known is None and not constants.is_parsed_zone(cls):  # pickled classes are not kept alive
+            return self._extension
+        encoder: Callable[[Any], object] = self._extension
+        if known is not None and known[0] in LEAVES and cls in extensions.OF_TYPE:
+            encoder = (self._time_encoder if known[0] in (Code.TIME, Code.DATETIME) else self._leaf_encoder)(*known)
+        elif not (self._defines and self._defines(cls)) and (key := constants.key_function(cls)):
+            encoder = constants.remembering(key, self._extension)
+        self._encoders[cls] = encoder
+        return encoder
+
+    def _leaf_encoder(self, code: int, take_apart: Callable[[Any], object]) -> Callable[[Any], object]:
+        pack, markers = self._pack_leaf, int(code == Code.UUID)  # its parts are bytes
+
+        def encode(value: object) -> object:
+            self._markers += markers
+            return _new_tuple(_ExtType, (code, pack(take_apart(value))))
+
+        return encode
+
+    def _time_encoder(self, code: int, take_apart: Callable[[Any], Any]) -> Callable[[Any], object]:
+        """Like `_leaf_encoder`, for parts that end with a zone. It is encoded first, as the packer is not reentrant."""
+        pack = self._pack_leaf
+        latest_zone: object = None
+        latest_extension: Any = None
+
+        def encode(value: object) -> object:
+            nonlocal latest_zone, latest_extension
+            parts = take_apart(value)
+            if (zone := parts[-1]) is not None:
+                if zone is not latest_zone:
+                    if type(zone) not in _FIXED_ZONES and not constants.is_parsed_zone(type(zone)):
+                        return self._extension(value)
+                    extension: Any = self._encode(zone)
+                    if len(extension[1]) > constants.PAYLOAD_MAX:
+                        return self._extension(value)
+                    latest_zone, latest_extension = zone, extension
+                parts[-1] = latest_extension
+            return _new_tuple(_ExtType, (code, pack(parts)))
+
+        return encode
 
     def _extension(self, value: object) -> Any:
         """Encode a value as an extension, using the packer of the next nesting level."""
@@ -578,7 +611,7 @@ class Codec(Decoder):
             else:
                 self._markers = 0
                 data = pack(parts)
-                found = data.count(_BIN_8)
+                found = len(data) - len(data.replace(b"\xc4", b""))  # twice as fast as `count`
                 may_have_bytes = found > self._markers or (len(data) > 255 and (_BIN_16 in data or _BIN_32 in data))
                 if may_have_bytes and type(parts) is not bytes and has_view(parts):
                     self._defined.clear()  # the discarded bytes may have held a definition

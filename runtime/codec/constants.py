@@ -51,6 +51,23 @@ def _names(value: set[object]) -> Hashable:
     return tuple(value) if len(value) <= _NAMES_MAX and _NAMES.issuperset(map(type, value)) else None
 
 
+def remembering(key_of: Callable[[Any], Hashable], encode: Callable[[Any], Any]) -> Callable[[Any], object]:
+    """Return a function like `encode`, which gives a value's extension, that calls it once for each key."""
+    table: dict[Hashable, object] = {}
+
+    def remembered(value: object) -> object:
+        extension: Any = table.get(key := key_of(value))
+        if extension is None:
+            extension = encode(value)
+            if key is not None and len(extension[1]) <= PAYLOAD_MAX:
+                if len(table) >= REMEMBERED_MAX:
+                    table.clear()
+                table[key] = extension
+        return extension
+
+    return remembered
+
+
 def remember(table: dict[bytes, Callable[[], object]], payload: bytes, value: Any) -> None:
     """Enter a function that gives a decoded value again, if the value is one of these."""
     key = key_function(value.__class__)

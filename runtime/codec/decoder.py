@@ -39,7 +39,7 @@ from .containers import put_together_container
 from .decoded_size import weigh
 from .error_parts import put_together_error
 from .explain import TOO_DEEP
-from .extensions import PARTS, Code
+from .extensions import LEAVES, PARTS, Code
 from .merged_keys import whole_dict, whole_set
 from .nesting import MAX_DEPTH, NESTED_BYTES, NESTED_FACTOR
 from .outdated import outdated
@@ -331,10 +331,17 @@ class Decoder:
         """Decode an extension. On error, return None and record the error in `failure`."""
         if self.failure is not None:
             return None
-        remembered = self._decoded.get(code)
-        if remembered is not None and len(data) <= constants.PAYLOAD_MAX and (make := remembered.get(data)):
-            return make()
-        depth, size = self._decode_depth, len(data)
+        depth, size, remembered = self._decode_depth, len(data), self._decoded.get(code)
+        if remembered is not None:
+            if size <= constants.PAYLOAD_MAX and (make := remembered.get(data)):
+                return make()
+        elif code in LEAVES and size <= self._unchecked_bytes and depth < _STACK_LEVELS:
+            try:
+                leaf = _unpackb(data, ext_hook=self._remembered)
+                if type(leaf) in PARTS[code]:
+                    return self._put_together[code](leaf)
+            except Exception:  # its time zone is new, or it is malformed: both are handled below
+                pass
         allowed = self._nested_left if depth else size * NESTED_FACTOR + NESTED_BYTES
         self._decode_depth, self._nested_left = depth + 1, allowed - size
         parts: Any = None
@@ -360,6 +367,9 @@ class Decoder:
             return self._failed(code, parts, error)
         finally:
             self._decode_depth, self._nested_left = depth, allowed
+
+    def _remembered(self, code: int, data: bytes) -> object:
+        return self._decoded[code][data]()
 
     def _is_lasting(self, code: int, parts: Any) -> bool:
         """Return whether an extension will always decode alike. The class of another process's script can change."""

@@ -13,6 +13,7 @@ import contextlib
 import datetime
 import decimal
 import enum
+import operator
 import pathlib
 import re
 import uuid
@@ -88,6 +89,9 @@ class Code(enum.IntEnum):
     """A class, such as an actor's in its props."""
 
 
+LEAVES = frozenset({Code.UUID, Code.DATE, Code.TIME, Code.DATETIME, Code.TIMEDELTA})
+"""Extensions with a few numbers or bytes, and at most a time zone. They need no checks of depth, size or views."""
+
 INT_BYTES_MAX = 65536
 """Maximum size of an int in bytes. Arithmetic on larger ones would block the event loop."""
 
@@ -100,6 +104,7 @@ _DECIMALS = decimal.Context(traps=[decimal.InvalidOperation], capitals=1)
 _ZONE_KEY = re.compile(r"[A-Za-z0-9_+-]+(/[A-Za-z0-9_+-]+)*")
 
 _SAFETY = uuid.SafeUUID.unknown
+_new, _set_int, _set_safety = object.__new__, vars(uuid.UUID)["int"].__set__, vars(uuid.UUID)["is_safe"].__set__
 
 _PATHS = {
     "Path": pathlib.Path,
@@ -148,9 +153,9 @@ def _uuid(parts: bytes) -> uuid.UUID:
     """Return ``UUID(bytes=parts)`` in a third of the time."""
     if len(parts) != 16:
         raise ValueError("a UUID has 16 bytes")
-    made = object.__new__(uuid.UUID)
-    object.__setattr__(made, "int", int.from_bytes(parts))
-    object.__setattr__(made, "is_safe", _SAFETY)
+    made = _new(uuid.UUID)
+    _set_int(made, int.from_bytes(parts))
+    _set_safety(made, _SAFETY)
     return made
 
 
@@ -211,7 +216,7 @@ OF_TYPE: MappingProxyType[type, TakeApart] = MappingProxyType(
         datetime.timedelta: (Code.TIMEDELTA, lambda v: [v.days, v.seconds, v.microseconds]),
         datetime.timezone: (Code.TIMEZONE, _timezone_parts),
         zoneinfo.ZoneInfo: (Code.ZONE, _zone_key),
-        uuid.UUID: (Code.UUID, lambda v: v.bytes),
+        uuid.UUID: (Code.UUID, operator.attrgetter("bytes")),
         decimal.Decimal: (Code.DECIMAL, lambda v: _DECIMALS.to_sci_string(_checked_decimal(v))),
         range: (Code.RANGE, lambda v: [v.start, v.stop, v.step]),
         slice: (Code.SLICE, lambda v: [v.start, v.stop, v.step]),
