@@ -75,30 +75,25 @@ class CallFrame(NamedTuple):
             CodecError: If the fields are malformed.
             TypeError: If the key has an unsupported type.
         """
-        match parts if len(parts) != 8 else [*parts, ""]:
-            case [
-                int() as number,
-                str() as class_name,
-                str() as method,
-                key,
-                None | str() as node,
-                None | int() as ttl_ms,
-                bytes() as sealed,
-                None | str() as once,
-                str() as carried,
-            ] if (
-                len(carried) <= CARRIED_MAX
+        if 8 <= len(parts) <= 9:  # a `match` of the classes would take three times as long
+            frame = cls(*parts)
+            number, class_name, method, key, node, ttl_ms, sealed, once, carried = frame
+            if (
+                type(number) is int
+                and type(class_name) is type(method) is type(carried) is str
+                and type(sealed) is bytes
                 and 0 <= number < 1 << 63
-                and max(len(class_name), len(method)) <= NAME_MAX  # longer names cannot be sent between nodes
-                and max(len(node or ""), len(once or "")) <= TEXT_MAX
-                and (number == 0 if ttl_ms is None else 0 < ttl_ms <= TTL_MAX_MS)
+                and len(class_name) <= NAME_MAX  # longer names cannot be sent between nodes
+                and len(method) <= NAME_MAX
+                and len(carried) <= CARRIED_MAX
+                and (node is None or (type(node) is str and len(node) <= TEXT_MAX))
+                and (once is None or (type(once) is str and len(once) <= TEXT_MAX))
+                and (number == 0 if ttl_ms is None else type(ttl_ms) is int and 0 < ttl_ms <= TTL_MAX_MS)
                 and (not is_spawned(key) if class_name == TOPIC_ENDPOINT else is_spawned(key) == (node is not None))
             ):
                 check_key(key)
                 if _size_of(key) <= KEY_MAX:
-                    return cls(number, class_name, method, key, node, ttl_ms, sealed, once, carried)
-            case _:
-                pass
+                    return frame
         raise CodecError(f"malformed CALL frame: {parts!r:.100}")
 
 

@@ -27,9 +27,11 @@ from ...actors.provided import lack, needs_of
 from ...actors.ref import display, is_spawned
 from ...security.identity import Identity
 from ..activation.carry import MARK
+from ..activation.cell import NOT_NOW, SUSPENDED, Cell
+from ..activation.envelope import Envelope
 from ..activation.kinds import Kind
 from ..codec.decoded_size import PART, weigh_slowly
-from ..flow.in_flight import LIGHT
+from ..flow.in_flight import GRANT_EVERY, LIGHT
 from ..links.authorization import is_query
 from ..links.calls import Parcel
 from ..links.link import Link
@@ -56,6 +58,8 @@ PER_BYTE = 1e-9
 """Estimated seconds to decode or seal a value and a byte, possibly on another node."""
 GRACE = 0.5
 """Seconds after a call's deadline during which the client can still ask where the call is."""
+GRANT_DELAY = 0.02
+"""Seconds for which credit below `GRANT_EVERY` is owed. The client has most of its window left meanwhile."""
 PULL_MAX = 1024
 LINGER = 5.0
 """Seconds for which a dismissed client still receives replies."""
@@ -91,6 +95,8 @@ class ClientLink(Link):
         self._asked: dict[int, RelayedCall] = {}
         self._pending: deque[list[Any]] = deque()
         self._owed: dict[tuple[str, Any, str | None], int] = {}
+        self._arriving: RelayedCall | None = None
+        """The call that the running step is handing to an actor of this node."""
         self._weighing: Generator[None, None, None] | None = None
         """The size estimate in progress for a large call. Later frames wait for it."""
         self._is_held = False
@@ -239,11 +245,13 @@ class ClientLink(Link):
             self.loop.call_soon(self._close_if_done)  # after the reply has been queued
 
     def grant_one(self, class_name: str, key: Any, node: str | None) -> None:
-        """Return the credit for one message. Grants are batched per event loop iteration."""
-        owed = self._owed
+        """Return the credit for one message. Grants are batched, because each write costs as much as several calls."""
+        owed, actor = self._owed, (class_name, key, node)
         if not owed:
-            self.loop.call_soon(self._grant_all)
-        owed[class_name, key, node] = owed.get((class_name, key, node), 0) + 1
+            self.loop.call_later(GRANT_DELAY, self._grant_all)
+        owed[actor] = count = owed.get(actor, 0) + 1
+        if count == GRANT_EVERY or len(owed) == GRANT_EVERY:
+            self._grant_all()
 
     def _grant_all(self) -> None:
         owed, self._owed = self._owed, {}
@@ -454,11 +462,31 @@ class ClientLink(Link):
 
     def _forward(self, call: RelayedCall, route: Route, head: list[Any]) -> None:
         if route.link is None:
-            self.incoming.for_client(None, head)
+            self._arriving = call
+            try:
+                self.incoming.for_client(None, head)
+            finally:
+                self._arriving = None
             return
         frame, buffers = self.gateway.host.codec.pack_parts(head)
         call.parcel = parcel = Parcel(PASSING, call.number, frame, buffers, call.receipt)
         self._router.routes.send(route, parcel)
+
+    def start_inline(self, call: RelayedCall, cell: Cell, envelope: Envelope) -> bool:
+        """Start the turn of the call that is being read, as `Link.deliver` does for a member; return whether so."""
+        pace = self.gateway.pace
+        if call is not self._arriving or not (envelope.message.may_begin and pace.has_time_for_turn):
+            return False
+        now = monotonic()
+        value = cell.run_now(envelope, now)
+        if value is NOT_NOW:
+            return False
+        call.receipt.set_result(None)
+        if value is not SUSPENDED:
+            assert envelope.sink is not None, "also a client's tell has a sink"
+            envelope.sink.reply(envelope.number, value)
+        pace.exempt(monotonic() - now)
+        return True
 
     def _admitted(self, frame: CallFrame) -> Message:
         """Check limits and authorization, and return the message being called.

@@ -13,6 +13,9 @@ Steps are measured in CPU time, so a busy machine is not charged to clients. Sho
 full garbage collection. The handshake is not charged to the credential either: the client is unknown until it ends, and
 a thousand small clients may share one name.
 
+A turn that a step starts inline is the application's work, as it is from a mailbox. It is charged to neither the slice
+nor the quota, so that a slow handler does not keep the client's other calls and its cancels from being read.
+
 References:
     ITU-T I.371, Annex A: the virtual scheduling algorithm, which `TimeQuota` implements.
 """
@@ -36,6 +39,9 @@ T = TypeVar("T")
 
 SLICE = 0.00025
 """Seconds per loop iteration for client input. More would delay other asks, which each take several iterations."""
+
+INLINE = 0.001
+"""Seconds per loop iteration in which clients' calls may start their turns inline. Later ones wait in mailboxes."""
 
 CHUNK = 16 * 1024
 """Bytes decrypted per step: at most one full TLS record."""
@@ -99,6 +105,17 @@ class Pace:
         self._is_running = False
         self._left = SLICE
         """Seconds left for new input in this iteration."""
+        self._in_turns = 0.0
+        """Seconds that inline turns have taken in this iteration."""
+
+    @property
+    def has_time_for_turn(self) -> bool:
+        """Whether the running step may start a turn inline."""
+        return self._in_turns < INLINE
+
+    def exempt(self, seconds: float) -> None:
+        """Note that the running step has spent this long in a turn."""
+        self._in_turns += seconds
 
     def enter(self, client: Stepper) -> None:
         """Queue a client that has work and is not queued yet, and run steps if the slice has time left."""
@@ -116,7 +133,7 @@ class Pace:
 
     def _open(self) -> None:
         self._is_open = True
-        self._left = SLICE
+        self._left, self._in_turns = SLICE, 0.0
         asyncio.get_running_loop().call_soon(self._close)
 
     def _close(self) -> None:
@@ -132,18 +149,18 @@ class Pace:
     def _run(self, seconds: float) -> float:
         """Run the waiting clients' steps for up to `seconds`, and return the seconds left."""
         now = monotonic()
-        until = now + seconds
+        until = now + seconds - self._in_turns
         zero = thread_time() - now  # read once, because it takes a system call
         self._is_running = True
         try:
-            while self._waiting and now < until:
+            while self._waiting and now < until + self._in_turns:
                 now = self._step(self._waiting.popleft(), now, zero)
         finally:
             self._is_running = False
         unheld, self._unheld = self._unheld, {}
         for client in unheld:
             client.hold()
-        return until - now
+        return until + self._in_turns - now
 
     def _step(self, client: Stepper, now: float, zero: float) -> float:
         """Run one step, and return the time after it. The thread's CPU time is at most ``zero + now`` before it."""
@@ -154,12 +171,12 @@ class Pace:
             client.hold()
             asyncio.get_running_loop().call_later(wait, self.enter, client)
             return monotonic()
-        young = gc.get_count()[-1]
+        young, in_turns = gc.get_count()[-1], self._in_turns
         if client.step():
             self._enqueue(client)
         end = monotonic()
         if end - now > LONG and gc.get_count()[-1] >= young:  # a lower count means that a full collection ran
-            took = thread_time() - zero - now
+            took = thread_time() - zero - now - (self._in_turns - in_turns)
             if took > LONG:
                 quota.spend(took, end)
         return end

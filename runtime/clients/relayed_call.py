@@ -15,6 +15,8 @@ from ringcast.errors import CallError, CodecError, StoreError
 from ..links.calls import Call, Reader
 
 if TYPE_CHECKING:
+    from ..activation.cell import Cell
+    from ..activation.envelope import Envelope
     from .client_link import ClientLink
 
 
@@ -24,20 +26,24 @@ class Receipt(asyncio.Future[None]):
     def __init__(self, call: RelayedCall) -> None:
         """Create the receipt for `call`."""
         super().__init__(loop=call.get_loop())
-        self._call = call
+        self._call: RelayedCall | None = call
+        """None once the credit is returned, so that the two need no garbage collection."""
 
     def set_result(self, result: None) -> None:
         """Return the credit, at most once."""
-        if not self.done():
+        if (call := self._call) is not None and not self.done():
+            self._call, route = None, call.route
             super().set_result(result)
-            self._call.client.grant_one(self._call.route.kind.name, self._call.route.key, self._call.route.node)
+            call.client.grant_one(route.kind.name, route.key, route.node)
 
     def set_exception(self, exception: type[BaseException] | BaseException) -> None:
         """Return the credit and fail the refused call."""
+        if (call := self._call) is None:  # it has ended while it waited
+            return
         self.set_result(None)
         assert isinstance(exception, BaseException)
-        self._call.fail(exception)
-        self._call.client.abandon(self._call)  # no reply will come that takes it out of the router's calls
+        call.fail(exception)
+        call.client.abandon(call)  # no reply will come that takes it out of the router's calls
 
 
 class RelayedCall(Call):
@@ -103,6 +109,10 @@ class RelayedCall(Call):
     def accepted(self) -> Receipt:
         """The future that completes when the message has been accepted."""
         return self.receipt
+
+    def start_inline(self, cell: Cell, envelope: Envelope) -> bool:
+        """See `Call.start_inline`."""
+        return self.client.start_inline(self, cell, envelope)
 
     def reader(self) -> Reader:
         """Return the call itself, which forwards stream items too."""

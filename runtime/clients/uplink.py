@@ -32,6 +32,7 @@ from ...discovery.sources.source import Announcement, Source
 from ...security.channels import ALPN, CLIENTS
 from ...security.identity import NODE, Identity, identity_of
 from ..activation.carry import MARK
+from ..codec.buffers import OUT_OF_BAND
 from ..links.calls import Call, Parcel, cannot_travel, unencodable
 from ..links.hello import check_protocol
 from ..links.link import Link
@@ -125,7 +126,8 @@ class GatewayLink(Link):
             raise cannot_travel(codec, route, message, args, kwargs or {}) from None
         carried = [trace.partition(MARK)[2]] if trace else []
         names = message.class_name, message.name
-        return self.pack_parts([wire.CALL, number, *names, route.key, route.node, ttl, sealed, once, *carried])
+        frame = [wire.CALL, number, *names, route.key, route.node, ttl, sealed, once, *carried]
+        return (self.pack(frame), None) if len(sealed) < OUT_OF_BAND else self.pack_parts(frame)
 
     def send(self, message: Message, frame: bytes) -> None:
         """Send a call. It may have been packed before it was known which node would get it."""

@@ -20,6 +20,8 @@ from ..codec.exceptions import error_from_wire
 from ..transport.frames import PIECE_BYTES
 
 if TYPE_CHECKING:
+    from ..activation.cell import Cell
+    from ..activation.envelope import Envelope
     from ..activation.kinds import Kind
     from ..codec.codec import Codec
     from .link import Link
@@ -140,6 +142,10 @@ class Call(asyncio.Future[Any]):
     def accepted(self) -> asyncio.Future[None] | None:
         """The future, if any, to resolve when a local mailbox accepts the message."""
         return None
+
+    def start_inline(self, cell: Cell, envelope: Envelope) -> bool:
+        """Start the turn of a call that has come to this node's actor over no link, if it may; return whether so."""
+        return False
 
     @property
     def repeats(self) -> int:

@@ -39,6 +39,8 @@ if TYPE_CHECKING:
 PASSING = Message("ringcast", "call of a client", None, False, HandlerOptions())
 """The placeholder message of a parcel that holds a client's call. The frame has the real class and method."""
 
+_NAMES = frozenset({str})
+
 CALLERS_KEPT = 1024
 """Maximum number of cached client identities."""
 
@@ -84,13 +86,10 @@ class Seals:
             CodecError: If they are undecodable or malformed.
         """
         parts: Any = (self._codec.unpack_validated if is_validated else self._codec.unpack)(sealed)
-        match parts:
-            case [list(), dict()]:
-                args, kwargs = cast("tuple[list[Any], dict[Any, Any]]", tuple(cast("list[Any]", parts)))
-                if all(isinstance(name, str) for name in kwargs):
-                    return args, kwargs
-            case _:
-                pass
+        if parts.__class__ in (list, tuple) and len(parts) == 2:
+            args, kwargs = parts
+            if args.__class__ is list and kwargs.__class__ is dict and _NAMES.issuperset(map(type, kwargs)):
+                return args, kwargs
         raise CodecError("the arguments are not a list and a map with string keys")
 
     def error(self, error: BaseException) -> list[Any]:

@@ -259,6 +259,8 @@ class Incoming:
     def _admit_own(self, cell: Cell, envelope: Envelope, once: str | None) -> None:
         """Admit a message that came over no link. A client's tell waits for room in the mailbox."""
         call = self.router.calls.get(envelope.number) if envelope.sink == self.router.sink else None
+        if call is not None and once is None and call.start_inline(cell, envelope):
+            return
         accepted = None if call is None else call.accepted
         if accepted is None or accepted.done():
             must_follow = bool(cell.parked) and envelope.sink is not None  # an ask must not overtake those that wait

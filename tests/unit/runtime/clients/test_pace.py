@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import math
 import time
+import weakref
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -13,16 +15,16 @@ from typing import Any, cast
 import msgpack
 import pytest
 
-from ringcast import CodecError, ConfigError, NodeConfig, submit
+from ringcast import Actor, CodecError, ConfigError, NodeConfig, submit
 from ringcast.discovery.address import split_address
 from ringcast.discovery.transport.preamble import preamble
-from ringcast.runtime.clients.pace import BURST, LONG, SLICE, Pace, TimeQuota
+from ringcast.runtime.clients.pace import BURST, INLINE, LONG, SLICE, Pace, TimeQuota
 from ringcast.runtime.codec.decoded_size import EXTENSION_VALUES
 from ringcast.runtime.transport import frames as wire
 from ringcast.runtime.transport.frames import framed
 from ringcast.security.channels import CLIENTS
 from tests.unit.runtime.outside import Cart, outside
-from tests.unit.runtime.places import eventually
+from tests.unit.runtime.places import eventually, gates
 
 _msgpack = cast(Any, msgpack)  # it has no types
 CART = f"{Cart.__module__}:Cart"
@@ -153,6 +155,28 @@ async def test_short_steps_are_not_rationed() -> None:
     assert worker.quota.is_full(time.monotonic())
 
 
+async def test_inline_turns_have_their_own_time_in_each_iteration(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Calling(Worker):
+        def step(self) -> bool:
+            nonlocal now
+            began.append(pace.has_time_for_turn)
+            if pace.has_time_for_turn:
+                now += 10 * INLINE
+                pace.exempt(10 * INLINE)
+            now += 0.4 * SLICE
+            return super().step()
+
+    now, began = 0.0, list[bool]()
+    for clock in ("monotonic", "thread_time"):
+        monkeypatch.setattr(f"ringcast.runtime.clients.pace.{clock}", lambda: now)
+    pace, worker = Pace(), Calling(TimeQuota(0.001), 6)
+    pace.enter(worker)
+    assert began == [True, False, False]
+    await worker.done.wait()
+    assert began == [True, False, False] * 2
+    assert worker.quota.is_full(now)
+
+
 async def test_handshakes_and_garbage_collection_are_not_charged_to_a_client() -> None:
     class Greeted(Worker):
         def step(self) -> bool:
@@ -259,6 +283,43 @@ async def test_extensions_count_as_several_values(tmp_path: Path) -> None:
             await client.ref(Cart, "ann").add([()] * (most + 200))
         assert await client.ref(Cart, "ann").add([()] * (most - 200)) == 1
         assert await client.ref(Cart, "ann").add([0] * (most + 200)) == 2
+
+
+class Busy(Actor, expose=True):
+    async def compute(self) -> None:
+        until = time.thread_time() + 2 * BURST
+        while time.thread_time() < until:
+            pass
+
+
+async def test_a_slow_handler_is_not_charged_to_the_client(tmp_path: Path) -> None:
+    async with outside(tmp_path, remote=False) as out, out.client() as client:
+        [link] = out.gateway._parts.gateway.links
+        for _ in range(3):
+            await client.ref(Busy, 0).compute()
+            assert link.quota.wait(time.monotonic()) <= 0
+
+
+async def test_a_call_to_an_idle_actor_leaves_no_garbage_and_skips_the_mailbox(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with outside(tmp_path, remote=False) as out, out.client() as client:
+        cart = client.ref(Cart, "ann")
+        await cart.add()
+        monkeypatch.setattr("ringcast.runtime.clients.pace.INLINE", math.inf)
+        monkeypatch.delattr("ringcast.runtime.activation.mailbox.Mailbox.put")
+        call = submit(cart.wait, "opened")
+        [link] = out.gateway._parts.gateway.links
+        await eventually(lambda: bool(link.under_way))
+        relayed = weakref.ref(next(iter(link.under_way)))
+        gc.disable()
+        try:
+            gates.let_go("opened")
+            assert await call == "opened"
+            assert relayed() is None
+        finally:
+            gc.enable()
+            monkeypatch.undo()
 
 
 def packed(*frames: list[Any]) -> bytes:

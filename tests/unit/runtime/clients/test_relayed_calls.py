@@ -6,6 +6,8 @@ from typing import Any
 import pytest
 
 from ringcast import NOT_SENT, Actor, CallError, Client, handler, tell, using
+from ringcast.runtime.clients.client_link import GRANT_DELAY
+from ringcast.runtime.transport.frames import WINDOW
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
 
 STARTED: list[object] = []
@@ -103,3 +105,23 @@ async def test_a_tell_that_expires_after_its_way_back_has_gone_is_one_dead_lette
         parties: list[Any] = [client, *c.running]
         letters = [(party, letter.method) for party in parties for letter in party.dead_letters]
         assert letters == [(gateway if goes == "client" else owner, "block")]
+
+
+class Tally(Actor, expose=True):
+    count = 0
+
+    async def add(self) -> int:
+        self.count += 1
+        return self.count
+
+
+@simulated(tls=True)
+async def test_a_client_never_waits_for_credit_that_its_gateway_owes() -> None:
+    async def call(client: Client) -> None:
+        tally, clock = client.ref(Tally, 0), asyncio.get_running_loop().time
+        began = clock()
+        await asyncio.gather(*(tally.add() for _ in range(WINDOW + 1)))
+        assert clock() - began < GRANT_DELAY
+
+    async with cluster(1) as c:
+        await (await c.client(0)).run(call)
