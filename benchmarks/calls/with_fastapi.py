@@ -1,6 +1,7 @@
-"""One FastAPI route that adds to an account, written four ways: ``with_fastapi CLUSTER WAY DATABASE KEYS [SEED]``.
+"""One FastAPI route that adds to an account, written in several ways: ``with_fastapi CLUSTER WAY DATABASE KEYS [SEED]``.
 
-Each way commits to PostgreSQL before it answers. The actor runs in the web process, or on the node at SEED.
+Each way commits to PostgreSQL before it answers, except ``unsaved``, which shows the most that the server can do. The
+actor runs in the web process, or on the node at SEED.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import sys
+from collections import Counter
 from dataclasses import dataclass
 
 import uvicorn
@@ -73,6 +75,15 @@ async def with_sql(app: FastAPI, way: str, database: str, keys: int) -> None:
     app.post("/accounts/{key}/add/{cents}")(lock_and_add if way == "for-update" else add)
 
 
+def without_saving(app: FastAPI) -> None:
+    async def add(key: int, cents: int) -> int:
+        balances[key] += cents
+        return balances[key]
+
+    balances = Counter[int]()
+    app.post("/accounts/{key}/add/{cents}")(add)
+
+
 async def main(cluster: str, way: str, database: str, keys: str, seed: str = "") -> None:
     app = FastAPI()
     if way == "server":
@@ -84,6 +95,8 @@ async def main(cluster: str, way: str, database: str, keys: str, seed: str = "")
     elif way in ("ringcast", "shared"):
         account = sharing_account() if way == "shared" else Account
         await with_actor(app, Node(cluster=cluster, discovery=[], store=database), account)
+    elif way == "unsaved":
+        without_saving(app)
     else:
         await with_sql(app, way, database, int(keys))
     listener = socket.create_server(("127.0.0.1", 0))
