@@ -152,7 +152,7 @@ class Remembered:
 
     def waiting(self) -> list[tuple[Sink, int]]:
         """Return the sink and call number of each waiting caller."""
-        return [one for one in self._waiting if one not in self._dismissed] if self._dismissed else self._waiting.copy()
+        return [one for one in self._waiting if one not in self._dismissed]
 
     def dismiss(self, sink: Sink, number: int) -> None:
         """Exclude a waiting caller from the reply. `first` is not affected."""

@@ -36,7 +36,6 @@ from .kept_state import KeptState
 from .outbox import Outbox
 from .read_guard import ReadGuard
 from .recorded_turns import run_keyed, run_sent, run_tick
-from .reminder_table import NO_REMINDERS
 from .reminders import KEEP_RUNNING, Reminders
 from .row_claim import RowClaim
 from .row_items import RowItems
@@ -176,10 +175,7 @@ class DurableCell(Cell):
     async def _run_on_start(self, actor: Actor) -> None:
         turn = current_turn.get()
         assert turn is not None
-        cls = type(actor)
-        has_code = cls.on_start is not Actor.on_start or cls.__init__ is not object.__init__
-        if has_code or self.items is not None or self.reminders.known is not NO_REMINDERS:  # else nothing has changed
-            await transact(self, actor.on_start(), turn.envelope)
+        await transact(self, actor.on_start(), turn.envelope)
         self.state.started()
         if self.runs is not None:
             self.runs.resume()

@@ -94,9 +94,6 @@ class FormerKeys:
 
     def may_be_former(self, key: Any) -> bool:
         """Return whether a key is, or contains, the text by which 0.1.0 named an enum member."""
-        if type(key) is str:
-            self._look()
-            return key in self._members and self.now(key) != key
         return type(key) is not int and self.now(key) != plain_key(key)
 
     def _forms(self, key: object, classes: list[type[str]]) -> Iterator[Any]:

@@ -14,7 +14,7 @@ import functools
 import json
 import random
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextvars import Context
 from dataclasses import replace
 from itertools import chain
@@ -131,7 +131,7 @@ class NodeStore:
         """Starts a write without a task, if the store is a `PromptStore`. The caller reports the outcome."""
         self.on_opened: Callable[[str], None] = lambda store_id: None
         """Called with the id of the opened store, or with "" if it is not the cluster's store."""
-        self.failures = StoreFailures()
+        self.failures = StoreFailures(lambda: self.successes)
         self.alarms = Alarms(host)
         self.alarms.diverts = self._diverts
         self.collector: Collector | None = None
@@ -364,11 +364,8 @@ class NodeStore:
         store = await self._store_for(None if name.startswith(BUILT_IN) else name)  # shared objects call `register`
         entries = self.entries_of(actor)
         owner = self._host.node_id if entries is None else stamped_owner(self._host.node_id, entries.stamp)
-        try:  # `counting_failures`, without a generator for each activation
+        with self.failures:
             claimed = await store.claim(Claim(row, lineage, view, owner))
-        except StoreError as error:
-            self.failures.add(error, self.successes)
-            raise
         self.failures.conflicts += claimed is None
         self._counts["state_claims" if claimed is not None else "state_fenced"] += 1
         return claimed
@@ -417,7 +414,7 @@ class NodeStore:
         try:
             await commit(self._made, write, self._patience, first)
         except StoreError as error:
-            self.failures.add(error, self.successes)
+            self.failures.add(error)
             self._counts["state_fenced"] += 1
             raise
         self._counts["state_saves"] += 1
@@ -452,22 +449,13 @@ class NodeStore:
 
     async def items(self, row: str, after: str, limit: int) -> list[tuple[str, bytes]]:
         """See `ItemStore.items`."""
-        with self.counting_failures():
+        with self.failures:
             return await self.item_store().items(row, after, limit)
 
     async def find_items(self, row: str, keys: Sequence[str]) -> dict[str, bytes]:
         """See `ItemStore.find_items`."""
-        with self.counting_failures():
+        with self.failures:
             return await self.item_store().find_items(row, keys)
-
-    @contextlib.contextmanager
-    def counting_failures(self) -> Generator[None]:
-        """Count the errors of the store within a block."""
-        try:
-            yield
-        except StoreError as error:
-            self.failures.add(error, self.successes)
-            raise
 
     @property
     def _has_old_members(self) -> bool:
@@ -633,7 +621,7 @@ class NodeStore:
 
     def is_readable(self, row: str) -> bool:
         """Return whether the actor's key can be recovered from a row's name."""
-        return not row.endswith("}]") or actor_of_row(row) is not None  # a digest is in an object
+        return actor_of_row(row) is not None
 
     def form_of(self, actor: ActorType) -> RowFormat:
         """Return the format of a class's rows."""

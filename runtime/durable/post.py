@@ -284,7 +284,7 @@ class Post:
 
     async def _holds(self, origin: Origin | None, sender: str, number: int) -> bool:
         collector = self._store.collector
-        with self._store.counting_failures():
+        with self._store.failures:
             return collector is None or await collector.senders.holds(origin, sender, number)
 
     # ---- on the target's node ----------------------------------------------------------------------

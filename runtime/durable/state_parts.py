@@ -41,7 +41,7 @@ class StateParts:
         self._root, self.most = state, most
         self._noted: dict[int, tuple[object, Any]] = {}
         """Each container and its parts, by its id."""
-        containers = [] if type(state) in _SCALARS else [state]
+        containers = [state]
         for container in containers:
             if (parts := _parts_of(container)) is not None:
                 self._noted[id(container)] = container, parts

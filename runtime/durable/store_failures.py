@@ -2,28 +2,42 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from ringcast.clock import monotonic
 from ringcast.errors import StaleActivation, StoreError, VersionConflict
 
 
 class StoreFailures:
-    """Tells conflicts, in which another activation won the row, from errors of the store itself."""
+    """Tells conflicts, in which another activation won the row, from errors of the store itself.
 
-    def __init__(self) -> None:
-        """Start at zero."""
+    As a context manager, it counts a `StoreError` that leaves the block.
+    """
+
+    def __init__(self, count_successes: Callable[[], int]) -> None:
+        """Start at zero. `count_successes` returns the number of successful operations so far."""
+        self._count_successes = count_successes
         self.errors = self.conflicts = 0
         self.last, self.at, self.successes = "", 0.0, 0
         """The last error, its monotonic time, and the number of successful operations before it."""
+
+    def __enter__(self) -> None:
+        """Begin a block."""
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object, /) -> None:
+        """Count the block's error, if it is the store's."""
+        if isinstance(error, StoreError):
+            self.add(error)
 
     @property
     def count(self) -> int:
         """The number of failed operations."""
         return self.errors + self.conflicts
 
-    def add(self, error: StoreError, successes: int) -> None:
+    def add(self, error: StoreError) -> None:
         """Count a failed operation."""
         if isinstance(error, StaleActivation | VersionConflict):
             self.conflicts += 1
         else:
             self.errors += 1
-            self.last, self.at, self.successes = str(error), monotonic(), successes
+            self.last, self.at, self.successes = str(error), monotonic(), self._count_successes()
