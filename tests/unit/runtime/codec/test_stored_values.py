@@ -37,7 +37,8 @@ RENAMED = "field '(cents|amount)' that the class lacks, and lacks its field '(ce
 
 
 @pytest.fixture(autouse=True)
-def undeploy() -> Iterator[None]:
+def undeploy(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.setattr("ringcast.repeated_lines.BURST", 10_000)  # each cell's error is read from the log
     yield
     gc.collect()  # so that no later node hosts the actors of a release
 
