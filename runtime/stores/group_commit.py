@@ -1,6 +1,7 @@
 """Batch individual requests into groups.
 
-Requests that queue up while a group is in flight form the next group. A request is never delayed to fill a group.
+Requests that queue up while a group is in flight form the next group. A small group also waits while each loop
+iteration adds to it, as when clients are read in slices. A request that comes alone is not delayed.
 
 A group takes no more than its share of all open requests. Callers who were answered together come back together, so
 they would otherwise end up in one group, and node and server would take turns at waiting for each other.
@@ -20,6 +21,8 @@ from functools import partial
 from itertools import islice
 from typing import Generic, TypeVar
 
+from ringcast.clock import monotonic
+
 from .interfaces import Told, settle
 
 __all__ = ["Batcher"]
@@ -29,6 +32,9 @@ R = TypeVar("R")
 
 SHARE_LEAST = 32
 """Requests that a group may take in any case. Splitting fewer costs more than it gains."""
+
+GATHER = 0.003
+"""Seconds after which a group that is still growing starts all the same."""
 
 
 class Batcher(Generic[A, R]):
@@ -103,6 +109,7 @@ class Batcher(Generic[A, R]):
     async def _run(self) -> None:
         group: list[tuple[A, Told[R]]] = []
         try:
+            await self._gather(above=1)
             while group := self._next():
                 if self._waiting:
                     self._add_task()
@@ -124,14 +131,21 @@ class Batcher(Generic[A, R]):
                             "exception": error,
                         }
                         asyncio.get_running_loop().call_exception_handler(context)
-                if len(self._waiting) < SHARE_LEAST:  # the answered callers often come back at once, and fill the group
-                    self._is_expected = True
-                    await asyncio.sleep(0)
+                await self._gather(above=-1)  # the answered callers often come back at once, and fill the group
                 self._open -= len(group)
         finally:  # no await since the queue was found empty, so the next request starts a new task
             self._open -= len(group)
             self._is_expected = False
             self._running -= 1
+
+    async def _gather(self, above: int) -> None:
+        """If the queue is short, but longer than `above`, let the loop run for as long as the queue grows."""
+        until = monotonic() + GATHER
+        while above < len(self._waiting) < SHARE_LEAST:
+            above, self._is_expected = len(self._waiting), True
+            await asyncio.sleep(0)
+            if monotonic() >= until:
+                return
 
     def _next(self) -> list[tuple[A, Told[R]]]:
         group: list[tuple[A, Told[R]]] = []

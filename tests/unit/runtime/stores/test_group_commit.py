@@ -8,7 +8,7 @@ from contextvars import ContextVar
 
 import pytest
 
-from ringcast.runtime.stores.group_commit import Batcher
+from ringcast.runtime.stores.group_commit import GATHER, SHARE_LEAST, Batcher
 
 whose: ContextVar[str] = ContextVar("whose", default="nobody's")
 
@@ -65,6 +65,23 @@ async def test_callers_who_come_back_together_keep_both_groups_busy() -> None:
     grouped = Batcher(work, at_once=2, most=256)
     await asyncio.gather(*map(caller, range(100)))
     assert sizes == [50] * 10
+
+
+@pytest.mark.parametrize(("seconds", "size"), [(0.0, SHARE_LEAST), (0.4 * GATHER, 5)])
+async def test_a_small_group_waits_while_it_grows_but_not_for_long(
+    seconds: float, size: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    work, now = Work(), 0.0
+    monkeypatch.setattr("ringcast.runtime.stores.group_commit.monotonic", lambda: now)
+    grouped = Batcher(work, at_once=1, most=256)
+    grouped.begin(0, lambda *_: None)
+    for number in range(1, 50):
+        grouped.begin(number, lambda *_: None)
+        await asyncio.sleep(0)
+        now += seconds
+    assert work.groups == [list(range(size))]
+    work.let.set()
+    await grouped.end()
 
 
 async def test_a_groups_size_in_bytes_is_bounded() -> None:
