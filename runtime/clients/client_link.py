@@ -68,6 +68,32 @@ LINGER = 5.0
 class ClientLink(Link):
     """This node's side of one client's connection."""
 
+    __slots__ = (
+        "_arriving",
+        "_asked",
+        "_bye_reason",
+        "_confirms",
+        "_deferred_close",
+        "_end",
+        "_expiry",
+        "_has_left",
+        "_held_since",
+        "_is_held",
+        "_notices",
+        "_owed",
+        "_packed",
+        "_pending",
+        "_router",
+        "_weighing",
+        "budget",
+        "client",
+        "gateway",
+        "quota",
+        "renewal_token",
+        "seals",
+        "under_way",
+    )  # see those of `Outbound`
+
     def __init__(self, gateway: Gateway, client: Identity, *, confirms: bool = False) -> None:
         """Create the link for an authenticated client. One of an earlier release `confirms` nothing."""
         kinds = gateway.host.kinds

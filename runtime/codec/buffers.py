@@ -13,7 +13,7 @@ import itertools
 import math
 import re
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.errors import CodecError
@@ -45,11 +45,11 @@ _PLAIN_DTYPE = re.compile(r"[<>|=]?[?bBiufcmMSUV]\d*(\[\d*\w+\])?")
 BUFFER_CODES = frozenset({Code.BYTEARRAY, Code.MEMORYVIEW, Code.NDARRAY, Code.SCALAR})
 
 
-def has_large_buffer(frame: object) -> bool:
+def has_large_buffer(frame: Any) -> bool:
     """Guess whether `frame` holds a buffer to send out of band, by looking at its top two levels."""
-    if not isinstance(frame, (list, tuple)):
+    if not issubclass(frame.__class__, (list, tuple)):
         return True
-    for item in cast("Sequence[Any]", frame):
+    for item in frame:
         kind: object = type(item)  # pyright: ignore[reportUnknownVariableType]
         if kind is list or kind is tuple or kind is dict:
             inner = item.values() if kind is dict else item

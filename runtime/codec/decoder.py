@@ -80,6 +80,32 @@ class Decoder:
             reading each frame and before using it. `unpack` raises the error instead.
     """
 
+    # Slots keep a codec's dict below 30 attributes, above which CPython looks up attributes and methods slowly.
+    __slots__ = (
+        "_actor_type",
+        "_allow_pickle",
+        "_bounds",
+        "_classes",
+        "_constructs",
+        "_decode_depth",
+        "_decoded",
+        "_doubts",
+        "_hook",
+        "_is_for_members",
+        "_is_stored",
+        "_may_merge",
+        "_nested_left",
+        "_pairs_hook",
+        "_put_together",
+        "_received",
+        "_ref_from_wire",
+        "_reveals",
+        "_substitute",
+        "_unchecked_bytes",
+        "_undecoded",
+        "failure",
+    )
+
     def __init__(
         self, allow_pickle: bool, ref_from_wire: Callable[[list[Any]], object], actor_type: type | None, bounds: Bounds
     ) -> None:
