@@ -1,4 +1,4 @@
-"""One FastAPI route that adds to an account, written in several ways: ``with_fastapi CLUSTER WAY DATABASE KEYS [SEED]``.
+"""One FastAPI route that adds to an account, in several ways: ``with_fastapi CLUSTER WAY DATABASE KEYS [SEED]``.
 
 Each way commits to PostgreSQL before it answers, except ``unsaved``, which shows the most that the server can do. The
 actor runs in the web process, or on the node at SEED.

@@ -565,7 +565,8 @@ class Codec(Decoder):
             parts = take_apart(value)
             if (zone := parts[-1]) is not None:
                 if zone is not latest_zone:
-                    if type(zone) not in _FIXED_ZONES and not constants.is_parsed_zone(type(zone)):
+                    kind = type(cast("object", zone))
+                    if kind not in _FIXED_ZONES and not constants.is_parsed_zone(kind):
                         return self._extension(value)
                     extension: Any = self._encode(zone)
                     if len(extension[1]) > constants.PAYLOAD_MAX:
