@@ -18,6 +18,7 @@ from typing import Any
 import pytest
 
 from ringcast import Node, NodeConfig, testing
+from ringcast.repeated_lines import RepeatedLines
 from ringcast.runtime.codec.codec import Codec
 from ringcast.runtime.durable.node_store import NodeStore
 from ringcast.runtime.durable.row_format import RowFormat
@@ -38,7 +39,7 @@ RENAMED = "field '(cents|amount)' that the class lacks, and lacks its field '(ce
 
 @pytest.fixture(autouse=True)
 def undeploy(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    monkeypatch.setattr("ringcast.repeated_lines.BURST", 10_000)  # each cell's error is read from the log
+    monkeypatch.setattr(RepeatedLines.offer, "__defaults__", (10_000,))  # the burst: errors are read from the log
     yield
     gc.collect()  # so that no later node hosts the actors of a release
 
