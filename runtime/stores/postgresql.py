@@ -331,7 +331,7 @@ class PostgreSQLStore:
         rows = await self._fetch(sql.PAGES, *zip(*asked, strict=True))
         pages: list[list[tuple[str, bytes]]] = [[] for _ in asked]
         for number, key, value in rows:  # a nested loop keeps the order of each page
-            pages[number - 1].append((key, value))
+            pages[int(number) - 1].append((key, value))
         return pages
 
     async def find_items(self, id: str, keys: Sequence[str]) -> dict[str, bytes]:

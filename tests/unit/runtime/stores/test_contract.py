@@ -170,7 +170,7 @@ async def test_lookups_of_items_at_the_same_time_each_get_their_own(store: Store
     for id in "abc":
         items = (("x", id.encode()), (id, b"own"))
         await store.write(write((await claimed(store, id)).ver, id=id, items=items))
-    asked = [("a", ["x", "b"]), ("b", []), ("none", ["x"]), ("b", ["b", "x"]), ("a", ["a"]), ("c", ["x", "x"])] * 10
+    asked = [("a", ["x", "b"]), ("b", ["y"]), ("none", ["x"]), ("b", ["b", "x"]), ("a", ["a"]), ("c", ["x", "x"])] * 10
     found = await asyncio.gather(*(with_items(store).find_items(id, keys) for id, keys in asked))
     assert found == [{"x": b"a"}, {}, {}, {"b": b"own", "x": b"b"}, {"a": b"own"}, {"x": b"c"}] * 10
 
