@@ -37,6 +37,9 @@ def _rows() -> dict[str, Row]:
         ),
         "A FastAPI route on one hot key with `shares_commit`": with_sql("web-shared", "web", "hot", "shared", 2),
         "The same route, 1 ms away": with_sql("web-shared-far", "web-far", "hot", "shared"),
+        "The same route, beside the most that the web server can do": Row(
+            "web-ceiling", Work("web", "hot", "shared"), "nothing saved", (Work("web", "hot", "unsaved"),)
+        ),
         "A pydantic model each way, nothing saved, 256 callers": Row(
             "model", Work("remote", "model"), "casty", (Work("remote", "model", "casty"),), at_least=2.5
         ),
