@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 WINDOWS = """
-import asyncio, signal, sys, click, pytest, structlog, zeroconf
+import asyncio, signal, sys, click, pytest, structlog, zeroconf, zoneinfo
 sys.modules.update(fcntl=None, resource=None, termios=None, tty=None)
 del signal.SIGUSR1, signal.SIGCHLD
 sys.platform = "win32"
