@@ -54,6 +54,9 @@ async def test_an_idle_node_is_nearly_silent(kind: str, request: pytest.FixtureR
         async with Node(discovery=[], hosts=[Thing.__module__], store=address) as node, waiting_readers(node, 10):
             # Each reader looks once more after its last write. The rate is measured over a time, so this sleeps.
             await asyncio.sleep(12)
+            collector = node._parts.store.collector  # on a busy machine, it still removes the readers' empty rows
+            while collector is not None and collector._is_running:  # noqa: ASYNC110
+                await asyncio.sleep(0.1)
             began = time.monotonic()
             await asyncio.sleep(15)
             assert sum(at > began for at in sent) / (time.monotonic() - began) <= REQUESTS_MAX
