@@ -52,7 +52,7 @@ def test_the_page_lists_devices_that_report_and_go_quiet(tmp_path: Path, monkeyp
         multiple([(f"fleet/{device}", text, 0, False) for device, text in texts.items()], "127.0.0.1", mqtt_port)
 
     def total(**query: str) -> int:
-        return web.get("/devices", params=query).raise_for_status().json()["total"]
+        return int(web.get("/devices", params=query).raise_for_status().json()["total"])
 
     def is_heard() -> bool:
         report({f"acme/{'long' * 300}": "dropped", f"{CUSTOMER}/{NAME}": TEXT})

@@ -72,7 +72,7 @@ def faults_found(seed: int, patch: pytest.MonkeyPatch, *, is_origin_told: bool =
         for request in rng.sample(deliveries, min(len(deliveries), 6)):
             for node in c.running:
                 with contextlib.suppress(RingcastError):
-                    await node.run(lambda node, request=request: answer(node._parts.store.post, *request))
+                    await node.run(lambda node: answer(node._parts.store.post, *request))  # noqa: B023
 
     async def main() -> set[str]:
         placed, epochs = list[str](), dict[int, list[int]]()

@@ -51,7 +51,7 @@ async def test_all_actors_share_one_new_value_and_an_attempt_that_fails_can_be_r
     async with cluster(1, hosts=[__name__], provide={Link: broker.connect}) as c:
         ann, bob, late = (c.ref(User, name) for name in ("ann", "bob", "late"))
         assert [await user.use() for user in (ann, bob, late)] == [1, 1, 1]
-        assert await asyncio.gather(ann.mend(), bob.mend()) == [2, 2]
+        assert list(await asyncio.gather(ann.mend(), bob.mend())) == [2, 2]
         assert (await late.mend(), await ann.use(), broker.open) == (2, 2, {2})
         broker.is_up = False
         with pytest.raises(ConnectionError):

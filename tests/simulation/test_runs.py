@@ -653,7 +653,7 @@ async def test_a_run_waits_for_code_that_fits_it(monkeypatch: pytest.MonkeyPatch
         assert (actors(c), await c.ref(Job, "one").notes()) == (1, ["approved"])
 
 
-Full = type("NoRoom", (CarrierError,), {})
+Full: type[CarrierError] = type("NoRoom", (CarrierError,), {})
 """Made as botocore makes its errors: no module has it under its name."""
 
 

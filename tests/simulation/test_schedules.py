@@ -12,7 +12,11 @@ from ringcast import After, At, DurableActor, Every, handler
 from ringcast.testing import cluster, simulated
 
 tries: list[str | None] = []
-SCHEDULES = {"after": After(timedelta(seconds=30)), "at": At(0), "every": Every(timedelta(seconds=30))}
+SCHEDULES: dict[str, After | At | Every] = {
+    "after": After(timedelta(seconds=30)),
+    "at": At(0),
+    "every": Every(timedelta(seconds=30)),
+}
 
 
 class Caller(DurableActor[int], name="schedules.Caller"):

@@ -76,10 +76,10 @@ async def test_a_condition_sees_only_what_is_saved() -> None:
 async def test_a_condition_that_holds_for_one_turn_is_seen() -> None:
     async with cluster(1, hosts=[__name__]) as c:
         lamp = c.ref(Lamp, 1)
-        for send in (lambda: lamp.switch(), lambda: tell(lamp.switch)):
+        for is_told in (False, True):
             lit = asyncio.ensure_future(lamp.lit())
             await asyncio.sleep(1)
-            await asyncio.gather(send(), send())
+            await asyncio.gather(*(tell(lamp.switch) if is_told else lamp.switch() for _ in range(2)))
             assert await lit
 
 

@@ -65,7 +65,7 @@ async def said(node: Node, *words: str) -> str:
 
 async def test_each_step_shows_with_its_tries_and_what_it_waits_for(node: Node) -> None:
     async def page() -> list[list[str]]:
-        return (await get(node.http_address, f"/api/actor?name={quote('Parcel a')}")).json()["lines"]
+        return list((await get(node.http_address, f"/api/actor?name={quote('Parcel a')}")).json()["lines"])
 
     assert any(label == "runs" and "`ringcast state show` lists" in text for label, text in await page())
     await tell(node.ref(Parcel, "a").ship)

@@ -156,6 +156,8 @@ async def test_short_steps_are_not_rationed() -> None:
 
 
 async def test_inline_turns_have_their_own_time_in_each_iteration(monkeypatch: pytest.MonkeyPatch) -> None:
+    now, began = 0.0, list[bool]()
+
     class Calling(Worker):
         def step(self) -> bool:
             nonlocal now
@@ -166,7 +168,6 @@ async def test_inline_turns_have_their_own_time_in_each_iteration(monkeypatch: p
             now += 0.4 * SLICE
             return super().step()
 
-    now, began = 0.0, list[bool]()
     for clock in ("monotonic", "thread_time"):
         monkeypatch.setattr(f"ringcast.runtime.clients.pace.{clock}", lambda: now)
     pace, worker = Pace(), Calling(TimeQuota(0.001), 6)

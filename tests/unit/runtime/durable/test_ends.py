@@ -250,7 +250,7 @@ async def test_the_row_of_a_deleted_queue_goes_and_the_queue_can_be_used_again()
 
     async with testing.cluster(2) as c:
         for number in (1, 2):
-            await c.node(0).run(lambda node, number=number: node.queue("jobs", int).put(number, id="one"))
+            await c.node(0).run(lambda node: node.queue("jobs", int).put(number, id="one"))  # noqa: B023
             await c.node(1).run(lambda node: node.queue("jobs", int).put(0))
             assert await c.node(1).run(take) == number
             await c.node(0).run(lambda node: node.queue("jobs", int).delete())
@@ -270,7 +270,8 @@ async def test_a_store_of_ones_own_is_told_what_it_lacks(monkeypatch: pytest.Mon
 
 def test_the_rules() -> None:
     assert [rules.is_waiting(line, 5, {"a": 5, "b": 6}) for line in "abc"] == [True, False, False]
-    assert [rules.expiry(*row, 30, 500) for row in ((100, 10), (None, 10), (100, None), (1, 10))] == [120, *[530] * 3]
+    rows = (100, 10), (None, 10), (100, None), (1, 10)
+    assert [rules.expiry(due, span, 30, 500) for due, span in rows] == [120, *[530] * 3]
     may = [rules.may_remove_row(one, "me", ["me", "you"], is_owner=True, is_active=False) for one in ("me", "you", "x")]
     assert may == [True, False, True]
     assert not rules.may_remove_row("me", "me", ["me"], is_owner=True, is_active=True)

@@ -74,9 +74,9 @@ async def test_a_small_group_waits_while_it_grows_but_not_for_long(
     work, now = Work(), 0.0
     monkeypatch.setattr("ringcast.runtime.stores.group_commit.monotonic", lambda: now)
     grouped = Batcher(work, at_once=1, most=256)
-    grouped.begin(0, lambda *_: None)
+    grouped.begin(0, lambda _result, _error: None)
     for number in range(1, 50):
-        grouped.begin(number, lambda *_: None)
+        grouped.begin(number, lambda _result, _error: None)
         await asyncio.sleep(0)
         now += seconds
     assert work.groups == [list(range(size))]

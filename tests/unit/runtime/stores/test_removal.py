@@ -20,7 +20,7 @@ async def test_a_new_row_starts_above_all_that_were_removed(store: Store) -> Non
     assert await with_removal(store).remove_rows([("old", ver), ("missing", 1)]) == ["old"]
     late = Write("old", ver, os.urandom(16), 1, b"late")
     assert (await store.write(late)).outcome is Outcome.FENCED
-    assert await asyncio.gather(claimed(store, "old"), claimed(store, "other")) == [ver + 1] * 2
+    assert list(await asyncio.gather(claimed(store, "old"), claimed(store, "other"))) == [ver + 1] * 2
     assert (await store.write(late)).outcome is Outcome.FENCED
 
 
