@@ -1,4 +1,4 @@
-"""Time the calls that applications make, each beside its baseline and its goal: ``python -m benchmarks calls``.
+"""Time the calls that applications make, each beside its baseline and any goal: ``python -m benchmarks calls``.
 
 The works that are compared take turns in short rounds. Each figure is the median of its rounds, and each ratio the
 median of the rounds' ratios. The exit code is 1 if a measurement fails. A missed goal, or a peer that is not installed,

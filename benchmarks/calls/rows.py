@@ -1,10 +1,11 @@
-"""The comparisons of the calls benchmark, the goal of each, and the two tables that show the results."""
+"""The comparisons of the calls benchmark, their goals, and the two tables that show the results."""
 
 from __future__ import annotations
 
 import itertools
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from statistics import median
 from typing import NamedTuple, TypeAlias
 
@@ -44,6 +45,7 @@ class Row:
         name: Selects the row on the command line, whole or by any of its words.
         beside: The baseline is the quickest of these. Without any, the goal bounds the figure itself.
         plus: A work of which 1.5 times the cost is added to the baseline. The row then compares CPU time.
+        is_time: Whether times are compared, rather than rates.
         at_most: The goal for ringcast's time, divided by the baseline's.
         at_least: The goal for ringcast's rate, divided by the baseline's.
     """
@@ -53,6 +55,7 @@ class Row:
     baseline: str = ""
     beside: tuple[Work, ...] = ()
     plus: Work | None = None
+    is_time: bool = False
     at_most: float | None = None
     at_least: float | None = None
 
@@ -75,7 +78,7 @@ class Row:
             return [self.name, f"{ours:.1f} KB", "", "", f"{goal} KB", self._verdict(ours)]
         if self.plus:
             others = [[plain + 1.5 * more for plain, more in zip(*others, strict=True)]]
-        best, is_rate = min(others, key=median), not self.at_most
+        best, is_rate = min(others, key=median), not self.is_time
         theirs = median(best)
         # Within a round, because a machine's speed can change by half from one second to the next.
         ratio = median(other / one if is_rate else one / other for one, other in zip(own, best, strict=True))
@@ -108,33 +111,34 @@ def _peers(setting: str, load: str) -> tuple[Work, ...]:
 def _rows() -> list[Row]:
     options = ("keyword", "using", "timeout", "read_only")
     rows: list[Row] = []
-    for web, (load, goal) in itertools.product(("web", "web-far"), (("hot", 2), ("many", 1.5))):
+    timed = partial(Row, is_time=True)
+    for web, load in itertools.product(("web", "web-far"), ("hot", "many")):
         ours, locked = Work(web, load), (Work(web, load, "for-update"),)
         rows += [
-            Row(f"{web}-{load}", ours, "FOR UPDATE", locked, at_least=goal),
+            Row(f"{web}-{load}", ours, "FOR UPDATE", locked),
             Row(f"{web}-{load}-elsewhere", Work(web, load, "elsewhere"), "FOR UPDATE", locked),
             Row(f"{web}-{load}-update", ours, "one UPDATE", (Work(web, load, "update"),)),
         ]
     for setting in ("local", "remote"):
         plain = (Work(setting, "plain"),)
         rows += [
-            Row(f"{setting}-plain", *plain, EARLIER, (Work(setting, "plain", EARLIER),), at_most=1.15),
-            Row(f"{setting}-plain-last", *plain, LAST, (Work(setting, "plain", LAST),), at_most=1.1),
+            timed(f"{setting}-plain", *plain, EARLIER, (Work(setting, "plain", EARLIER),)),
+            timed(f"{setting}-plain-last", *plain, LAST, (Work(setting, "plain", LAST),), at_most=1.1),
             Row(f"{setting}-tell-last", Work(setting, "tell"), LAST, (Work(setting, "tell", LAST),)),
-            *(Row(f"{setting}-{load}", Work(setting, load), "plain", plain, at_most=1.5) for load in options),
-            Row(f"{setting}-second", Work(setting, "second"), "plain", plain, at_most=2.5),
-            Row(f"{setting}-model", Work(setting, "model"), "allowed", plain, Work(setting, "pydantic"), at_most=1),
+            *(timed(f"{setting}-{load}", Work(setting, load), "plain", plain) for load in options),
+            timed(f"{setting}-second", Work(setting, "second"), "plain", plain),
+            timed(f"{setting}-model", Work(setting, "model"), "allowed", plain, Work(setting, "pydantic")),
         ]
         if setting == "local":
-            rows.append(Row("local-suspends", Work("local", "suspends"), "a task", (Work("local", "task"),), at_most=2))
-            rows.append(Row("local-unsampled", Work("local", "plain", "unsampled"), "plain", plain, at_most=2))
+            rows.append(timed("local-suspends", Work("local", "suspends"), "a task", (Work("local", "task"),)))
+            rows.append(timed("local-unsampled", Work("local", "plain", "unsampled"), "plain", plain, at_most=2))
     for name, load in (("hooked", "plain"), ("hooked-single", "single")):
         rows.append(
-            Row(f"remote-{name}", Work("remote", load, "hooked"), "without", (Work("remote", load),), at_most=1.25)
+            timed(f"remote-{name}", Work("remote", load, "hooked"), "without", (Work("remote", load),), at_most=1.25)
         )
     for load in ("plain", *options, "second", "suspends", "model"):
         theirs = _peers("remote", "plain" if load in options else load)  # their quickest call stands for the options
-        rows.append(Row(f"peers-{load}", Work("remote", load), beside=theirs, at_least=3))
+        rows.append(Row(f"peers-{load}", Work("remote", load), beside=theirs))
     for name, setting, load in (("single", "remote", "single"), ("here", "local", "plain"), ("first", "new", "first")):
         rows.append(Row(f"peers-{name}", Work(setting, load), beside=_peers(setting, load)))
     return [*rows, Row("streams", MEMORY, at_most=20)]

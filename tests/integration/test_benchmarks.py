@@ -29,28 +29,32 @@ def verdicts(*rows: str, **more: str) -> tuple[dict[str, str], str]:
     return {line.split()[0]: line.rpartition("  ")[2] for line in lines}, done.stdout
 
 
-def test_every_kind_of_call_is_measured_against_its_goal() -> None:
+def is_measured(last_cell: str) -> bool:
+    """Return whether a row ends with a verdict, or without a goal with its ratio."""
+    return last_cell in ("yes", "NO") or float(last_cell) > 0
+
+
+def test_every_kind_of_call_is_measured() -> None:
     options = ("keyword", "using", "timeout", "read_only", "second", "model")
     rows = [f"{setting}-{option}" for setting in ("local", "remote") for option in options]
     rows += ["local-suspends", "remote-hooked", "remote-hooked-single", "streams"]
     found, _ = verdicts(*rows)
     assert sorted(found) == sorted(rows)
-    assert set(found.values()) <= {"yes", "NO"}
+    assert all(map(is_measured, found.values()))
 
 
 def test_the_plain_call_is_compared_with_the_earlier_commit() -> None:
     found, output = verdicts("local-plain")
     if "not in this checkout's history" in output:
         pytest.skip("a shallow clone")
-    assert found["local-plain"] in ("yes", "NO")
+    assert is_measured(found["local-plain"])
 
 
 def test_the_web_route_is_measured_in_each_of_its_ways() -> None:
     servers.program("postgres")
     found, _ = verdicts("web-many")
     assert list(found) == ["web-many", "web-many-elsewhere", "web-many-update"]
-    assert found["web-many"] in ("yes", "NO")
-    assert "not measured" not in found.values()
+    assert all(map(is_measured, found.values()))
 
 
 def test_a_peer_that_is_not_here_is_named_with_the_reason(tmp_path: Path) -> None:

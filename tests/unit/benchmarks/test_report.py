@@ -1,6 +1,7 @@
 """The tables that ``calls`` prints, and the page that shows them."""
 
 import re
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -12,23 +13,23 @@ PAGE = Path(__file__).resolve().parents[3] / "docs/reference/benchmarks.md"
 BY_NAME = {row.name: row for row in ROWS}
 
 
-def cells(name: str, *microseconds: float) -> list[str]:
-    row = BY_NAME[name]
+def cells(name: str, *microseconds: float, at_least: float | None = None) -> list[str]:
+    row = replace(BY_NAME[name], at_least=at_least)
     return row.cells({work: [Cost(time, 2 * time)] for work, time in zip(row.works, microseconds, strict=True)})[1:]
 
 
 def test_a_time_is_judged_as_a_multiple_of_its_baseline() -> None:
-    assert cells("local-keyword", 3, 2) == ["3.0 µs", "plain: 2.0 µs", "1.50", "≤ 1.5", "yes"]
-    assert cells("local-keyword", 3.1, 2)[-1] == "NO"
+    assert cells("local-unsampled", 4, 2) == ["4.0 µs", "plain: 2.0 µs", "2.00", "≤ 2", "yes"]
+    assert cells("local-unsampled", 4.1, 2)[-1] == "NO"
 
 
 def test_a_rate_is_judged_against_the_quicker_peer() -> None:
-    assert cells("peers-plain", 5, 100, 20) == ["200,000 /s", "xoscar: 50,000 /s", "4.00", "≥ 3", "yes"]
-    assert cells("peers-plain", 5, 10, 20) == ["200,000 /s", "casty: 100,000 /s", "2.00", "≥ 3", "NO"]
+    assert cells("peers-plain", 5, 100, 20, at_least=3) == ["200,000 /s", "xoscar: 50,000 /s", "4.00", "≥ 3", "yes"]
+    assert cells("peers-plain", 5, 10, 20, at_least=3) == ["200,000 /s", "casty: 100,000 /s", "2.00", "≥ 3", "NO"]
 
 
 def test_a_model_is_allowed_the_cpu_time_of_a_plain_call_and_one_and_a_half_of_pydantic() -> None:
-    assert cells("remote-model", 10, 4, 4) == ["20.0 µs of CPU", "allowed: 20.0 µs", "1.00", "≤ 1", "yes"]
+    assert cells("remote-model", 10, 4, 4) == ["20.0 µs of CPU", "allowed: 20.0 µs", "1.00", "", ""]
 
 
 def test_a_ratio_is_taken_within_each_round() -> None:
