@@ -46,11 +46,13 @@ def _rows() -> dict[str, Row]:
     }
     loads = {"hot": "One hot key", "many": many, "alone": "Ten steps, one run at a time"}
     loads["together"] = f"Ten steps, {CALLERS} runs at once"
+    goals = {"dbos-steps-alone": 3, "dbos-steps-together": 8, "restate-steps-together": 3}
     for peer, role, where in (("DBOS", "", "in the caller's process"), ("Restate", " node", "in another process")):
         for load, title in loads.items():
             kind = "plain" if load in ("hot", "many") else "steps"
             name = f"{peer.lower()}-{load if kind == 'plain' else f'steps-{load}'}"
-            rows[f"{title}, {where}"] = Row(name, near(load, kind + role), peer, (near(load, peer.lower()),))
+            theirs = (near(load, peer.lower()),)
+            rows[f"{title}, {where}"] = Row(name, near(load, kind + role), peer, theirs, at_least=goals.get(name))
     return rows
 
 
