@@ -11,7 +11,6 @@ owner which has seen the actor end in a later view ignores a handover that comes
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -50,7 +49,7 @@ class Keeper:
         """Start with none."""
         self._host, self._system, self._lifecycle = host, system, lifecycle
         self._duties: dict[Target, _Duty] = {}
-        self._ends: OrderedDict[Target, int] = OrderedDict()
+        self._ends: dict[Target, int] = {}  # an OrderedDict would take twice the memory
         """The view in which each actor was last stopped here or ceased to keep running, unless it has begun again."""
 
     def keeps(self, cell: Cell) -> bool:
@@ -68,10 +67,10 @@ class Keeper:
     def end(self, actor: Target) -> None:
         """Note that a keyed actor was stopped, or no longer keeps running."""
         self._drop(actor)
+        self._ends.pop(actor, None)
         self._ends[actor] = self._host.view_number
-        self._ends.move_to_end(actor)
         if len(self._ends) > STOPS_MAX:
-            self._ends.popitem(last=False)
+            del self._ends[next(iter(self._ends))]
 
     def has_ended(self, cell: Cell) -> bool:
         """Return whether a durable actor was stopped in this view, and has not run since."""

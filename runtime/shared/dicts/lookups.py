@@ -21,7 +21,7 @@ from types import CodeType, FunctionType, MethodType
 from typing import Any, cast
 
 _LIBRARIES = tuple({sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib")})
-_CONSTANTS = "LOAD_CONST", "LOAD_SMALL_INT"
+_CONSTANTS = "LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT"
 _PLAIN_STEPS = (*_CONSTANTS, "LOAD_FAST", "LOAD_DEREF", "PRECALL")
 _DATA = frozenset({type(None), bool, int, float, str, bytes, tuple, list, dict, set})
 

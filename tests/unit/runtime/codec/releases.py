@@ -219,6 +219,7 @@ class Release:
         """Import the release, and afterwards forget it as the end of its process would."""
         module = sys.modules[self.home] = ModuleType(self.home)
         self._names = vars(module)
+        del self._names["__spec__"]  # from Python 3.15 on, a traceback warns of one that is None
         try:
             exec(self._code, self._names)
             yield
