@@ -198,7 +198,6 @@ class ChildSide:
         if cell is None:
             if not is_spawned(key):
                 self._lifecycle.watched.ended(name, key, reason)  # to its watchers, an idle actor is alive
-                self._lifecycle.keeper.end((name, key))
             return None
         me = self._lifecycle.registry.me
         cell.retire(reason)

@@ -84,9 +84,7 @@ class Keeper:
     def removed(self, cell: Cell, reason: str) -> None:
         """Follow a keyed actor whose cell was removed, if it keeps running."""
         actor = cell.kind.name, cell.key
-        if reason in STOPPED_REASONS:
-            self.end(actor)
-        elif reason != FENCED and cell.is_kept:
+        if reason not in STOPPED_REASONS and reason != FENCED and cell.is_kept:
             self._follow(actor, self._duties.get(actor) or _Duty(self._host.view_number))
 
     async def take_over(self, actor: Target, since: int) -> None:

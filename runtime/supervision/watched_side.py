@@ -96,7 +96,8 @@ class WatchedSide:
     def ended(self, name: str, key: Any, reason: str) -> None:
         """Notify the watchers of a local actor that has ended permanently."""
         if not is_spawned(key):
-            self._lifecycle.stops.add((name, key), reason)
+            self._lifecycle.stops.add(actor := (name, key), reason)
+            self._lifecycle.keeper.end(actor)
         if watches := self._watchers.pop((name, key), None):
             self._notices += 1
             self._host.run_in_slices(self._notify((name, key), watches, reason))
