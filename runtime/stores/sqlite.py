@@ -266,6 +266,7 @@ class SQLiteStore:
                             group.extend(following)
                 for start in range(0, len(group), GROUP_MAX):
                     self._carry_out(group[start : start + GROUP_MAX])
+                group = following = None  # or the idle thread keeps their actors in memory
         self._call_on_loop(settle, self._ended, None, None)
 
     def _carry_out(self, group: list[Job]) -> None:
