@@ -565,6 +565,8 @@ async def _or_error(answer: Awaitable[Written]) -> Written | Exception:
 
 def _bytes_of(write: Write) -> int:
     size = len(write.payload or b"")
-    if write.items or write.replies:
-        size += sum(len(value or b"") for _, value in write.items) + sum(len(one.reply) for one in write.replies)
+    for _, value in write.items:
+        size += len(value or b"")
+    for one in write.replies:
+        size += len(one.reply)
     return size
