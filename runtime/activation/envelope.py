@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ...actors.messages import Message
@@ -107,6 +108,13 @@ class Envelope:
     item_limit: float | None = None
     sealed: bytes | None = None
     cause: Any = None
+
+    def copy(self) -> Envelope:
+        """Return what `dataclasses.replace` would, in a tenth of the time."""
+        return Envelope(*_field_values(self))
+
+
+_field_values = attrgetter(*Envelope.__slots__)
 
 
 def key_of(envelope: Envelope) -> object:

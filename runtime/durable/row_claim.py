@@ -58,6 +58,7 @@ class RowClaim:
         "_cell",
         "_entries",
         "_operation",
+        "_payload",
         "_plain_name",
         "_recent",
         "_replies_since_prune",
@@ -81,6 +82,8 @@ class RowClaim:
         self._replies_since_prune = KEEP_ROUND
         """Replies stored since old ones were last pruned. An activation's first reply triggers a pruning."""
         self._recent: RecentReplies | None = None
+        self._payload: bytes | None = None
+        """The payload of the last write, while runs keep the row due at once."""
 
     async def take(self) -> Claimed | None:
         """Claim the row, and load its unsent messages and pages of reminders. Return it with its bare state.
@@ -94,7 +97,7 @@ class RowClaim:
         store = self._cell.store
         while (released := store.held_rows.get(self._plain_name)) is not None:
             await released.wait()
-        self.is_claiming, self._recent = True, None
+        self.is_claiming, self._recent, self._payload = True, None, None
         store.alarms.store_requests += 1
         failures = store.failures.count
         try:
@@ -219,12 +222,27 @@ class RowClaim:
         if due is None and (span := store.span_of(cell.kind.actor)) is not None and self._may_expire(stored):
             due = cell.host.dates.latest() + span
             items = items if self.has_span else (*items, (SPAN, repr(span).encode()))
-        self._operation += 1
-        op_id = self._operation.to_bytes(16, "big")
-        write = Write(self.name, self.version, op_id, state.form.schema, stored, due, replies, keep, items)
+        write = self._write(stored, due, replies, keep, items)
         if self._entries is None:
             return write
         return self._entries.planned(write, is_same_state=self.is_stored and packed == state.last_saved)
+
+    def next_items(self) -> Write | None:
+        """Return what `next_write` would for an unchanged state, if that is the last write with other items."""
+        cell, items, runs = self._cell, self._cell.items, self._cell.runs
+        if self._payload is None or items is None or not items.changes or items.has_new_head:
+            return None
+        has_plans = self._entries is not None or cell.outbox is not None or cell.reminders.known is not NO_REMINDERS
+        if has_plans or runs is None or runs.due_in_row() != AT_ONCE:
+            return None
+        return self._write(self._payload, AT_ONCE, (), None, tuple(items.changes.items()))
+
+    def _write(
+        self, payload: bytes | None, due: float | None, replies: tuple[Reply, ...], keep: int | None, items: ItemChanges
+    ) -> Write:
+        self._operation += 1
+        op_id, schema = self._operation.to_bytes(16, "big"), self._cell.state.form.schema
+        return Write(self.name, self.version, op_id, schema, payload, due, replies, keep, items)
 
     def _may_expire(self, payload: bytes | None) -> bool:
         """Return whether a row without a due time holds nothing but a state that its owner could find and delete."""
@@ -283,10 +301,15 @@ class RowClaim:
             self._recent = self._recent or RecentReplies()
             self._recent.add(write.replies)
         if write.due is not None and write.items and not self.has_span:
-            self.has_span = any(key == SPAN and value for key, value in write.items)
+            self.has_span = bool(dict(write.items).get(SPAN))
         if self._entries is not None:
             self._entries.committed()
-        self.is_stored = write.payload is not None if self._cell.items is None else not is_only_head(write.payload)
+        if self._cell.items is None:
+            self.is_stored = write.payload is not None
+        else:
+            if self._payload is None or write.payload is not self._payload:
+                self.is_stored = not is_only_head(write.payload)
+            self._payload = write.payload if write.due == AT_ONCE and self._cell.runs is not None else None
 
     def may_have_reply(self, key: str) -> bool:
         """Return whether the store must be asked for a reply; see `recent_replies`."""

@@ -145,7 +145,12 @@ class RowItems:
     @property
     def has_changes(self) -> bool:
         """Whether there is anything to write."""
-        return bool(self.changes) or self.extents is not self.committed or self._garbage is not self._committed_garbage
+        return bool(self.changes) or self.has_new_head
+
+    @property
+    def has_new_head(self) -> bool:
+        """Whether the extents or the garbage have changed."""
+        return self.extents is not self.committed or self._garbage is not self._committed_garbage
 
     @property
     def has_garbage(self) -> bool:

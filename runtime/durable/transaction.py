@@ -110,8 +110,8 @@ class Transaction:
         "turn",
     )
 
-    def __init__(self, cell: DurableCell, envelope: Envelope) -> None:
-        """Open the transaction of the cell's current turn, before its handler's first step."""
+    def __init__(self, cell: DurableCell, envelope: Envelope, marks: bool = True) -> None:
+        """Open the transaction of the cell's current turn. One that `marks` the state can undo changes of it."""
         self.cell = cell
         self.turn = Turn(cell, cell.turn, envelope)
         self.has_failed_save = self.is_over = self.has_company = self.has_saved = self.is_in_doubt = False
@@ -124,7 +124,7 @@ class Transaction:
         self.spoiled_by: str | None = None
         self.effects: list[tuple[Effect, Callable[[], object] | None]] | None = None
         self._calls: AwaitedCalls | None = None
-        self.before = cell.state.mark()
+        self.before = cell.state.mark() if marks else None
         cell.transaction = self
 
     def keep(self, effect: Effect, undo: Callable[[], object] | None = None) -> None:

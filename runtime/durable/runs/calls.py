@@ -53,7 +53,7 @@ class StepCall:
     async def perform(self, record: Record) -> Record:
         """Take the step from its last record to its end, and return the saved record of that."""
         cell, name = self._cell, record.name
-        if record.status == Status.BEGUN or (record.status == Status.ABANDONED and self._once):
+        if record.status == Status.BEGUN or (self._once and record.status == Status.ABANDONED):
             what = (
                 f"{self._pass.name}: its step {name!r} was cut off by a crash or a move, and may have taken effect. "
                 f"It has once=True, so it does not run again: find out what happened, in a further step"
@@ -64,7 +64,7 @@ class StepCall:
         if record.due is not None:
             await self._pass.rest(record, None, is_new=False)
         while True:
-            record = await self._try(record._replace(status=Status.WAITING, tries=record.tries + 1))
+            record = await self._try(record.tried())
             if not record.is_open:
                 return record
             await self._pass.rest(record, None, is_new=False)
@@ -72,7 +72,8 @@ class StepCall:
     async def _try(self, record: Record) -> Record:
         """Make one try, and save its outcome. The record stays open if another try is to follow."""
         cell, call, id = self._cell, self._call, step_id(self._pass.run.id, record.name)
-        await self._may_call()
+        if not (cell.life.is_serving and cell.is_sound and cell.host.gate.is_open):
+            await self._may_call()
         self._pass.check_open(record.name)
         owner = getattr(function := _unwrapped(call), "__self__", None)
         is_turn = owner is cell.actor and not _holds_no_turn(own_message(cell.kind.actor, cell.actor, function))
@@ -92,7 +93,7 @@ class StepCall:
                     return await self._plan_try(ended)
             else:
                 try:
-                    ended = record._replace(status=Status.DONE, outcome=self._pass.packed(record, value))
+                    ended = record.done(self._pass.packed(record, value))
                 except CodecError as error:
                     ended = self._pass.failed(record, error)
             return await self._pass.finish(ended)
@@ -141,7 +142,7 @@ class StepCall:
                         self._pass.check_open(name)
                         value = await self._called()
                         try:
-                            done = record._replace(status=Status.DONE, outcome=self._pass.packed(record, value))
+                            done = record.done(self._pass.packed(record, value))
                         except CodecError as error:
                             raise _Unstorable(error) from None
                         self._pass.stage_finish(done)
@@ -234,9 +235,7 @@ class _Calling(AsTurn):
         self._pass, self._name, self._holds_actor = of, record.name, holds_actor
         of.calling[record.name] = record.tries
         if holds_actor:
-            task = asyncio.current_task()
-            assert task is not None
-            cell.add_side_turn(cell.number, envelope, task)
+            cell.add_side_turn(cell.number, envelope, of.tasks[record.name])
 
     def __exit__(self, *_: object) -> None:
         super().__exit__()

@@ -7,12 +7,12 @@ from collections.abc import Awaitable, Callable
 from contextvars import Context
 from typing import TYPE_CHECKING, Any
 
-from ringcast.clock import monotonic
 from ringcast.delays import delays
 
 from ....actors.messages import HandlerOptions, Message
 from ...activation.cell import NOT_NOW, SUSPENDED, UPKEEP
 from ...activation.envelope import Envelope
+from ..item_turn import save_items_now
 
 if TYPE_CHECKING:
     from ..durable_cell import DurableCell
@@ -21,6 +21,7 @@ Change = Callable[[], object]
 """Adds something to the open transaction. After a failed write it is called again."""
 
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.05, 2.0
+_OPTIONS = HandlerOptions()
 
 
 class Journal:
@@ -31,7 +32,7 @@ class Journal:
     def __init__(self, cell: DurableCell) -> None:
         """Start with nothing to write."""
         self._cell, self.peer = cell, cell.host.node_id
-        message = Message(cell.kind.name, UPKEEP, self._stage, False, HandlerOptions(), False, True)
+        message = Message(cell.kind.name, UPKEEP, self._take_turn, False, _OPTIONS, False, True)
         self.envelope = Envelope(message, sink=self)
         self._waiting: list[tuple[Change, asyncio.Future[None]]] = []
         self._staged = 0
@@ -69,19 +70,22 @@ class Journal:
         if self._is_ended:
             return
         cell, self._is_inline = self._cell, True
-        if (result := cell.run_now(self.envelope, monotonic()) if cell.is_sound else NOT_NOW) is NOT_NOW:
-            self._is_inline = False
+        if (result := save_items_now(cell, self.envelope, self._stage)) is NOT_NOW:
+            self._is_inline, self._staged = False, 0
             cell.request_turn(self)
         elif result is not SUSPENDED:
             self.reply(0, None)
 
-    async def _stage(self, _actor: object) -> None:
+    async def _take_turn(self, _actor: object) -> None:
         cell = self._cell
         assert cell.transaction is not None
         if not self._has_warned and cell.transaction.before not in (None, cell.state.last_saved):
             self._has_warned = True
             what = "the state was changed outside a turn; if a step did that, the change may happen twice"
             cell.host.log.warning(what, actor=cell.name, advice="pass a method of the actor to step(), not a lambda")
+        self._stage()
+
+    def _stage(self) -> None:
         while self._staged < len(self._waiting):
             self._staged += 1
             self._waiting[self._staged - 1][0]()

@@ -10,6 +10,7 @@ The runs of an actor are items of its row, in the extent `RUNS`. Each has these,
 from __future__ import annotations
 
 import enum
+import functools
 import hashlib
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
@@ -17,7 +18,7 @@ from typing import Any, NamedTuple, cast
 
 import msgpack
 
-_encode: Callable[[Any], bytes] = cast("Any", msgpack).packb
+_Packer = cast("Any", msgpack).Packer
 _decode: Callable[[bytes], Any] = cast("Any", msgpack).unpackb
 
 ID_LENGTH = 32
@@ -67,6 +68,9 @@ class Status(enum.IntEnum):
     """The handler has cancelled it, as a timeout around it does. It stays without an outcome."""
 
 
+_WAITING, _DONE = Status.WAITING, Status.DONE  # looking up a member of an enum is slow
+
+
 class Record(NamedTuple):
     """One step of a run.
 
@@ -93,7 +97,24 @@ class Record(NamedTuple):
     @property
     def is_open(self) -> bool:
         """Whether the step has not ended."""
-        return self.status < Status.DONE
+        return self.status < _DONE
+
+    # Every step makes these three, and `_replace` takes five times as long.
+
+    def tried(self) -> Record:
+        """Return the record of the next try."""
+        name, kind, _, tries, due, outcome, order, ran = self
+        return Record(name, kind, _WAITING, tries + 1, due, outcome, order, ran)
+
+    def done(self, result: bytes | None) -> Record:
+        """Return the record of the step's success."""
+        name, kind, _, tries, due, _, order, ran = self
+        return Record(name, kind, _DONE, tries, due, result, order, ran)
+
+    def numbered(self, order: int) -> Record:
+        """Return the record with another `order`."""
+        name, kind, status, tries, due, outcome, _, ran = self
+        return Record(name, kind, status, tries, due, outcome, order, ran)
 
     @property
     def error(self) -> str | None:
@@ -124,6 +145,7 @@ def as_text(failure: list[Any]) -> str:
     return f"{failure[0]}: {failure[1]}"[:500]
 
 
+@functools.lru_cache(1024)  # asked for at the step's call, at its record, and at the end of its run
 def step_id(run: str, name: str) -> str:
     """Return the id of a run's step."""
     return hashlib.blake2b(f"{run}{name}".encode(), digest_size=16).hexdigest()
@@ -131,7 +153,8 @@ def step_id(run: str, name: str) -> str:
 
 def to_value(stored: Head | Record) -> bytes:
     """Return the value of an item."""
-    return _encode(stored)
+    value: bytes = _Packer(buf_size=256).pack(stored)
+    return value
 
 
 def read_runs(prefix: str, items: Iterable[tuple[str, bytes]]) -> list[StoredRun]:

@@ -15,7 +15,7 @@ import math
 import os
 from collections.abc import Collection, Iterator
 from contextvars import Context
-from dataclasses import astuple, replace
+from dataclasses import astuple
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, cast
@@ -271,7 +271,7 @@ class Runs:
         if sink is not None and envelope.deadline != math.inf and not (isinstance(sink, ClientSink) and sink.is_told):
             if isinstance(sink, Remembered):
                 sink.forget()  # each further ask comes here, with its own deadline
-            run.askers = [*(run.askers if run.is_awaited else ()), replace(envelope)]
+            run.askers = [*(run.askers if run.is_awaited else ()), envelope.copy()]
             envelope.sink = None
             if run.head.failure is not None:
                 self.returned(run, None, raised_again(run.head.failure, cell.store.codec))

@@ -33,7 +33,7 @@ class Settling:
         self.saved_due = math.inf
         self._loop, self._table, self._journal = loop, table, journal
         self._timer: asyncio.TimerHandle | None = None
-        self._is_stopped = False
+        self._has_waited = self._is_stopped = False
 
     @property
     def due(self) -> float:
@@ -46,9 +46,14 @@ class Settling:
             return math.inf
         return AT_ONCE if self._table.settled_at is None else self._table.settled_at
 
+    def note_wait(self) -> None:
+        """Note that a run has begun to wait. Until one has, none can rest."""
+        self._has_waited = True
+        self.look_soon()
+
     def look_soon(self) -> None:
         """Look for runs that rest, a little later."""
-        if self._timer is None and not self._is_stopped:
+        if self._has_waited and self._timer is None and not self._is_stopped:
             self._timer = self._loop.call_later(SETTLE, self._look, context=Context())
 
     def stop(self) -> None:

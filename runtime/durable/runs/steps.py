@@ -15,7 +15,7 @@ import math
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextvars import Context
 from dataclasses import replace
-from functools import partial
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from ringcast.clock import monotonic
@@ -25,13 +25,14 @@ from ringcast.errors import (
     RunCancelled,
 )
 
-from ....actors.messages import BackgroundOptions
+from ....actors.messages import BackgroundOptions, HandlerOptions, Message
 from ....actors.turn import BetweenSteps, Turn, running_turn, set_turn
 from ...activation.conditions import Condition, conditions_of, tried
 from ...activation.envelope import Envelope
 from ..awaited_calls import AwaitedCalls
 from .calls import AsTurn, StepCall
 from .failures import explain_lost_attribute, raised_again, stored_error
+from .interruption import Interrupted, Interruptible
 from .plain_timeouts import has_plain_timeout
 from .records import Record, Status, step_id
 
@@ -57,8 +58,10 @@ Work = Callable[[Record], Awaitable[Record]]
 """Takes a step from its last record to its end, and returns the saved record of that."""
 
 
-class _Interrupted(BaseException):
-    """Ends the work of a step whose run was cancelled, if its call has swallowed the cancellation."""
+@lru_cache(256)
+def _variants(message: Message) -> tuple[Message, HandlerOptions]:
+    """Return a handler as a background handler, and its options without the timeout, which is for each step."""
+    return replace(message, options=BackgroundOptions(message.options.timeout)), replace(message.options, timeout=None)
 
 
 class Pass:
@@ -69,6 +72,7 @@ class Pass:
         cell: The activation.
         envelope: The run's call.
         message: Its handler, as a background handler.
+        tasks: The task of each step that has not returned.
         calling: The steps that are making a try, with its number.
         is_put_away: Whether it is over, so that its steps raise `CancelledError`.
         waits: The deadline and the condition of each step that waits. They stay when the pass is put away.
@@ -79,18 +83,17 @@ class Pass:
         """Prepare a pass with the handler and the arguments in `envelope`."""
         self._runs, self.run, self.cell = runs, run, runs.cell
         self.envelope = envelope
-        self.message = replace(envelope.message, options=BackgroundOptions(envelope.message.options.timeout))
+        self.message, self._unbounded = _variants(envelope.message)
         self.is_put_away = False
         self.waits: dict[str, tuple[float | None, Condition | None]] = {}
         self.calling: dict[str, int] = {}
         self.raised: dict[str, BaseException] = {}
         self._visited: set[str] = set()
         self._calls = AwaitedCalls()
-        self._tasks: dict[str, asyncio.Task[Any] | None] = {}
-        """The task of each step that has not returned."""
-        self._scopes: dict[str, tuple[Record, asyncio.Timeout]] = {}
+        self.tasks: dict[str, asyncio.Task[Any]] = {}
+        self._scopes: dict[str, tuple[Record, Interruptible]] = {}
         """The steps that a cancellation of the run would still interrupt."""
-        self._finishing: dict[str, tuple[Record, asyncio.Timeout]] = {}
+        self._finishing: dict[str, tuple[Record, Interruptible]] = {}
         """The steps whose ends the open transaction has."""
         self._interruption: asyncio.Future[None] | None = None
         self._has_raised_cancel = any(record.status == Status.CANCELLED for record in run.records.values())
@@ -111,12 +114,14 @@ class Pass:
 
     async def _live(self) -> None:
         cell, message = self.cell, self.envelope.message
-        unbounded = replace(message.options, timeout=None)
-        guarded = replace(message, function=partial(self._between_steps, message.function), options=unbounded)
+        call = self.envelope.copy()
+        call.message = replace(
+            message, function=partial(self._between_steps, message.function), options=self._unbounded
+        )
         value = None
         error: BaseException | None = None
         try:
-            value = await cell.host.invoke(cell, replace(self.envelope, message=guarded))
+            value = await cell.host.invoke(cell, call)
             if self._calls.lack_await:
                 raise self._unawaited()
         except asyncio.CancelledError as cancelled:
@@ -148,7 +153,7 @@ class Pass:
         """Cancel the handler and its steps."""
         if not self.is_put_away:
             self._was_resting, self.is_put_away = self.is_resting, True
-            for task in {self._task, *self._tasks.values()}:
+            for task in {self._task, *self.tasks.values()}:
                 if task is not None and not task.cancelling():
                     task.cancel()
 
@@ -157,13 +162,13 @@ class Pass:
         """Whether the run only waits for conditions and deadlines, or did so when it was put away."""
         if self.is_put_away:
             return self._was_resting
-        is_quiet = 0 < len(self.waits) == len(self._tasks) and monotonic() - self._stirred >= QUIET
+        is_quiet = 0 < len(self.waits) == len(self.tasks) and monotonic() - self._stirred >= QUIET
         return is_quiet and not self._has_plain_timeout()
 
     def _has_plain_timeout(self) -> bool:
         """Return whether the run needs its task for a timeout, and warn of that."""
         if self._looked[0] != self._stirred:
-            had_one, has_one = self._looked[1], any(map(has_plain_timeout, {self._task, *self._tasks.values()}))
+            had_one, has_one = self._looked[1], any(map(has_plain_timeout, {self._task, *self.tasks.values()}))
             self._looked = self._stirred, has_one
             if has_one and not had_one:
                 what = "a run waits under a timeout of asyncio, which keeps it in memory and starts again at each move"
@@ -172,7 +177,7 @@ class Pass:
 
     def has_step(self, id: str | None) -> bool:
         """Return whether the step of this id has not returned."""
-        return id is not None and any(step_id(self.run.id, name) == id for name in self._tasks)
+        return id is not None and any(step_id(self.run.id, name) == id for name in self.tasks)
 
     @property
     def is_cut_off(self) -> bool:
@@ -203,7 +208,7 @@ class Pass:
         scopes, self._scopes = self._scopes, {}
         for record, scope in scopes.values():
             self._interruption = self.save(record._replace(status=Status.CANCELLED))
-            scope.reschedule(0)
+            scope.interrupt()
 
     # ---- any step --------------------------------------------------------------------------------
 
@@ -225,22 +230,32 @@ class Pass:
     async def _visit(self, name: str, kind: str, work: Work) -> Any:
         if self.is_put_away:
             raise asyncio.CancelledError
-        self._tasks[name] = asyncio.current_task()
+        task = asyncio.current_task(self.cell.host.loop)
+        assert task is not None
+        self.tasks[name] = task
         try:
             record = self.run.records.get(name) or Record(name, kind)
-            if record.status == Status.ABANDONED:
+            if is_abandoned := record.status == Status.ABANDONED:
                 await asyncio.sleep(record.ran + REPLAY_PATIENCE)  # the handler should cancel it again
                 what = "a step runs after all, although an earlier pass has cancelled it: has a release changed that?"
                 self.cell.host.log.warning(what, actor=self.cell.name, method=self.message.name, step=name)
-            if record.is_open or record.status == Status.ABANDONED:
+            if is_abandoned or record.is_open:
                 record = await self._perform(record, work)
-            elif record.status != Status.DONE and self._tasks[name] is not self._task:
+            elif record.status != Status.DONE and task is not self._task:
                 await self._let_others_catch_up(record)
             elif not len(self._visited) % REPLAYED_AT_ONCE:
                 await asyncio.sleep(0)
-            return await self._outcome(record)
+            if record.status != Status.DONE:
+                raise self._failure(record)
+            try:
+                value = self.cell.store.codec.unpack_stored(record.outcome, value_at=0)[0]
+            except (CodecError, TypeError, ValueError) as error:  # the handler must not take that for a failed step
+                self._runs.hold(self.run, f"the result of its step {name!r} does not load: {error}")
+                await self.stay()
+            self.run.records[name] = self.run.records[name].done(None)
+            return value
         finally:
-            del self._tasks[name]
+            del self.tasks[name]
             self._stirred = monotonic()
 
     async def _let_others_catch_up(self, failed: Record) -> None:
@@ -257,13 +272,13 @@ class Pass:
         if self.run.head.is_cancelled and not self._has_raised_cancel:
             await self.save(record._replace(status=Status.CANCELLED))
         else:
-            scope, began = asyncio.timeout(None), monotonic()
+            scope, began = Interruptible(self.tasks[name]), monotonic()
             try:
-                async with scope:
+                with scope:
                     self._scopes[name] = record, scope
                     return await work(record)
-            except (TimeoutError, _Interrupted):
-                assert self._interruption is not None, "`work` records the exceptions of its call"
+            except Interrupted:
+                assert self._interruption is not None
             except asyncio.CancelledError:
                 if self.is_cut_off:
                     self.put_away()
@@ -277,23 +292,15 @@ class Pass:
         self._has_raised_cancel = True
         return record._replace(status=Status.CANCELLED)
 
-    async def _outcome(self, record: Record) -> Any:
-        cell, codec = self.cell, self.cell.store.codec
-        if record.status == Status.DONE:
-            try:
-                value = codec.unpack_stored(record.outcome, value_at=0)[0]
-            except (CodecError, TypeError, ValueError) as error:  # the handler must not take that for a failed step
-                self._runs.hold(self.run, f"the result of its step {record.name!r} does not load: {error}")
-                await self.stay()
-            self.run.records[record.name] = self.run.records[record.name]._replace(outcome=None)
-            return value
+    def _failure(self, record: Record) -> BaseException:
+        """Return the exception of a step that has ended without a result."""
         if record.status == Status.CANCELLED:
             what = f"{self.name} was cancelled by its actor, at the {record.kind} {record.name!r}"
-            raise cell.error(RunCancelled, self.message, what, MAYBE_EXECUTED)
-        failure = self.raised[record.name] = raised_again(record.outcome, codec)
+            return self.cell.error(RunCancelled, self.message, what, MAYBE_EXECUTED)
+        failure = self.raised[record.name] = raised_again(record.outcome, self.cell.store.codec)
         if len(self.raised) > RAISED_KEPT:
             del self.raised[next(iter(self.raised))]
-        raise failure
+        return failure
 
     # ---- for the work of a step ------------------------------------------------------------------
 
@@ -306,7 +313,7 @@ class Pass:
         if self.is_put_away:
             raise asyncio.CancelledError
         if name not in self._scopes:
-            raise _Interrupted
+            raise Interrupted
 
     async def finish(self, record: Record) -> Record:
         """Save the end of a step."""
@@ -367,7 +374,7 @@ class Pass:
             outcome = await self.rest(record, packed, is_new=is_new) or self.packed(record, None)
         except Exception as error:
             return await self.finish(self.failed(record, error))
-        return await self.finish(record._replace(status=Status.DONE, outcome=outcome))
+        return await self.finish(record.done(outcome))
 
     async def rest(self, record: Record, condition: Condition | None, *, is_new: bool) -> Any:
         """Wait for a condition's first true value, or until the record is due. Save a record that `is_new`."""
@@ -395,7 +402,7 @@ class Pass:
                     self.save(record)
                 self.waits[record.name], self._stirred = (due, condition), monotonic()
                 waiter.add_done_callback(woken)
-                self._runs.settling.look_soon()
+                self._runs.settling.note_wait()
             return await waiter
         finally:
             cell.store.alarms.cancel(ring)

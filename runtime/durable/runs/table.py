@@ -15,6 +15,9 @@ from .records import Head, Record, StoredRun, read_runs, step_id, to_value
 if TYPE_CHECKING:
     from .steps import Pass
 
+SMALL = 1024
+"""The least `Extent.largest` of runs, so that most records leave the row's head as it is."""
+
 
 @dataclass(slots=True, eq=False)
 class Run:
@@ -148,7 +151,7 @@ class RunTable:
         if (head := self.head(run)) is None:
             return
         run.order += 1
-        record, self.settled_at = record._replace(order=run.order), None
+        record, self.settled_at = record.numbered(run.order), None
         self._records.append((run, record.name, record))
         self._set(f"{run.id}:{step_id(run.id, record.name)}", to_value(record))
         if head.is_resting or (head.lost and not record.is_open):
@@ -171,14 +174,14 @@ class RunTable:
         if len(names) > PAGE:
             self._items.discard(self._prefix + run.id, f"{self._prefix}{run.id};", largest)
         else:
-            for key in ("", *(step_id(run.id, name) for name in sorted(names))):
-                self._set(f"{run.id}:{key}", None)
+            start = f"{self._prefix}{run.id}:"
+            self._items.changes.update(dict.fromkeys([start, *[start + step_id(run.id, one) for one in sorted(names)]]))
 
     def _set(self, key: str, value: bytes | None, runs: int = 0) -> None:
         """Change an item, and the number of runs."""
         items = self._items
         items.changes[self._prefix + key] = value
-        _, _, count, largest = items.extents.get(RUNS) or Extent(self._prefix)
+        _, _, count, largest = items.extents.get(RUNS) or Extent(self._prefix, largest=SMALL)
         if runs or len(value or b"") > largest:
             items.resize(RUNS, Extent(self._prefix, 0, count + runs, max(largest, len(value or b""))))
 
@@ -191,8 +194,9 @@ class RunTable:
                 del run.records[name]
             else:
                 run.records[name] = record
-        changed = [(run, run.head if run in self else None) for run in heads]
+        changed: list[tuple[Run, Head | None]] = []
         for run, head in heads.items():
+            changed.append((run, run.head if run in self else None))
             if head is None:
                 del self._runs[run.id]
                 if run.head.key is not None:
