@@ -394,6 +394,7 @@ document.onclick = event => {
   const { actor, table, sort } = event.target.closest("a, button")?.dataset ?? {};
   if (table) changeTable(table, sort);
   if (actor) {
+    clearTimeout(typing); // that search would undo the link before `followHash` has seen it
     $("finder").scrollIntoView();
     $("search").focus();
   }

@@ -114,6 +114,13 @@ def check_keyboard(page: Page) -> None:
     expect(page.locator("#found")).to_contain_text(f"shop:Payment['{MARKUP}'] is active")
     expect(page.locator("#search")).to_be_focused()
     expect(page.locator("img")).to_have_count(0)
+    click_after_typing = """link => {
+        onhashchange = () => setTimeout(followHash, 2 * TYPING_MS, onhashchange = followHash); // as in a busy browser
+        $("search").dispatchEvent(new Event("input"));
+        link.click();
+    }"""
+    page.locator("#tree a", has_text="Storefront").evaluate(click_after_typing)
+    expect(page.locator("#found")).to_contain_text("front) is active on node")
     page.locator("#pause").press("Enter")
     by_name = page.locator("#classes th button").first
     by_name.press("Enter")
