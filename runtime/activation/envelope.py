@@ -110,7 +110,7 @@ class Envelope:
     cause: Any = None
 
     def copy(self) -> Envelope:
-        """Return what `dataclasses.replace` would, in a tenth of the time."""
+        """Return what `dataclasses.replace` would, without its checks."""
         return Envelope(*_field_values(self))
 
 

@@ -343,7 +343,7 @@ class DurableCell(Cell):
     @property
     def is_sound(self) -> bool:
         """Whether the actor exists, and its state is known to match its row."""
-        return super().is_sound and not self.row.is_stale
+        return self.actor is not None and not self.life.is_fenced and not self.row.is_stale
 
     @property
     def is_kept(self) -> bool:

@@ -300,7 +300,7 @@ class RowClaim:
         if write.replies:
             self._recent = self._recent or RecentReplies()
             self._recent.add(write.replies)
-        if write.due is not None and write.items and not self.has_span:
+        if write.due not in (None, AT_ONCE) and write.items and not self.has_span:
             self.has_span = bool(dict(write.items).get(SPAN))
         if self._entries is not None:
             self._entries.committed()

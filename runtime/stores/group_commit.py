@@ -132,6 +132,8 @@ class Batcher(Generic[A, R]):
                         }
                         asyncio.get_running_loop().call_exception_handler(context)
                 await self._gather(above=-1)  # the answered callers often come back at once, and fill the group
+                if not self._waiting:
+                    await self._gather(above=-1)  # a run does so one iteration later, and would need a new task
                 self._open -= len(group)
         finally:  # no await since the queue was found empty, so the next request starts a new task
             self._open -= len(group)
@@ -150,6 +152,8 @@ class Batcher(Generic[A, R]):
     def _next(self) -> list[tuple[A, Told[R]]]:
         group: list[tuple[A, Told[R]]] = []
         length, self._is_expected = 0, False
+        if len(self._waiting) == 1:
+            return [self._waiting.popitem()[1]]
         share = max(math.ceil((len(self._waiting) + self._open) / self._at_once), SHARE_LEAST)
         for waiting in islice(self._waiting.values(), min(share, self._most)):
             length += self._size(waiting[0])

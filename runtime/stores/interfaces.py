@@ -161,7 +161,9 @@ class Write(NamedTuple):
 def item_changes(write: Write) -> list[tuple[str, str, bytes | None]]:
     """Return the id, key and new value of each item and entry that a write changes."""
     changes = [(write.id, key, value) for key, value in dict(write.items).items()]
-    return changes + [(write.index_id, key, write.id.encode() if is_added else None) for key, is_added in write.entries]
+    for key, is_added in write.entries:
+        changes.append((write.index_id, key, write.id.encode() if is_added else None))
+    return changes
 
 
 Head: TypeAlias = tuple[str, int, str, bytes | None, int]

@@ -132,6 +132,7 @@ class PostgreSQLStore:
         self._replies = Batcher(_or_separately(self._reply_all), at_once=WRITERS, most=GROUP_MAX)
         self._pages = Batcher(_or_separately(self._read_pages), at_once=2 * WRITERS, most=PAGES_MAX)
         self._finds = Batcher(_or_separately(self._find_all), at_once=2 * WRITERS, most=CLAIMS_MAX)
+        self._item_checks = Batcher(self._check_items, at_once=1, most=GROUP_MAX)
         self._log = get_logger("ringcast").bind(store=self.name)
         self.is_new = False
         self.versions = Versions(self._read_versions)
@@ -203,7 +204,7 @@ class PostgreSQLStore:
         self._writes.begin(write, told)
 
     async def _write(self, write: Write) -> Written:
-        if write.items:
+        if write.items and not self._has_items:
             await self._require_items()
         statement, parts = sql.writing(write)
         statement = self._text(statement)
@@ -391,9 +392,15 @@ class PostgreSQLStore:
     async def _require_items(self) -> None:
         """Create the table of items on first use, or raise a `StoreError` that tells an administrator how."""
         if not self._has_items:
+            await self._item_checks.ask(None)
+
+    async def _check_items(self, asked: list[None]) -> list[None]:
+        """Look at the table of items once for all who wait, as every actor with items does after a start."""
+        if not self._has_items:
             if why := await self._repeatable(lambda connection: prepare_items(connection, self.name)):
                 raise StoreError(f"{self.name}: {why}", certainty=NOT_SENT)
             self._has_items = True
+        return asked
 
     async def ids(self, prefix: str, limit: int = 1000) -> AsyncIterator[list[str]]:
         """See `ListingStore`."""
@@ -430,6 +437,7 @@ class PostgreSQLStore:
                     await self._claims.end()
                     await self._finds.end()
                     await self._pages.end()
+                    await self._item_checks.end()
             except TimeoutError:
                 pass  # pending requests fail when their connections close
             await connections.close()
@@ -449,8 +457,8 @@ class PostgreSQLStore:
         if connections is None:
             raise StoreError(f"{self.name} is not open", certainty=NOT_SENT)
         clock = asyncio.get_running_loop().time
-        end = clock() + TIMEOUT
-        for number, pause in enumerate(delays(0.003, 0.18, self._rng)):
+        end, pauses = clock() + TIMEOUT, None
+        for number in range(TRIES):
             connection = connections.take_idle() or await self._acquire(connections)
             try:
                 if connection.is_strict:
@@ -484,7 +492,8 @@ class PostgreSQLStore:
                     f"{self.name}: the commit was cancelled while it waited for the synchronous standby"
                 )
             if kind is Verdict.AGAIN:  # jitter keeps conflicting transactions from retrying together
-                await asyncio.sleep(pause)
+                pauses = pauses or delays(0.003, 0.18, self._rng)
+                await asyncio.sleep(next(pauses))
         raise AssertionError("a last try ends in an answer or an error")
 
     async def _acquire(self, connections: ConnectionPool) -> Any:

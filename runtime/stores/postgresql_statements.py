@@ -122,10 +122,11 @@ _CHANGE_ITEMS = """,
         INSERT INTO ringcast_item (id, key, value) SELECT id, key, value FROM changed WHERE value IS NOT NULL
         ON CONFLICT (id, key) DO UPDATE SET value = excluded.value)"""
 # For a write that sets one item, as that of a step does, the arrays and the join would cost more than the item.
-_SET_ITEM = """,
+_SET_ITEM = f"""{_WRITTEN},
     kept AS (
-        INSERT INTO ringcast_item (id, key, value) SELECT id, ${}::text, ${}::bytea FROM written
-        ON CONFLICT (id, key) DO UPDATE SET value = excluded.value)"""
+        INSERT INTO ringcast_item (id, key, value) SELECT id, $7::text, $8::bytea FROM written
+        ON CONFLICT (id, key) DO UPDATE SET value = excluded.value)
+    SELECT ver FROM written"""
 _DELETE_ITEMS = """,
     deleted AS (
         DELETE FROM ringcast_item WHERE ctid = ANY (ARRAY(
@@ -145,12 +146,9 @@ def writing(write: Write) -> tuple[str, list[Any]]:
             parts.append(write.keep)
     elif not write.items:
         return _UPDATE, parts
-    if len(write.items) == 1 and write.items[0][1] is not None and not write.entries:
-        parts += write.items[0]
-        steps += _SET_ITEM.format(len(parts) - 1, len(parts))
-    else:
-        steps += _item_steps([write], parts)
-    return f"{steps} SELECT ver FROM written", parts
+    elif len(write.items) == 1 and write.items[0][1] is not None and not write.entries:
+        return _SET_ITEM, [*parts, *write.items[0]]
+    return f"{steps}{_item_steps([write], parts)} SELECT ver FROM written", parts
 
 
 def writing_all(writes: list[Write]) -> tuple[str, list[Any]]:

@@ -231,14 +231,14 @@ class _Calling(AsTurn):
         assert isinstance(run.sink, Unanswered)
         envelope = Envelope(of.message, sink=Unanswered(run.sink.peer, id, run.sink.caller), trace=run.trace)
         cell.number += 1
-        super().__init__(Turn(cell, cell.number, envelope))
+        self._turn, self._outer = Turn(cell, cell.number, envelope), running_turn()
         self._pass, self._name, self._holds_actor = of, record.name, holds_actor
         of.calling[record.name] = record.tries
         if holds_actor:
             cell.add_side_turn(cell.number, envelope, of.tasks[record.name])
 
     def __exit__(self, *_: object) -> None:
-        super().__exit__()
+        AsTurn.__exit__(self)
         del self._pass.calling[self._name]
         if self._holds_actor:
             self._pass.cell.end_side_turn(self._turn.number)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextvars import Context
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from ringcast.delays import delays
@@ -21,7 +22,16 @@ Change = Callable[[], object]
 """Adds something to the open transaction. After a failed write it is called again."""
 
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.05, 2.0
-_OPTIONS = HandlerOptions()
+
+
+@lru_cache(256)
+def _message(class_name: str) -> Message:
+    """Return the message of a class's journals. Its argument is the journal."""
+
+    async def take_turn(_actor: object, journal: Journal) -> None:
+        await journal.take_turn()
+
+    return Message(class_name, UPKEEP, take_turn, False, HandlerOptions(), False, True)
 
 
 class Journal:
@@ -32,13 +42,12 @@ class Journal:
     def __init__(self, cell: DurableCell) -> None:
         """Start with nothing to write."""
         self._cell, self.peer = cell, cell.host.node_id
-        message = Message(cell.kind.name, UPKEEP, self._take_turn, False, _OPTIONS, False, True)
-        self.envelope = Envelope(message, sink=self)
+        self.envelope = Envelope(_message(cell.kind.name), (self,), sink=self)
         self._waiting: list[tuple[Change, asyncio.Future[None]]] = []
         self._staged = 0
         """How many of the waiting changes the running turn has taken."""
         self._is_requested = self._is_inline = self._is_ended = self._has_warned = False
-        self._pauses = delays(_FIRST_PAUSE, _LONGEST_PAUSE)
+        self._pauses: Iterator[float] | None = None
         self._pause = 0.0
 
     def write(self, change: Change) -> asyncio.Future[None]:
@@ -59,7 +68,7 @@ class Journal:
 
     def _request(self) -> None:
         cell = self._cell
-        if self._waiting and not (self._is_requested or self._is_ended):
+        if not (self._is_requested or self._is_ended):
             self._is_requested, self._staged = True, 0
             if cell.task is None and cell.life.is_serving:  # the tasks that are ready now add their changes first
                 cell.host.loop.call_soon(self._begin_inline, context=Context())
@@ -76,7 +85,8 @@ class Journal:
         elif result is not SUSPENDED:
             self.reply(0, None)
 
-    async def _take_turn(self, _actor: object) -> None:
+    async def take_turn(self) -> None:
+        """Add the waiting changes to the transaction of a queued turn."""
         cell = self._cell
         assert cell.transaction is not None
         if not self._has_warned and cell.transaction.before not in (None, cell.state.last_saved):
@@ -113,6 +123,7 @@ class Journal:
 
     def fail(self, number: int, error: BaseException) -> None:
         """Note that the turn was not saved."""
+        self._pauses = self._pauses or delays(_FIRST_PAUSE, _LONGEST_PAUSE)
         self._pause = next(self._pauses)
         if self._cell.is_sound and not self._is_ended:
             what = "the steps of a run could not be saved, and it waits for that"
@@ -130,7 +141,8 @@ class Journal:
 
     def _go_on(self) -> None:
         self._is_requested = False
-        self._request()
+        if self._waiting:
+            self._request()
 
     def item(self, number: int, value: Any) -> None:
         """Do nothing: the turn does not stream."""

@@ -20,6 +20,7 @@ import msgpack
 
 _Packer = cast("Any", msgpack).Packer
 _decode: Callable[[bytes], Any] = cast("Any", msgpack).unpackb
+_new: Callable[[type[Record], tuple[Any, ...]], Record] = cast("Any", tuple).__new__
 
 ID_LENGTH = 32
 
@@ -99,22 +100,22 @@ class Record(NamedTuple):
         """Whether the step has not ended."""
         return self.status < _DONE
 
-    # Every step makes these three, and `_replace` takes five times as long.
+    # Every step makes these three, so they avoid `_replace` and the constructor, which are written in Python.
 
     def tried(self) -> Record:
         """Return the record of the next try."""
         name, kind, _, tries, due, outcome, order, ran = self
-        return Record(name, kind, _WAITING, tries + 1, due, outcome, order, ran)
+        return _new(Record, (name, kind, _WAITING, tries + 1, due, outcome, order, ran))
 
     def done(self, result: bytes | None) -> Record:
         """Return the record of the step's success."""
         name, kind, _, tries, due, _, order, ran = self
-        return Record(name, kind, _DONE, tries, due, result, order, ran)
+        return _new(Record, (name, kind, _DONE, tries, due, result, order, ran))
 
     def numbered(self, order: int) -> Record:
         """Return the record with another `order`."""
         name, kind, status, tries, due, outcome, _, ran = self
-        return Record(name, kind, status, tries, due, outcome, order, ran)
+        return _new(Record, (name, kind, status, tries, due, outcome, order, ran))
 
     @property
     def error(self) -> str | None:

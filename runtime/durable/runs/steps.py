@@ -4,7 +4,7 @@ A pass is a task of its own, and no call of its actor, so a run that waits keeps
 moving. Only while a step runs is it a background call, which a move waits for. An activation that ends begins no
 further step, and then *puts the pass away*: it cancels the task, and nothing that the handler still does is recorded.
 
-Each outcome is decoded from its record, also the first time, so every pass sees the same values.
+Each outcome is what its record decodes to, also the first time, so every pass sees the same values.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import contextlib
 import math
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextvars import Context
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -25,7 +25,7 @@ from ringcast.errors import (
     RunCancelled,
 )
 
-from ....actors.messages import BackgroundOptions, HandlerOptions, Message
+from ....actors.messages import BackgroundOptions, Message
 from ....actors.turn import BetweenSteps, Turn, running_turn, set_turn
 from ...activation.conditions import Condition, conditions_of, tried
 from ...activation.envelope import Envelope
@@ -35,10 +35,10 @@ from .failures import explain_lost_attribute, raised_again, stored_error
 from .interruption import Interrupted, Interruptible
 from .plain_timeouts import has_plain_timeout
 from .records import Record, Status, step_id
+from .table import SMALL, Run
 
 if TYPE_CHECKING:
     from .runs import Runs
-    from .table import Run
 
 NAME_MAX = 1000
 
@@ -54,14 +54,33 @@ REPLAYED_AT_ONCE = 256
 RAISED_KEPT = 64
 """The most exceptions of steps that a pass remembers, to tell which steps have ended its run."""
 
+_PLAIN = frozenset({type(None), bool, int, float, str})
+
 Work = Callable[[Record], Awaitable[Record]]
 """Takes a step from its last record to its end, and returns the saved record of that."""
 
 
 @lru_cache(256)
-def _variants(message: Message) -> tuple[Message, HandlerOptions]:
-    """Return a handler as a background handler, and its options without the timeout, which is for each step."""
-    return replace(message, options=BackgroundOptions(message.options.timeout)), replace(message.options, timeout=None)
+def _variants(message: Message) -> tuple[Message, Message]:
+    """Return a handler as a background handler, and as a pass calls it: without the timeout, which is for each step."""
+    function, options = partial(_between_steps, message.function), replace(message.options, timeout=None)
+    background = replace(message, options=BackgroundOptions(message.options.timeout))
+    return background, replace(message, function=function, options=options)
+
+
+@dataclass(slots=True, eq=False)
+class _AroundHandler(Turn):
+    """The middleware of a pass, which may call actors."""
+
+    steps: Pass
+
+
+async def _between_steps(function: Any, /, *args: Any, **kwargs: Any) -> Any:
+    """Run the handler itself under the rule for runs."""
+    outer = running_turn()
+    assert isinstance(outer, _AroundHandler)
+    with AsTurn(BetweenSteps(outer.cell, outer.number, outer.envelope, outer.steps)):
+        return await function(*args, **kwargs)
 
 
 class Pass:
@@ -83,7 +102,7 @@ class Pass:
         """Prepare a pass with the handler and the arguments in `envelope`."""
         self._runs, self.run, self.cell = runs, run, runs.cell
         self.envelope = envelope
-        self.message, self._unbounded = _variants(envelope.message)
+        self.message, self._called = _variants(envelope.message)
         self.is_put_away = False
         self.waits: dict[str, tuple[float | None, Condition | None]] = {}
         self.calling: dict[str, int] = {}
@@ -102,6 +121,8 @@ class Pass:
         self._looked: tuple[float, bool] = math.nan, False
         """The value of `_stirred` at the last look for timeouts of asyncio, and whether there was one."""
         self._task: asyncio.Task[None] | None = None
+        self._plain: tuple[bytes, object] = b"", None
+        """The latest result that decodes to itself, with its encoding."""
 
     # ---- the handler -----------------------------------------------------------------------------
 
@@ -109,15 +130,13 @@ class Pass:
         """Call the handler in a task of its own."""
         cell, context = self.cell, Context()
         cell.number += 1
-        context.run(set_turn, Turn(cell, cell.number, self.envelope))
+        context.run(set_turn, _AroundHandler(cell, cell.number, self.envelope, self))
         self._task = cell.host.loop.create_task(self._live(), context=context)
 
     async def _live(self) -> None:
         cell, message = self.cell, self.envelope.message
         call = self.envelope.copy()
-        call.message = replace(
-            message, function=partial(self._between_steps, message.function), options=self._unbounded
-        )
+        call.message = self._called
         value = None
         error: BaseException | None = None
         try:
@@ -141,13 +160,6 @@ class Pass:
                 what = "a run has ended without steps that it had recorded: has a release dropped or renamed them?"
                 cell.host.log.warning(what, actor=cell.name, method=message.name, steps=unvisited[:20])
             self._runs.returned(self.run, value, error)
-
-    async def _between_steps(self, function: Any, /, *args: Any, **kwargs: Any) -> Any:
-        """Run the handler itself under the rule for runs. Middleware stays outside, and may call actors."""
-        outer = running_turn()
-        assert outer is not None
-        with AsTurn(BetweenSteps(outer.cell, outer.number, outer.envelope, self)):
-            return await function(*args, **kwargs)
 
     def put_away(self) -> None:
         """Cancel the handler and its steps."""
@@ -215,7 +227,7 @@ class Pass:
     def _begin(self, name: str, kind: str, work: Work) -> Coroutine[Any, Any, Any]:
         if not isinstance(name, str) or not 0 < len(name) <= NAME_MAX:
             raise TypeError(f"{self.name}: a {kind} takes a name of 1 to {NAME_MAX} characters, not {name!r:.100}")
-        name = name.encode(errors="backslashreplace").decode()  # no store takes a lone surrogate
+        name = name.encode("utf-8", "backslashreplace").decode()  # no store takes a lone surrogate
         if name in self._visited:
             raise RuntimeError(
                 f"{self.name} uses the name {name!r} twice, and a step is found by its name: in a loop, add the "
@@ -247,8 +259,10 @@ class Pass:
                 await asyncio.sleep(0)
             if record.status != Status.DONE:
                 raise self._failure(record)
+            packed, value = self._plain
             try:
-                value = self.cell.store.codec.unpack_stored(record.outcome, value_at=0)[0]
+                if record.outcome is not packed:
+                    value = self.cell.store.codec.unpack_stored(record.outcome, value_at=0)[0]
             except (CodecError, TypeError, ValueError) as error:  # the handler must not take that for a failed step
                 self._runs.hold(self.run, f"the result of its step {name!r} does not load: {error}")
                 await self.stay()
@@ -349,6 +363,8 @@ class Pass:
             why = f"cannot be stored: {store.codec.explain(value, 'result')}. Return only the data that the run needs"
         else:
             if len(packed) <= store.max_state_bytes:
+                if type(value) in _PLAIN and len(packed) <= SMALL:
+                    self._plain = packed, value
                 return packed
             most = f"NodeConfig(max_state_bytes={store.max_state_bytes}) is the most"
             why = f"takes {len(packed)} bytes, and {most}. Return its location instead"

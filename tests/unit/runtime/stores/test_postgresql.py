@@ -16,6 +16,7 @@ import pytest_asyncio
 from ringcast.errors import NOT_SENT, StoreError
 from ringcast.runtime.stores import Claim, Outcome, Reply, Store, Write, commit, store_at
 from ringcast.runtime.stores import postgresql_statements as sql
+from ringcast.runtime.stores.postgresql_tables import prepare_items
 from tests.servers import Server
 from tests.unit.runtime.stores.conftest import empty
 
@@ -304,3 +305,18 @@ async def test_items_are_not_scanned_after_an_analysis_of_their_empty_table(stor
         while (row := await admin.fetchrow(counts))["n_tup_del"] < 1000:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
     assert row["seq_tup_read"] < 1000
+
+
+async def test_the_table_of_items_is_checked_once_for_all_who_wait(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    checked: list[str] = []
+
+    async def counting(connection: Any, name: str) -> str:
+        checked.append(name)
+        return await prepare_items(connection, name)
+
+    monkeypatch.setattr("ringcast.runtime.stores.postgresql.prepare_items", counting)
+    pages = await asyncio.gather(*(cast("Any", store).items(f"row {number}", None, 1) for number in range(300)))
+    assert pages == [[]] * 300
+    assert len(checked) == 1
