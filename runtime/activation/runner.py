@@ -234,7 +234,10 @@ class Runners:
         finally:
             self.depth -= 1
             if swap is not None:
-                swap(loop, caller)
+                try:  # noqa: SIM105
+                    swap(loop, caller)
+                except RuntimeError:
+                    pass  # the handler has forked, and the child has no loop; the router says so to its caller
             elif caller is None:
                 del RUNNING[loop]
             else:
