@@ -82,7 +82,7 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
             raise ValueError("n_jobs == 0 in Parallel has no meaning")
         if n_jobs == 1 or WorkerMain.is_this_process:  # a task must not wait for the slot that it holds
             return 1
-        if multiprocessing.current_process().daemon and self._is_inherited():
+        if multiprocessing.current_process().daemon and not self._has_own_executor():
             warnings.warn("ringcast-backed parallel loops cannot run in a forked pool, setting n_jobs=1", stacklevel=3)
             return 1
         slots = self._executor()._width
@@ -162,9 +162,10 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
         """Return whether a task or the input has raised. A joblib without this flag is left to poll."""
         return getattr(self.parallel, "_aborting", True)
 
-    def _is_inherited(self) -> bool:
+    def _has_own_executor(self) -> bool:
+        """Return False in a pool's worker, which has no executor, or only the one that it was forked with."""
         executor = self._given or innermost_executor()
-        return executor is not None and executor._dispatcher.stopped is not None
+        return executor is not None and executor._dispatcher.stopped is None
 
     def _executor(self) -> TaskExecutor:
         executor = self._given or innermost_executor()
