@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any
@@ -11,9 +12,9 @@ from typing import Any
 class LateImports:
     """An entry of `sys.meta_path`."""
 
-    def __init__(self, prefix: str, imported: Callable[[str, ModuleType], None]) -> None:
-        """Call `imported` for each module whose name begins with `prefix`, once its code has run."""
-        self._prefix, self._imported = prefix, imported
+    def __init__(self, prefix: str, importing: Callable[[ModuleType], AbstractContextManager[None]]) -> None:
+        """Run the code of each module whose name begins with `prefix` inside `importing`."""
+        self._prefix, self._importing = prefix, importing
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         """Find a module as Python does, and have its loader report it."""
@@ -24,8 +25,8 @@ class LateImports:
 
         def exec_module(module: ModuleType) -> None:
             del loader.exec_module  # the loader outlives the simulation
-            loader.exec_module(module)
-            self._imported(module.__name__, module)
+            with self._importing(module):
+                loader.exec_module(module)
 
         if "exec_module" not in vars(loader):  # the modules of a zip file share their loader
             loader.exec_module = exec_module

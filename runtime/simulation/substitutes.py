@@ -22,7 +22,7 @@ import threading
 import time
 import types
 import uuid
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Generator, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
@@ -121,7 +121,8 @@ class Substitutes:
         self._modules = tuple(modules)
         self._replaced: list[tuple[dict[str, Any], str, Any]] = []
         self._seen: set[int] = set()
-        self._late_imports = LateImports(PATCHED_PREFIX, self._patch)
+        self._arriving: list[types.ModuleType] = []
+        self._late_imports = LateImports(PATCHED_PREFIX, self._importing)
         self._table = self._made(log, profile)
         # ringcast's own modules keep the real classes: the codec and certificates depend on their identity.
         dates = date_classes(self._table[id(time.time)][1])
@@ -240,6 +241,27 @@ class Substitutes:
         for name, module in list(sys.modules.items()):
             if name.startswith(PATCHED_PREFIX) or name in theirs:
                 self._patch(name, module)
+
+    @contextlib.contextmanager
+    def _importing(self, module: types.ModuleType) -> Generator[None]:
+        """Patch a module after its code, which runs among the real globals: it would keep a substitute for good."""
+        self._arriving.append(module)
+        if len(self._arriving) > 1:  # another module imports it, and is patched with it
+            yield
+            return
+        self._swap()
+        try:
+            yield
+        finally:
+            self._swap()
+            arrived, self._arriving = self._arriving, []
+            for one in arrived:
+                self._patch(one.__name__, one)
+
+    def _swap(self) -> None:
+        """Exchange each patched global with the value that is kept for it."""
+        for index, (names, key, value) in enumerate(self._replaced):
+            self._replaced[index], names[key] = (names, key, names[key]), value
 
     def _patch(self, name: str, module: types.ModuleType) -> None:
         if id(module) in self._seen or name.startswith(UNPATCHED_PREFIXES):

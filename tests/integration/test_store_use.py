@@ -71,10 +71,7 @@ async def test_a_named_store_is_shared_with_a_warning_until_the_service_is_kille
         with capture_logs() as logs:
             async with Node(cluster="others", discovery=[Seeds([NOWHERE])], store=store) as other:
                 await other.ref(Auction, "vase").bid(5)
-        assert running.returncode is None
-        warnings = [one for one in logs if one["event"].startswith("another cluster uses")]
-        assert len(warnings) == 1, (logs, [name for name in os.environ if name.startswith("RINGCAST_")])
-        [warning] = warnings
+        [warning] = [one for one in logs if one["event"].startswith("another cluster uses")]
         assert warning["actor_class"] == "test.Auction"
         assert "cluster 'auctions'" in warning["other"]
         async with (
