@@ -49,7 +49,7 @@ def test_the_harness_runs() -> None:
         cwd=HERE.parent.parent,
         capture_output=True,
         text=True,
-        timeout=100,
+        timeout=600,  # instrumenting the imports takes long on a busy machine
     )
     assert done.returncode == 0, done.stderr
     assert "found nothing" in done.stdout

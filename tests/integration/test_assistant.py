@@ -147,8 +147,8 @@ def test_answers_outlast_a_join_and_a_leave_and_the_page_shows_them() -> None:
 
 
 async def stream_during(change: Callable[[], None], url: str) -> None:
-    """Stream 100 answers of 20 s while `change` runs, interrupt one, and keep asking each chat for its history."""
-    text = " ".join(map(str, range(98)))
+    """Stream 100 answers of 40 s while `change` runs, interrupt one, and keep asking each chat for its history."""
+    text = " ".join(map(str, range(198)))
     whole, heard = f"You said: {text} ", dict.fromkeys(range(100), "")
     limits = httpx.Limits(max_connections=None)
     async with httpx.AsyncClient(base_url=url, timeout=LIMIT, limits=limits, trust_env=False) as web:
@@ -178,7 +178,7 @@ async def stream_during(change: Callable[[], None], url: str) -> None:
         assert await history(0) == [text, first]
         assert await asyncio.gather(*map(history, heard)) == [[text, whole]] * 99
         async with asyncio.timeout(LIMIT):
-            while (await web.get("/status")).json()["tokens"] != 9900 + len(first.split()):  # noqa: ASYNC110
+            while (await web.get("/status")).json()["tokens"] != 19800 + len(first.split()):  # noqa: ASYNC110
                 await asyncio.sleep(0.1)
 
 

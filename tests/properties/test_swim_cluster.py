@@ -836,6 +836,8 @@ NOBODY_LEFT = [
 @settings(bounded, max_examples=30)
 @given(seed=seeds, size=st.integers(1, 5), has_disk=st.booleans(), schedule=faults)
 @example(seed=428, size=3, has_disk=False, schedule=NOBODY_LEFT)
+@example(seed=0, size=3, has_disk=False, schedule=[("kill", 0, 0.0), ("leave", 0, 0.0), ("kill", 1, 0.0)])
+@example(seed=0, size=4, has_disk=False, schedule=[("kill", 0, 1), ("leave", 0, 0), ("leave", 1, 0), ("kill", 2, 0)])
 def test_any_faults_end_in_one_cluster(
     seed: int, size: int, has_disk: bool, schedule: list[tuple[str, int, float]]
 ) -> None:
@@ -870,12 +872,15 @@ def test_any_faults_end_in_one_cluster(
             case _:
                 pass
         network.run(seconds)
-    if not network.up():
-        network.start(str(next(next_name)), [])
     network.cut = lambda one, other: False
     network.udp_loss = 0.0
     # Old members are dialled again within the re-dial interval, in its longest jitter.
     limit = 3 * LOCAL.redial
+    if all(host.is_leaving for host in network.up()):  # the others were killed, so there is no cluster to end in
+        network.run(limit, lambda: not network.up())
+        for host in network.up():  # a node does not wait for ever to be let go
+            network.kill(host.name)
+        network.start(str(next(next_name)), [])
     if network.run(limit, network.is_whole) == limit:
         network.dissolve_the_hopeless()
         assert network.run(limit, network.is_whole) < limit

@@ -126,7 +126,8 @@ class Model:
         self.saved.pop(key, None)
 
     async def erase(self, key: int) -> None:
-        assert await self.nodes[0][0].erase(self._ref(key)) == (self.saved.pop(key, None) is not None)
+        node, cls, _ = self.nodes[0]  # the ref of another node would bring that node's release along
+        assert await node.erase(node.ref(cls, key)) == (self.saved.pop(key, None) is not None)
 
     async def expire(self, code: int) -> None:
         """Run a release in which states expire at once, until all have."""
@@ -141,7 +142,8 @@ class Model:
         await self.restart_all(code)
 
     async def deactivate(self, key: int) -> None:
-        await self.nodes[0][0].stop(self._ref(key))
+        node, cls, _ = self.nodes[0]
+        await node.stop(node.ref(cls, key))
 
     async def replace_node(self, number: int, code: int, is_killed: bool) -> None:
         number %= self.fleet.size

@@ -35,6 +35,14 @@ ROLLBACK_AND_SECOND_ROLL: list[tuple[Any, ...]] = [
     ("expire", 3),
     ("put", 2, "a", 1, ""),
 ]
+ERASURE_DURING_A_ROLL: list[tuple[Any, ...]] = [
+    *(("put", key, "", -1, "") for key in range(3)),
+    ("restart_all", 2),
+    *(("put", key, "", 2, "") for key in range(3)),
+    ("replace_node", 1, 1, False),
+    ("erase", 5),
+    *(("put", key, "", 1, "") for key in range(3)),
+]
 
 
 class SimulatedFleet:
@@ -63,6 +71,7 @@ class SimulatedFleet:
 
 @settings(max_examples=10, deadline=None)
 @example(ROLLBACK_AND_SECOND_ROLL)
+@example(ERASURE_DURING_A_ROLL)
 @given(STEPS)
 def test_in_a_simulated_cluster(steps: list[tuple[Any, ...]]) -> None:
     async def main() -> None:
