@@ -31,6 +31,7 @@ from ..activation.cell import NOT_NOW, SUSPENDED, Cell
 from ..activation.envelope import Envelope
 from ..activation.kinds import Kind
 from ..codec.decoded_size import PART, weigh_slowly
+from ..codec.explain import without_data
 from ..flow.in_flight import GRANT_EVERY, LIGHT
 from ..links.authorization import is_query
 from ..links.calls import Parcel
@@ -338,7 +339,7 @@ class ClientLink(Link):
                 self.received += 1
                 self._take(self._pending.popleft())
         except (CodecError, ValueError, TypeError, LookupError, ArithmeticError) as error:
-            connection.abort(f"no frame could be decoded from the client's data: {error!r:.1000}")
+            connection.abort(f"no frame could be decoded from the client's data: {without_data(error)}")
             return False
         if self._pending or self._weighing is not None:
             return True

@@ -38,7 +38,7 @@ from .constructors import construct_error, construct_record, guarded
 from .containers import put_together_container
 from .decoded_size import weigh
 from .error_parts import put_together_error
-from .explain import TOO_DEEP
+from .explain import TOO_DEEP, without_data
 from .extensions import LEAVES, PARTS, Code
 from .merged_keys import whole_dict, whole_set
 from .nesting import MAX_DEPTH, NESTED_BYTES, NESTED_FACTOR
@@ -165,7 +165,8 @@ class Decoder:
             self.failure = None
             raise
         except Exception as error:
-            raise self.take_failure() or CodecError(f"the received bytes are not a packed value: {error!r}") from error
+            what = f"the received bytes are not a packed value: {without_data(error)}"
+            raise self.take_failure() or CodecError(what) from error
         if self.failure is not None:
             raise cast("CodecError", self.take_failure())
         return value
@@ -439,7 +440,7 @@ class Decoder:
     def _failed(self, code: int, parts: Any, error: Exception) -> object:
         """Return a substitute for an extension that cannot be rebuilt, or else record the failure."""
         if not isinstance(error, CodecError):
-            error = CodecError(f"a value of extension {_code_name(code)} is malformed: {error!r}")
+            error = CodecError(f"a value of extension {_code_name(code)} is malformed: {without_data(error)}")
         if self._substitute is not None and parts is not None:
             with contextlib.suppress(Exception):
                 return self._substitute(code, parts, error)

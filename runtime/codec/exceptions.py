@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import reprlib
 import traceback
 from collections.abc import Callable, Iterator, Sequence
 from types import TracebackType
@@ -128,7 +129,7 @@ def error_from_wire(wire: list[Any], codec: Serializer) -> BaseException:
     because the waiting caller needs an exception.
     """
     if len(wire) != 4:
-        return RemoteError("unknown", f"the failure itself is malformed: {wire!r:.200}", "")
+        return RemoteError("unknown", f"the failure itself is malformed: {reprlib.repr(wire):.200}", "")
     error = _unpacked(wire, codec)
     waiting, causes_left = [error], CAUSES_MAX
     while waiting:

@@ -25,6 +25,11 @@ _STEPS_TO_A_CYCLE = 16
 """Levels to descend into a too deeply nested value in search of a cycle."""
 
 
+def without_data(error: Exception) -> str:
+    """Describe a failure to decode. Its `repr` can hold all the data: private, and maybe too deep to print."""
+    return f"{type(error).__name__}: {error!s:.1000}".removesuffix(": ")
+
+
 def explain(
     value: object, root: str, refusal: Callable[[object], str | None], written: Callable[[object], Container[str]]
 ) -> CodecError:

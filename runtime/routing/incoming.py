@@ -21,6 +21,7 @@ from ...actors.ref import display, is_spawned
 from ...discovery.partitions.ring import check_key
 from ..activation.envelope import Envelope, ErrorSink
 from ..codec.digests import digest_of, either
+from ..codec.explain import without_data
 from ..flow.slices import BUDGET, CHECK
 from ..links.link import CANCELLED_KEPT, CANCELLED_MAX
 from ..links.sealed_calls import SealedReplies, Seals, check_exposed, named_message
@@ -254,7 +255,8 @@ class Incoming:
             self.refuse(link, key, envelope, error)
         except (LookupError, TypeError, ValueError) as error:
             # Keep the connection: the peer may only have forwarded this from a client or a limited node.
-            self.refuse(link, key, envelope, CodecError(f"{message.name}: the message is malformed: {error!r}"))
+            what = f"{message.name}: the message is malformed: {without_data(error)}"
+            self.refuse(link, key, envelope, CodecError(what))
 
     def _admit_own(self, cell: Cell, envelope: Envelope, once: str | None) -> None:
         """Admit a message that came over no link. A client's tell waits for room in the mailbox."""

@@ -27,6 +27,7 @@ from ...discovery.msgpack_check import SMALL, check_msgpack
 from ...security.identity import Identity
 from ...security.trust import explained
 from ...security.tunnel import Tunnel
+from ..codec.explain import without_data
 from ..codec.unpacker import FrameUnpacker, may_declare_long_list
 from ..flow.in_flight import SMALL_BATCH
 from ..flow.wakeup import Signal
@@ -185,7 +186,7 @@ class Connection(asyncio.Protocol):
             ValueError,
             msgpack.UnpackException,
         ) as error:
-            self.abort(f"no frame could be decoded from the peer's data: {error!r:.1000}")
+            self.abort(f"no frame could be decoded from the peer's data: {without_data(error)}")
             if link is not None:
                 link.end_read()
             return

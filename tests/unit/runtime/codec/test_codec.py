@@ -11,6 +11,7 @@ import pickle
 import random
 import subprocess
 import sys
+import traceback
 import uuid
 import zoneinfo
 from typing import Any
@@ -221,6 +222,16 @@ def test_undecodable_data_raises_a_codec_error(codec: Codec, data: bytes, says: 
         codec.unpack(data)
     assert codec.failure is None
     assert codec.unpack(codec.pack((1, 2))) == (1, 2)
+
+
+@pytest.mark.parametrize("is_in_an_extension", [False, True])
+@pytest.mark.parametrize(
+    "data", [packb("hunter2") + b"\x00", b"\xa8hunter2\xff", b"\x91" * 1020 + b"\x00\x00"], ids=len
+)
+def test_undecodable_data_stays_out_of_the_error(codec: Codec, data: bytes, is_in_an_extension: bool) -> None:
+    with pytest.raises(CodecError) as raised:
+        codec.unpack(packb(msgpack.ExtType(Code.TUPLE, data)) if is_in_an_extension else data)
+    assert "hunter2" not in "".join(traceback.format_exception(raised.value))
 
 
 def nested(levels: int) -> bytes:

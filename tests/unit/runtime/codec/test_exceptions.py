@@ -304,6 +304,10 @@ def test_a_malformed_failure_is_a_remote_error(codec: Codec, wire: list[Any]) ->
     assert type(error_from_wire(wire, codec)) is RemoteError
 
 
+def test_a_failure_that_is_too_deep_to_print_is_a_remote_error(codec: Codec) -> None:
+    assert type(error_from_wire(codec.unpack(b"\x91" * 1020 + b"\x00"), codec)) is RemoteError
+
+
 def test_notes_that_are_no_list_are_replaced(codec: Codec) -> None:
     error = Plain("x")
     error.__notes__ = "odd"  # type: ignore[assignment]
