@@ -78,7 +78,11 @@ class _AroundHandler(Turn):
 async def _between_steps(function: Any, /, *args: Any, **kwargs: Any) -> Any:
     """Run the handler itself under the rule for runs."""
     outer = running_turn()
-    assert isinstance(outer, _AroundHandler)
+    if not isinstance(outer, _AroundHandler):
+        raise RuntimeError(
+            "a middleware has called a resumable handler inside context.turn(), but a run holds no turn: "
+            "call the handler before or after that block"
+        )
     with AsTurn(BetweenSteps(outer.cell, outer.number, outer.envelope, outer.steps)):
         return await function(*args, **kwargs)
 

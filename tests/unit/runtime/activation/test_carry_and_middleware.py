@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 from collections.abc import AsyncIterator
+from contextlib import nullcontext
 from contextvars import ContextVar
 from typing import Any
 from uuid import UUID
@@ -128,6 +129,34 @@ async def test_middleware_runs_around_the_applications_handlers_inside_the_trans
         assert await node.ref(Ledger, 1).add(1) == 1
 
     async with cluster(2, carry=[request_id], middleware=[outer, inner]) as c:
+        await c.node(0).run(scenario)
+
+
+class Order(DurableActor[int]):
+    async def reveal(self) -> None:
+        seen.append(self.context)
+
+    @handler(resumable=True)
+    async def place(self, *, is_held: bool) -> int:
+        return await self.context.step("reserve", int, 7)
+
+
+@simulated
+async def test_middleware_runs_around_a_run_but_cannot_hold_a_turn_for_it() -> None:
+    async def holding(call: Call, proceed: Proceed) -> Any:
+        if call.method == "reveal":
+            return await proceed()
+        async with seen[0].turn() if call.kwargs["is_held"] else nullcontext():
+            return await proceed() + 1
+
+    async def scenario(node: Node) -> None:
+        order = node.ref(Order, 1)
+        await order.reveal()
+        with pytest.raises(RuntimeError, match="a run holds no turn"):
+            await order.place(is_held=True)
+        assert await order.place(is_held=False) == 8
+
+    async with cluster(1, middleware=[holding]) as c:
         await c.node(0).run(scenario)
 
 
