@@ -234,10 +234,12 @@ class Runners:
         finally:
             self.depth -= 1
             if swap is not None:
-                try:  # noqa: SIM105
+                try:
                     swap(loop, caller)
                 except RuntimeError:
-                    pass  # the handler has forked, and the child has no loop; the router says so to its caller
+                    # If the handler has forked, the child has no loop. The router says so to its caller.
+                    if asyncio._get_running_loop() is loop:
+                        raise
             elif caller is None:
                 del RUNNING[loop]
             else:
