@@ -83,7 +83,8 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
         if n_jobs == 1 or WorkerMain.is_this_process:  # a task must not wait for the slot that it holds
             return 1
         if multiprocessing.current_process().daemon and not self._has_own_executor():
-            warnings.warn("ringcast-backed parallel loops cannot run in a forked pool, setting n_jobs=1", stacklevel=3)
+            what = "ringcast-backed parallel loops cannot run in a forked pool, setting n_jobs=1"
+            warnings.warn(f"{what}: this daemon process has no executor of its own", stacklevel=3)
             return 1
         slots = self._executor()._width
         if n_jobs is None or n_jobs == -1:

@@ -186,6 +186,14 @@ async def test_misuse_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
+def test_a_daemon_process_without_an_executor_computes_in_place(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ringcast.runtime.tasks.executor._open", {})
+    monkeypatch.setattr(multiprocessing.current_process(), "daemon", True)
+    with pytest.warns(UserWarning, match="daemon process has no executor"):
+        assert Parallel()([delayed(os.getpid)()]) == [os.getpid()]
+
+
+@pytest.mark.slow
 def test_scikit_learn_gives_its_usual_answers(pool: Executor) -> None:
     from benchmarks.compute._models import MODELS
 
