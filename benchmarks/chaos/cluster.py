@@ -152,6 +152,10 @@ async def cluster(count: int, hosts: Sequence[Host] = (), **config: Any) -> Asyn
         try:
             await made.start(count)
             yield made
+        except Exception as error:
+            for process in made.everyone:
+                error.add_note(process.last_words())
+            raise
         finally:
             await made.close()
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import random
+import sys
 import time
 from collections.abc import Sequence
 from typing import Any
@@ -41,14 +42,17 @@ async def answers(node: Node, keys: Sequence[int], limit: float, show: Collector
     until = time.monotonic() + limit
 
     async def answer(key: int) -> list[Any] | None:
+        last = "it was never asked"
         while time.monotonic() < until:
             ref = using(node.ref(Worker, key), timeout=ATTEMPT)
             try:
                 turn = await (ref.work("", 0.0) if show is None else ref.show(show))
-            except CallError:
+            except CallError as error:
+                last = repr(error)
                 await asyncio.sleep(PAUSE)
             else:
                 return [key, time.monotonic(), turn.pid, turn.epoch]
+        print(f"key {key} did not answer: {last}", file=sys.stderr, flush=True)
         return None
 
     return [found for found in await asyncio.gather(*map(answer, keys)) if found is not None]

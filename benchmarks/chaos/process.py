@@ -122,6 +122,11 @@ class NodeProcess:
         """Return the warnings and errors logged so far."""
         return [json.loads(line) for line in self._log.read_text().splitlines() if line.startswith("{")]
 
+    def last_words(self) -> str:
+        """Describe the latest views and log lines, for an error that outlives the log's file."""
+        lines = self._log.read_text(errors="replace").splitlines()
+        return "\n  ".join([f"node {self.node_id}, pid {self.pid}:", *map(str, self.seen[-3:]), *lines[-20:]])
+
     async def join(self) -> None:
         """Have the node join its cluster."""
         self.node_id = await self.do("join")
