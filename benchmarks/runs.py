@@ -3,7 +3,8 @@
     python -m benchmarks.runs [--waiting 100000] [--running 1000] [--steps 10000]
 
 * One run is started and left waiting for three days, and its row is copied in bulk. A node on that store and one on an
-  empty store then run side by side, and the calls to both stores are counted.
+  empty store then run side by side, and the calls to both stores are counted by method. The default time includes
+  the hourly search for rows of deleted actors, which begins within a node's first minute.
 * A child process runs a step of each run, and is killed. The time counts from the view that no longer has it.
 * The last steps of the long run take turns with the first steps of another. The ratio is the median of these pairs.
 """
@@ -127,7 +128,7 @@ async def waiting(address: str, empty: str, count: int, seconds: float) -> str:
         await asyncio.sleep(seconds)
         text = (
             f"{node.stats()['state_claims']} activations in a node's first {seconds:.0f} s; {busy.total()} store "
-            f"requests against {idle.total()} of an idle node"
+            f"requests against {idle.total()} of an idle node; the excess: {dict(busy - idle)}"
         )
         await (order := node.ref(Order, count - 1)).approve()
         await _until(lambda: not node.stats()["actors"])
@@ -214,7 +215,7 @@ def main() -> None:
     """Run the command."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--waiting", type=int, default=100_000, help="runs that wait; 0 leaves this out")
-    parser.add_argument("--seconds", type=float, default=30, help="how long they are watched")
+    parser.add_argument("--seconds", type=float, default=70, help="how long they are watched")
     parser.add_argument("--running", type=int, default=1000, help="runs whose process is killed; 0 leaves this out")
     parser.add_argument("--steps", type=int, default=10_000, help="steps of the long run; 0 leaves this out")
     parser.add_argument("--member", nargs=2, help=argparse.SUPPRESS)
