@@ -46,6 +46,7 @@ class CellTimer(Timer):
         "_message",
         "_sent",
         "_twin",
+        "_when",
     )
 
     def __init__(
@@ -71,9 +72,11 @@ class CellTimer(Timer):
         require_arguments(cell, message, args)
         self._cell, self._first, self._every, self._message, self._args = cell, first, every, message, args
         self._cause = cell.host.tracer and cell.host.tracer.cause_of_ticks()
-        self._handle: asyncio.TimerHandle | None = None
+        self._handle: asyncio.Handle | None = None
         self._sent: Envelope | None = None
         self._due = 0.0
+        self._when = 0.0
+        """The loop's time of the next wake-up. uvloop's handle has no `when()` if the delay rounds to 0 ms."""
         self._is_cancelled = False
         self._twin: CellTimer | None = None
         """The timer that this one was to replace, in a turn that was rolled back."""
@@ -87,13 +90,14 @@ class CellTimer(Timer):
     def _arm(self, seconds: float) -> None:
         cell = self._cell
         self._handle = cell.host.loop.call_later(seconds, self._tick, context=Context())  # not the turn's message
+        self._when = cell.host.loop.time() + seconds
         if cell.timers is None:
             cell.timers = set()
         cell.timers.add(self)
         if isinstance(self._every, Cron):
             cell.host.dates.listen(self._on_step)
         else:
-            self._due = cell.host.loop.time() + seconds
+            self._due = self._when
 
     @property
     def date(self) -> float:
@@ -139,7 +143,7 @@ class CellTimer(Timer):
             self._twin.cancel(withdraw=withdraw)
             return
         cell, turn = self._cell, current_turn.get()
-        when = None if self._handle is None else self._handle.when()
+        when = None if self._handle is None else self._when
         if withdraw and self._sent is not None and cell.withdraw(key_of(self._sent)) is not None:
             when = cell.host.loop.time()
             cell.room()

@@ -14,7 +14,7 @@ import asyncio
 import math
 import secrets
 from collections import deque
-from collections.abc import Generator, Iterable
+from collections.abc import Callable, Generator, Iterable
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, cast
 
@@ -76,6 +76,7 @@ class ClientLink(Link):
         "_confirms",
         "_deferred_close",
         "_end",
+        "_ends_at",
         "_expiry",
         "_has_left",
         "_held_since",
@@ -128,8 +129,10 @@ class ClientLink(Link):
         """The size estimate in progress for a large call. Later frames wait for it."""
         self._is_held = False
         """Whether reading is paused."""
-        self._end: asyncio.TimerHandle | None = None
+        self._end: asyncio.Handle | None = None
         """The timer that dismisses the client or closes the connection."""
+        self._ends_at = -math.inf
+        """When it fires, in the loop's time. uvloop's handle has no `when()` if the delay rounds to 0 ms."""
         self._expiry = math.inf, ""
         """The Unix time at which the client's certificate expires, and what the client is told then."""
         self._bye_reason = "the client closed the connection"
@@ -180,9 +183,7 @@ class ClientLink(Link):
         """Dismiss the client when its certificate expires at Unix time `end`."""
         when = datetime.fromtimestamp(end, UTC).isoformat(timespec="seconds")
         why = f"the credential has expired, at {when}; `ringcast secret issue` makes a new one"
-        if self._end is not None:
-            self._end.cancel()
-        self._end = self.loop.call_later(max(end - unix_time(), 0.0), self.dismiss, why)
+        self._end_after(max(end - unix_time(), 0.0), self.dismiss, why)
         self._expiry = end, why
         if self.connection is not None:
             self.gateway.host.dates.listen(self._on_step)
@@ -191,9 +192,13 @@ class ClientLink(Link):
         """Bring the dismissal forward if it was planned while the date was behind. No step postpones it."""
         end, why = self._expiry
         left = max(end - unix_time() + self.gateway.host.dates.lead, 0.0)
-        if self._end is not None and self.loop.time() + left < self._end.when():
+        if self.loop.time() + left < self._ends_at:
+            self._end_after(left, self.dismiss, why)
+
+    def _end_after(self, seconds: float, end: Callable[[str], None], why: str) -> None:
+        if self._end is not None:
             self._end.cancel()
-            self._end = self.loop.call_later(left, self.dismiss, why)
+        self._end, self._ends_at = self.loop.call_later(seconds, end, why), self.loop.time() + seconds
 
     def extend_until(self, client: Identity, end: float) -> None:
         """Keep the connection open for pending replies until the client's new certificate expires at `end`."""
@@ -202,9 +207,7 @@ class ClientLink(Link):
 
     def dismiss(self, why: str, seconds: float = LINGER) -> None:
         """Ask the client to reconnect elsewhere, allowing `seconds` for pending replies."""
-        if self._end is not None:
-            self._end.cancel()
-        self._end = self.loop.call_later(seconds, self.close, why)
+        self._end_after(seconds, self.close, why)
         self._expiry, self._bye_reason = (math.inf, ""), why
         self.send_frame([wire.BYE, why])
 
