@@ -140,9 +140,12 @@ class ClusterEvents:
         With many activations this takes several slices. Meanwhile the gate stays shut, and later decisions wait.
         """
         host, job = self._parts.host, self._fence_parts(me)
-        if host.ended is None and not run_slice(job):
-            self._is_fencing = True
-            host.background(self._finish_fence(job))
+        try:
+            if host.ended is None and not run_slice(job):
+                self._is_fencing = True
+                host.background(self._finish_fence(job))
+        except Exception as error:  # the gate would stay shut forever
+            self._on_failure(error)
 
     async def _finish_fence(self, job: Job) -> None:
         try:

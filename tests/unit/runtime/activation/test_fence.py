@@ -10,7 +10,7 @@ from ringcast import MAYBE_EXECUTED, NOT_SENT, Actor, Local, Node, Unreachable, 
 from ringcast.actors.verbs import watching
 from ringcast.discovery.lease_gate import boot_time
 from tests.unit.runtime.leases import no_lease
-from tests.unit.runtime.places import Place, eventually, gates, raised
+from tests.unit.runtime.places import Place, eventually, gates, new_cluster, raised
 
 
 class Guest(Actor):
@@ -181,3 +181,12 @@ async def test_a_tree_is_fenced_in_slices_from_its_top(here: Place) -> None:
     assert node._host.count() == 0, "also the actor that was spawned during the fence has ended"
     await eventually(lambda: gates.seen == ["stopped: lost"] * len(old))
     assert node.stats()["restarts"] == node.stats()["register_rows"] == 0
+
+
+async def test_a_node_whose_fence_fails_stops(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with Node(cluster=new_cluster(), discovery=[]) as node:
+        await node.ref(Guest, "g").note("before")
+        with monkeypatch.context() as patch:
+            patch.setattr("ringcast.runtime.activation.cell.Cell.cancel_timers", lambda _: 1 / 0)
+            fence(node)
+        await eventually(lambda: node._run.state == "stopped")
