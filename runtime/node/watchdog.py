@@ -18,14 +18,17 @@ from __future__ import annotations
 import asyncio
 import builtins
 import contextlib
+import gc
 import sys
 import threading
 import traceback
 from collections import deque
 from collections.abc import Callable
+from functools import partial
+from operator import call
 from time import process_time
 from types import FrameType
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar, cast
 
 from ringcast.clock import monotonic
 from ringcast.logger import get_logger
@@ -34,6 +37,8 @@ from ringcast.repeated_lines import repeated_lines
 from ...discovery.threads import TickThread
 from ..reports.frames import is_application, place_of
 from .gil_sharing import GilSharing
+
+T = TypeVar("T")
 
 BEAT = 0.25
 """Seconds between heartbeats, and between checks."""
@@ -107,15 +112,12 @@ class Watchdog:
         return self._describe(lag) if lag >= BEAT else None
 
     def _frames(self) -> list[FrameType]:
-        """Return the loop's frames, innermost first.
-
-        Its thread runs on meanwhile. On Python 3.11, the caller of a frame that has just returned can be any object.
-        """
+        """Return the loop's frames, innermost first. Its thread runs on meanwhile."""
         frames: list[FrameType] = []
-        frame: object = sys._current_frames().get(self._watched)
+        frame: object = _uncollected(sys._current_frames).get(self._watched)
         while isinstance(frame, FrameType) and len(frames) < _FRAMES_MAX:
             frames.append(frame)
-            frame = frame.f_back
+            frame = _uncollected(partial(getattr, frame, "f_back"))
         return frames
 
     def _describe(self, seconds: float) -> Stall:
@@ -191,6 +193,21 @@ class Watchdog:
             where=stall.at,
             stack=stall.stack,
         )
+
+
+def _uncollected(read: Callable[[], T]) -> T:
+    """Call a function of C that makes frame objects, without a garbage collection.
+
+    Python 3.11 collects while it allocates such an object. A finalizer can then let the other thread leave the frame,
+    and the process crashes. The three calls run as one, so that no other thread sees the collector disabled.
+    """
+    if sys.version_info >= (3, 12) or not gc.isenabled():
+        return read()
+    try:
+        return cast("T", list(map(call, (gc.disable, read, gc.enable)))[1])
+    except BaseException:
+        gc.enable()
+        raise
 
 
 class _Survival:

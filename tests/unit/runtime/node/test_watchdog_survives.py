@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 import sys
 import threading
 import time
@@ -54,3 +55,41 @@ def test_a_stuck_node_is_given_up_while_neither_frames_nor_log_work(monkeypatch:
                     await c.ref(Till, "front").count(4)
 
     run(main)
+
+
+LOOKS_AT_A_BUSY_LOOP = """
+import asyncio, gc, threading, time
+from ringcast.runtime.node.watchdog import Watchdog
+
+def descend(levels):
+    return descend(levels - 1) if levels else time.sleep(0)
+
+def descend_otherwise(levels, a=1, b=2, c=3):
+    return descend_otherwise(levels - 1) if levels else time.sleep(0)
+
+def collecting(phase, _):  # like a finalizer that closes a socket
+    if threading.current_thread().name == "looker":
+        time.sleep(0.0001)
+
+async def main():
+    watchdog = Watchdog("n", 600, 600, print)
+    watchdog.start(asyncio.get_running_loop())
+    stacks = []
+    looker = threading.Thread(target=lambda: [stacks.append(watchdog._frames()) for _ in range(100)], name="looker")
+    gc.callbacks.append(collecting)
+    gc.set_threshold(1)
+    looker.start()
+    while looker.is_alive():
+        descend(30), descend_otherwise(7)
+    watchdog.stop()
+    print(len(stacks), {frames[-1].f_code.co_name for frames in stacks}, gc.isenabled())
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.smoke
+def test_garbage_collections_during_a_look_do_not_crash_the_process() -> None:
+    done = subprocess.run([sys.executable, "-c", LOOKS_AT_A_BUSY_LOOP], capture_output=True, text=True, timeout=300)
+    assert (done.returncode, done.stdout) == (0, "100 {'<module>'} True\n"), done.stderr
