@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+from typing import cast
 
 from .tunnel import Tunnel
 
@@ -57,9 +58,8 @@ class _StreamProtocol(asyncio.StreamReaderProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        assert isinstance(transport, asyncio.WriteTransport)
         if not self.opened.done():
-            self.opened.set_result(transport)
+            self.opened.set_result(cast("asyncio.WriteTransport", transport))  # uvloop's is no subclass of it
 
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
@@ -67,13 +67,12 @@ class _StreamProtocol(asyncio.StreamReaderProtocol):
             self.opened.set_exception(exc or ConnectionAbortedError("closed at once"))
             self.opened.exception()  # mark as retrieved: the waiter may have been cancelled
 
-    async def streams(self, raw: asyncio.BaseTransport) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    async def streams(self, raw: asyncio.Transport) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Return the streams once the tunnel is open; close everything if it does not open."""
         try:
             transport = await self.opened
         except BaseException as error:
             if not isinstance(error, OSError):  # after an OSError the tunnel is still sending its alert
-                assert isinstance(raw, asyncio.WriteTransport)
                 raw.abort()
             raise
         return self.reader, asyncio.StreamWriter(transport, self, self.reader, asyncio.get_running_loop())

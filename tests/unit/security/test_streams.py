@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import pytest
+import uvloop
 
 from ringcast.security.channels import CONTROL
 from ringcast.security.material import FromSecret
@@ -112,3 +113,8 @@ async def test_dialling_a_closed_port_fails() -> None:
         host, port = address(closed)
     with pytest.raises(ConnectionRefusedError):
         await dialled(host, port, trust().dialling(CONTROL), b"hey!")
+
+
+def test_streams_open_and_close_on_uvloop() -> None:
+    uvloop.run(test_data_arrives_after_the_prologue(is_encrypted=False))
+    uvloop.run(test_a_cancelled_handshake_leaves_nothing_open())
