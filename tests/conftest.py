@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import functools
 import gc
+import importlib
 import os
 import re
 import sys
@@ -15,6 +16,7 @@ from unittest import mock
 
 import pytest
 from hypothesis import HealthCheck, settings
+from pytest_asyncio import is_async_test
 
 from ringcast.actors import actor as actors
 from ringcast.logger import load
@@ -37,8 +39,28 @@ _TEST_CODE = ("tests.", "benchmarks.")
 _IMPORT = re.compile(r"^ *(?:from ([\w.]+) )?import (\([^)]*|.*)", re.MULTILINE)
 
 
+class _OnUvloop:
+    """Runs the async tests on uvloop, as uvicorn and `ringcast.run` do with a node if it is installed."""
+
+    def pytest_asyncio_loop_factories(self) -> dict[str, Any]:
+        return {"uvloop": importlib.import_module("uvloop").new_event_loop}
+
+    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
+        """Keep only those, except the ones for the membership's thread, which always has asyncio's own loop."""
+        others = ("tests/unit/discovery/transport/", "tests/integration/test_multicast.py")
+        items[:] = [item for item in items if is_async_test(item) and not item.nodeid.startswith(others)]
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Add ``--uvloop``."""
+    parser.addoption("--uvloop", action="store_true", help="run only the async tests, on uvloop")
+
+
 def pytest_configure(config: pytest.Config) -> None:
-    """Silence a false alarm: Hypothesis looks for the owner of its own generator, and cannot see frozen objects."""
+    """Choose the event loop, and silence a false alarm."""
+    if config.getoption("--uvloop"):
+        config.pluginmanager.register(_OnUvloop())
+    # Hypothesis looks for the owner of its own generator, and cannot see frozen objects.
     config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random` was passed an object")
 
 

@@ -392,7 +392,7 @@ async def test_a_keyed_parent_that_fails_for_its_children_is_dropped(quick: Plac
     assert await keyed.get() == 0
 
 
-async def test_a_turn_of_the_supervisor_ends_before_it_fails(quick: Place) -> None:
+async def test_a_turn_of_the_supervisor_ends_before_it_fails(quick: Place, caplog: pytest.LogCaptureFixture) -> None:
     boss = await quick.node.spawn(props(Boss, "boss"))
     a = await boss.hire("a")
     running = submit(boss.wait, "boss")
@@ -400,7 +400,8 @@ async def test_a_turn_of_the_supervisor_ends_before_it_fails(quick: Place) -> No
     waiting = submit(boss.get)
     for _ in range(3):
         await tell(a.fail)
-    await eventually(lambda: gates.seen.count("fail a") == 3)
+    await eventually(lambda: "too many restarts: the supervisor fails" in caplog.text)
+    assert (gates.seen.count("fail a"), gates.seen.count("start boss")) == (3, 1)
     gates.let_go("boss")
     await running
     assert await waiting == 0, "it was kept, and is handled after the restart"
