@@ -6,6 +6,8 @@ import asyncio
 from dataclasses import replace
 from typing import Any
 
+import pytest
+
 from ringcast import MAYBE_EXECUTED, NOT_SENT, Actor, Local, Node, Unreachable, props, submit, tell
 from ringcast.actors.verbs import watching
 from ringcast.discovery.lease_gate import boot_time
