@@ -203,8 +203,9 @@ def _uncollected(read: Callable[[], T]) -> T:
     """
     if sys.version_info >= (3, 12) or not gc.isenabled():
         return read()
+    steps: list[Callable[[], object]] = [gc.disable, read, gc.enable]
     try:
-        return cast("T", list(map(call, (gc.disable, read, gc.enable)))[1])
+        return cast("T", list(map(call, steps))[1])
     except BaseException:
         gc.enable()
         raise

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -189,6 +190,6 @@ async def test_a_node_whose_fence_fails_stops(monkeypatch: pytest.MonkeyPatch) -
     async with Node(cluster=new_cluster(), discovery=[]) as node:
         await node.ref(Guest, "g").note("before")
         with monkeypatch.context() as patch:
-            patch.setattr("ringcast.runtime.activation.cell.Cell.cancel_timers", lambda _: 1 / 0)
+            patch.setattr("ringcast.runtime.activation.cell.Cell.cancel_timers", Mock(side_effect=AttributeError))
             fence(node)
         await eventually(lambda: node._run.state == "stopped")

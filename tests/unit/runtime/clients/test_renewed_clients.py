@@ -41,7 +41,7 @@ async def test_pending_calls_survive_a_certificate_renewal(tmp_path: Path) -> No
             await eventually(lambda: len(out.gateway._parts.gateway.links) == 2)
             assert await client.ref(Cart, 3).add("tea") == 1
             assert old._end is not None
-            assert old._end.when() > asyncio.get_running_loop().time() + 500, "it is not closed soon any more"
+            assert old._ends_at > asyncio.get_running_loop().time() + 500, "it is not closed soon any more"
             assert [await anext(counted) for _ in range(100)] == list(range(1, 101))
             gates.let_go("renewed")
             assert await asked == "renewed"
@@ -67,9 +67,9 @@ async def test_another_client_cannot_extend_a_connection(tmp_path: Path) -> None
     async with outside(tmp_path, remote=False) as out, out.client() as client:
         old = link_of(out, client)
         assert old._end is not None
-        end = old._end.when()
+        end = old._ends_at
         other = out.client(credential=out.credential("another", ttl=6000))
         other._uplink._dismissed.add(client._uplink.gateway)  # as if the renewal token had been given to it
         async with other:
             assert await other.ref(Cart, 1).add("tea") == 1
-            assert (old.client.name, old._end.when()) == ("web", end)
+            assert (old.client.name, old._ends_at) == ("web", end)

@@ -207,7 +207,7 @@ async def test_a_connection_ends_with_its_credential(out: Outside) -> None:
         assert await client.ref(Cart, "ann").add("tea") == 1
         [link] = out.gateway._parts.gateway.links
         assert link._end is not None
-        assert 0.0 < link._end.when() - asyncio.get_running_loop().time() <= 3.0
+        assert 0.0 < link._ends_at - asyncio.get_running_loop().time() <= 3.0
         await eventually(lambda: client.node is None, 8.0)
         error = await raised(using(client.ref(Cart, "ann"), timeout=0.2).add("milk"))
         assert isinstance(error, Unreachable)
