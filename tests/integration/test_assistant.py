@@ -101,6 +101,7 @@ def processes() -> Iterator[Callable[..., subprocess.Popen[bytes]]]:
     """Yield a function that starts Python modules in examples/, as nodes of one cluster."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("RINGCAST_", "CHAT_"))}
     environment |= {"RINGCAST_CLUSTER": f"assistant-{uuid.uuid4().hex}", "RINGCAST_LOG": "warning"}
+    environment["RINGCAST_CONFIG"] = "drain_timeout=80"  # a node that leaves must outwait the answers
     started: list[subprocess.Popen[bytes]] = []
 
     def start(*words: str) -> subprocess.Popen[bytes]:

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import TEMPORARY, Labels, Node, NodeConfig, props, using, watching
+from ringcast import TEMPORARY, Labels, Node, NodeConfig, Unreachable, props, using, watching
 from tests.integration.tree_node import Leaf, Parent, Tree
 from tests.unit.runtime.places import eventually
 
@@ -87,11 +87,16 @@ async def cluster(size: int) -> AsyncIterator[tuple[Node, list[Child]]]:
         yield node, children
 
 
-async def pid_of(ref: Any, *, other_than: int = 0) -> int:
+async def pid_of(ref: Any, *, other_than: int = 0, after_kill: bool = False) -> int:
     """Wait until an actor has moved to another process, and return that pid."""
     end = time.monotonic() + RECOVERY
     while True:
-        pid: int = await using(ref, timeout=max(end - time.monotonic(), 0.1)).where()
+        try:
+            pid: int = await using(ref, timeout=max(end - time.monotonic(), 0.1)).where()
+        except Unreachable:  # a call right after a kill can still go out on the dead node's connection
+            if not after_kill or time.monotonic() >= end:
+                raise
+            continue
         if pid != other_than:
             return pid
 
@@ -108,7 +113,8 @@ async def test_an_actor_lost_with_its_node_restarts_under_the_same_ref() -> None
             first = await stack.enter_async_context(watching(refs[0]))
             await victim.kill()
             for ref, pid in zip(refs, where, strict=True):
-                assert (await pid_of(ref, other_than=victim.pid) == pid) is (pid != victim.pid)
+                is_lost = pid == victim.pid
+                assert (await pid_of(ref, other_than=victim.pid, after_kill=is_lost) != pid) is is_lost
             async with asyncio.timeout(RECOVERY):
                 assert [await end for end in ends] == ["lost" for _ in gone]
                 assert [await ref.word() for ref in refs] == [str(n) for n in range(20)]
@@ -152,7 +158,7 @@ async def test_a_tree_outlives_two_nodes_of_five_at_once() -> None:
         gone = {victim.pid for victim in victims}
         for ref in [one, *leaves]:
             async with asyncio.timeout(RECOVERY):
-                while await pid_of(ref) in gone:
+                while await pid_of(ref, after_kill=True) in gone:
                     pass
         assert await one.names() == ["leaf0", "leaf1", "leaf2"]
         assert [await leaf.word() for leaf in leaves] == ["leaf 0", "leaf 1", "leaf 2"]
@@ -184,7 +190,8 @@ async def test_asks_continue_while_nodes_leave(graceful: bool) -> None:
             assert await victim.terminate() == 0
         else:
             await victim.kill()
-        assert victim.pid not in [await pid_of(ref, other_than=victim.pid) for ref in [*refs, tree]]
+        for ref in [*refs, tree]:
+            assert await pid_of(ref, other_than=victim.pid, after_kill=not graceful) != victim.pid
         assert [await ref.word() for ref in refs] == [str(n) for n in range(12)]
         assert await tree.names() == ["leaf0", "leaf1", "leaf2"]
         await node.stop(refs[0])
@@ -216,7 +223,7 @@ async def test_a_watch_is_notified_once_though_watcher_and_watched_have_moved() 
         await watcher.watch(watched)
         async with child(node.cluster, "a") as other_a, child(node.cluster, "b") as other_b:
             await a.kill()
-            assert await pid_of(watcher, other_than=a.pid) == other_a.pid
+            assert await pid_of(watcher, other_than=a.pid, after_kill=True) == other_a.pid
             assert await b.terminate() == 0
             assert await pid_of(watched, other_than=b.pid) == other_b.pid
             assert await watcher.told() == [], "to move is no end"
