@@ -449,7 +449,15 @@ class Membership:
             self._driver.refresh()
 
     def _on_loop_error(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        self._fail(context.get("exception") or RuntimeError(context["message"]))
+        """Stop after a failed callback, which may have left the protocol halfway.
+
+        The driver watches its own tasks, so a future that nobody awaits belongs to a library, such as a store's client.
+        """
+        error = context.get("exception") or RuntimeError(context["message"])
+        if "future" in context or "task" in context:
+            self._log.error("a task on the membership's thread failed unobserved; the node goes on", exc_info=error)
+        else:
+            self._fail(error)
 
     def _fail(self, error: BaseException) -> None:
         """Stop the membership. A pending `start` raises the error; after `start`, `on_failure` receives it."""

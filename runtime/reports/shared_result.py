@@ -31,4 +31,6 @@ class SharedResult(Generic[T]):
             self._began = monotonic()
             task = self._task = asyncio.create_task(self._compute(), context=contextvars.Context())
             task.add_done_callback(lambda done: done.cancelled() or done.exception())  # all callers may have left
-        return await asyncio.shield(task)
+        if not task.done():
+            await asyncio.wait([task])  # Python 3.14's `shield` would report that failure to the event loop
+        return task.result()

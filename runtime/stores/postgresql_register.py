@@ -80,10 +80,11 @@ class PostgreSQLRegister:
         """Return a connection. If the caller gives up, the attempt goes on, and serves the next caller."""
         attempt = asyncio.ensure_future(asyncio.wait_for(self._connections.acquire(), max(TIMEOUT, self._server.limit)))
         try:
-            return await asyncio.shield(attempt)
+            await asyncio.wait([attempt])  # Python 3.14's `shield` would report a late failure to the event loop
         except asyncio.CancelledError:
             attempt.add_done_callback(self._pass_on)
             raise
+        return attempt.result()
 
     def _pass_on(self, attempt: asyncio.Future[Any]) -> None:
         if not attempt.cancelled() and attempt.exception() is None:

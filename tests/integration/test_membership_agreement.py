@@ -190,6 +190,24 @@ async def test_a_membership_that_fails_shuts_the_gate() -> None:
         assert not one.gate.is_open
 
 
+async def test_a_failed_callback_ends_the_membership_and_a_librarys_stray_future_does_not() -> None:
+    def stray() -> None:
+        asyncio.get_running_loop().create_future().set_exception(OSError("nobody awaits this"))
+
+    def broken() -> None:
+        raise LookupError
+
+    one = Recorder("one")
+    async with started(one):
+        with structlog.testing.capture_logs() as lines:
+            one.membership._call(stray)
+            await eventually(lambda: any("failed unobserved" in line["event"] for line in lines))
+        await eventually(lambda: one.gate.is_open)
+        one.membership._call(broken)
+        await one.until(lambda: bool(one.failures))
+        assert [type(error) for error in one.failures] == [LookupError]
+
+
 async def test_a_dissolved_lineage_is_left_as_a_new_run_after_a_fence() -> None:
     one = Recorder("one")
     async with started(one):

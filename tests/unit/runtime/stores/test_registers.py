@@ -88,6 +88,24 @@ async def test_a_server_that_is_away_raises_a_store_error(scheme: str) -> None:
     await register.close()
 
 
+async def test_a_connection_that_fails_after_its_caller_gave_up_troubles_nobody() -> None:
+    loop, reported = asyncio.get_running_loop(), list[object]()
+    loop.set_exception_handler(lambda _, context: reported.append(context))
+    accepted: asyncio.Queue[asyncio.StreamWriter] = asyncio.Queue()
+    server = await asyncio.start_server(lambda _, writer: accepted.put_nowait(writer), "127.0.0.1", 0)
+    register = register_of(store_at(f"postgresql://127.0.0.1:{server.sockets[0].getsockname()[1]}/0"))
+    asking = asyncio.ensure_future(register.swap(None, None))
+    silent = await accepted.get()
+    asking.cancel()
+    await asyncio.wait([asking])
+    server.close()
+    silent.close()
+    with pytest.raises(StoreError):  # together with the first attempt
+        await register.swap(None, None)
+    await register.close()
+    assert reported == []
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("run", [postgresql_server, redis_server])
 async def test_a_restart_of_the_server_fails_a_request_and_no_more(run: Any) -> None:
