@@ -404,6 +404,8 @@ class Participant:
                     queue.extend(self._dispatch(message, self.sender, now))
                     queue.extend(self._handoff.excuse(self._agreement.excused))
                 case InstallView(view):
+                    if view.number == 1:
+                        self._contacts.hurry(now)
                     outward.append(effect)
                     outward += self._as_sends(self._handoff.install(view, self._who, now))
                 case SelfFence(_, me):

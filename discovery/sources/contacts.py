@@ -2,7 +2,8 @@
 
 A new address is dialled immediately, then with exponential backoff until a node answers, and then at the redial
 interval indefinitely. Redialling reunites a partitioned cluster, and merges clusters that started separately. The
-addresses of dead members are redialled too, for `Profile.dead_remembered` seconds.
+addresses of dead members are redialled too, for `Profile.dead_remembered` seconds. A node that founds a cluster
+begins the backoff again, because those that have answered earlier may be founding another.
 
 An answer from the node itself does not count: the address may be a load balancer's, which leads elsewhere next time.
 """
@@ -77,6 +78,12 @@ class Contacts:
         if contact is not None:
             contact.due += self._profile.redial - contact.pause
             contact.pause = self._profile.redial
+
+    def hurry(self, now: float) -> None:
+        """Begin the backoff again for each address that is dialled only at the redial interval."""
+        for contact in self._contacts.values():
+            if contact.pause >= self._profile.redial:
+                contact.due, contact.pause = now, self._profile.retry
 
     def tick(self, now: float) -> list[Effect]:
         """Return a `Dial` for each address that is due, and drop expired addresses."""

@@ -60,6 +60,8 @@ FOUND = [
     ("trees", 74),
     # A leaving node reported its leave to a new leader, for an actor that it still ran.
     ("trees", 1023),
+    # Nodes that had met just before a partition founded two clusters, and did not dial each other for 30 s.
+    ("crowded", 35248248),
 ]
 
 BY_STORIES = {

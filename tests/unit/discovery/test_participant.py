@@ -260,6 +260,18 @@ def test_addresses_of_dead_and_removed_members_are_redialled() -> None:
     assert {"c:1", "d:1"} <= dialled
 
 
+def test_a_founder_looks_again_for_a_node_that_it_has_met_and_lost() -> None:
+    bench = Bench()
+    bench.core.found(B.address, NOW)
+    bench.run(0.01)
+    bench.hear(B, Exchange(False))
+    while bench.core.view is None:
+        bench.run(0.1)
+    assert bench.core.view.members == (ME,)
+    bench.run(5.0)  # SWIM gives the node up
+    assert B.address in {send.address for send in words(bench.run(5.0), Exchange)}
+
+
 def test_every_member_is_watched_by_every_voter() -> None:
     assert member(B, C).core.watched == [B, C]
     many = [Member(f"n{i}", f"n{i}:1", {}, -i, key=b"k") for i in range(1, 9)]

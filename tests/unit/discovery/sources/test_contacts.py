@@ -47,6 +47,17 @@ def test_an_answer_slows_dialling_to_the_redial_interval() -> None:
     assert len(core) == 1
 
 
+def test_hurrying_begins_the_backoff_again_only_where_it_has_ended() -> None:
+    core = contacts()
+    core.found("answered:1", 10.0)
+    core.found("silent:1", 10.0)
+    core.tick(10.0)
+    core.answered("answered:1")
+    core.hurry(10.1)
+    assert core.tick(10.1) == [Dial("answered:1")]
+    assert set(core.tick(10.1 + 1.25 * LOCAL.retry)) == {Dial("answered:1"), Dial("silent:1")}
+
+
 def test_found_again_changes_nothing() -> None:
     core = contacts()
     core.found("a:1", 10.0)
