@@ -46,6 +46,12 @@ def test_a_seed_gives_the_same_run_each_time() -> None:
     assert len(digests) == 1
 
 
+@pytest.mark.slow
+def test_a_read_that_is_repeated_after_its_sender_slept_may_start_late() -> None:
+    on = "tells reads timeouts bursts tiny durable trees shares_commit arbiter suspend leave store together"
+    assert play(84909853, frozenset(on.split())) == {}
+
+
 def test_every_switch_is_drawn_on_and_off() -> None:
     runs = [drawn(seed) for seed in range(36)]
     assert [name for name in SWITCHES if len({name in on for on in runs}) != 2] == []

@@ -76,17 +76,24 @@ def timeouts() -> Iterator[Violation]:
             yield Violation("early-timeout", call)
 
 
+def _has_run_as_repetition(call: Call) -> bool:
+    """Return whether a mailbox has dropped a call, and ringcast has sent it again after its connection had ended."""
+    if isinstance(call.outcome, MailboxFull) and not call.is_refused:
+        return True
+    # A sleeping sender's clock stands still, so a call that has expired in the mailbox still has time there.
+    expired = call.sent + call.timeout
+    is_repeatable = call.how == "read" or call.has_key
+    return is_repeatable and call.runs[0].at > expired and record.was_frozen(call.process, call.sent, expired)
+
+
 def order() -> Iterator[Violation]:
     sent: defaultdict[tuple[str, Name], list[Call]] = defaultdict(list)
     clients_change_nodes = record.had("reset", "leave", "block", *HARSH)
     for call in record.calls.values():
-        # After a connection has ended, ringcast repeats some asks. If a mailbox dropped the first attempt, what has run
-        # is the second, which was sent later.
-        was_dropped = isinstance(call.outcome, MailboxFull) and not call.is_refused
         if (
             call.runs
             and call.tries == 1
-            and not was_dropped
+            and not _has_run_as_repetition(call)
             and not (clients_change_nodes and call.sender.startswith("client"))
         ):
             sent[call.sender, call.target].append(call)
