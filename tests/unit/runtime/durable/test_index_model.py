@@ -7,11 +7,13 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 from hypothesis import example, given, settings
 
 from ringcast import Node, NodeConfig, testing
+from ringcast.actors.naming import find_class
 from tests.servers import postgresql_server, redis_server
 from tests.unit.runtime.durable import index_model
 from tests.unit.runtime.durable.index_model import STEPS, Model
@@ -44,12 +46,29 @@ ERASURE_DURING_A_ROLL: list[tuple[Any, ...]] = [
     *(("put", key, "", 1, "") for key in range(3)),
 ]
 
+WALK_AFTER_ANOTHER_NODES_RELEASE: list[tuple[Any, ...]] = [
+    ("replace_node", 1, 0, True),
+    *(("put", key, "", 1, "") for key in (5, 5, 1)),
+    ("remove", 4),
+    *(("put", key, "", 2, "") for key in (3, 2)),
+    ("replace_node", 0, 2, True),
+    *(("put", key, "a", -2, "") for key in (0, 3)),
+]
+
 
 class SimulatedFleet:
     size = 2
 
     def __init__(self, c: testing.Cluster) -> None:
         self.c = c
+        self._imported: dict[tuple[object, str], type | None] = {}
+
+    def find_class(self, name: str) -> type | None:
+        """Give each process the release with which it has started, although all of them share one module."""
+        loop = self.c.sim.world.current
+        if loop is None or loop.process.machine.name == "story":
+            return find_class(name)
+        return self._imported.setdefault((loop.process, name), find_class(name))
 
     async def start(self, number: int) -> Any:
         while len(self.c.nodes) <= number:
@@ -72,11 +91,14 @@ class SimulatedFleet:
 @settings(max_examples=10, deadline=None)
 @example(ROLLBACK_AND_SECOND_ROLL)
 @example(ERASURE_DURING_A_ROLL)
+@example(WALK_AFTER_ANOTHER_NODES_RELEASE)
 @given(STEPS)
 def test_in_a_simulated_cluster(steps: list[tuple[Any, ...]]) -> None:
     async def main() -> None:
         async with testing.cluster(0) as c:
-            await Model(SimulatedFleet(c)).run(steps)
+            fleet = SimulatedFleet(c)
+            with mock.patch("ringcast.actors.actor.find_class", fleet.find_class):
+                await Model(fleet).run(steps)
             assert not c.sim.store.rows.objections
 
     testing.run(main, limit=1e5)
