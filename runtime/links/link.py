@@ -106,7 +106,7 @@ class Link(Outbound):
     def up(self, connection: Connection, codec: Codec, max_message: int, *, has_receipts: bool = False) -> None:
         """Attach a connection that has completed its handshake, closing any previous one."""
         if self.connection is not None:
-            self.down(self.connection, "the connection was replaced by a newer one")
+            self.drop(self.connection, "the connection was replaced by a newer one")
         self.use(codec)
         self.max_message, self.small_bytes = max_message, min(max_message + 1, wire.PIECE_BYTES)
         self.connection = connection
@@ -162,6 +162,12 @@ class Link(Outbound):
         connection.close()
         self._end_peers_calls()
         self.router.routes.link_down(self, why)
+
+    def drop(self, connection: Connection, why: str) -> None:
+        """Like `down`, but discard what is not written yet. A peer that closes its end too would never read it."""
+        self.down(connection, why)
+        if connection.transport is not None and connection.transport.get_write_buffer_size():
+            connection.abort(why)
 
     def _end_peers_calls(self) -> None:
         self.cancelled.clear()

@@ -176,13 +176,13 @@ class Peers:
             if link is None or link.connection is None:
                 continue
             if 0 < link.incarnation < member.incarnation:
-                link.down(link.connection, "the node has restarted")
+                link.drop(link.connection, "the node has restarted")
                 continue
             try:
                 self.handshake.check_pinned(member.id, link.identity)
             except HandshakeRefused as error:
                 self.log.warning("dropped a connection", peer=member.id, reason=str(error))
-                link.down(link.connection, str(error))
+                link.drop(link.connection, str(error))
 
     def recheck(self) -> None:
         """Close connections whose certificate is no longer valid, and start the renewals that are due."""
@@ -202,7 +202,7 @@ class Peers:
                     self.host.background(self._renew(link, connection))
                 continue
             self.log.warning("dropped a connection", peer=link.peer, reason=why)
-            link.down(connection, why)
+            link.drop(connection, why)
             if self.trust.is_over(identity):
                 self._mark_expired(link.peer)
 
@@ -278,9 +278,7 @@ class Peers:
     def _close_link(self, link: Link) -> None:
         self._lingering.pop(link, None)
         if (connection := link.connection) is not None:
-            link.down(connection, why := "the node has left the cluster or was lost")
-            if connection.transport is not None and connection.transport.get_write_buffer_size():
-                connection.abort(why)  # nobody will read the rest
+            link.drop(connection, "the node has left the cluster or was lost")
         else:
             self._routes.peer_gone(link)
 
