@@ -356,6 +356,32 @@ async def test_a_compensating_method_waits_for_a_store_that_is_away() -> None:
 
 
 @story
+async def noted(job: Job) -> None:
+    await job.context.step("note", job._note, "noted")
+
+
+@simulated()
+async def test_a_leave_does_not_wait_for_a_method_that_would_try_the_store_again() -> None:
+    async with cluster(2, hosts=[__name__]) as c:
+        owner = c.owner(c.ref(Job, "one"))
+        job, store, began = other(c, owner).ref(Job, "one"), c.sim.store, c.now
+        real = store.write
+
+        async def write(write: Write) -> Written:
+            if c.now < began + 3 and b"noted" in (write.payload or b""):
+                raise StoreError("away", certainty=NOT_SENT)
+            return await real(write)
+
+        store.write = write  # type: ignore[method-assign]
+        await tell(job.run, noted)
+        await asyncio.sleep(1)
+        await c.leave(owner)
+        assert c.now < began + 10
+        await asyncio.sleep(5)
+        assert await job.notes() == ["noted"]
+
+
+@story
 async def insistent(job: Job) -> int:
     return await job.context.step("pay", job.context.ref(Till, "till").add_at_last, 5, tries=3)
 

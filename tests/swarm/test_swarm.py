@@ -46,10 +46,17 @@ def test_a_seed_gives_the_same_run_each_time() -> None:
     assert len(digests) == 1
 
 
+FOUND = {
+    "a read is repeated after its sender slept": 84909853,
+    "a leave waits for a step that is not tried again": 27647910,
+    "both ends close a connection with unsent data": 27648024,
+}
+
+
 @pytest.mark.slow
-def test_a_read_that_is_repeated_after_its_sender_slept_may_start_late() -> None:
-    on = "tells reads timeouts bursts tiny durable trees shares_commit arbiter suspend leave store together"
-    assert play(84909853, frozenset(on.split())) == {}
+@pytest.mark.parametrize("seed", FOUND.values(), ids=list(FOUND))
+def test_a_seed_that_has_failed_once_passes(seed: int) -> None:
+    assert play(seed, drawn(seed)) == {}
 
 
 def test_every_switch_is_drawn_on_and_off() -> None:

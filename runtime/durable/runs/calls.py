@@ -64,7 +64,10 @@ class StepCall:
         if record.due is not None:
             await self._pass.rest(record, None, is_new=False)
         while True:
-            record = await self._try(record.tried())
+            try:
+                record = await self._try(record.tried())
+            except _Ending:  # the try has let go of the actor, or the end would wait for it
+                await self._pass.stay()
             if not record.is_open:
                 return record
             await self._pass.rest(record, None, is_new=False)
@@ -110,7 +113,7 @@ class StepCall:
             raise RuntimeError(what) from cancelled
 
     async def _may_call(self) -> None:
-        """Wait for the lease. Stay if the activation ends, unless an ask would not find the run again."""
+        """Wait for the lease. Raise `_Ending` if the activation ends, unless an ask would not find the run again."""
         cell = self._cell
         if not cell.host.gate.is_open:
             try:
@@ -119,7 +122,7 @@ class StepCall:
                 cell.retire("moved")
         is_finishing = cell.life.is_graceful and self._pass.run.head.key is None and self._pass.run.is_awaited
         if not (cell.is_sound and cell.host.gate.is_open and (cell.life.is_serving or is_finishing)):
-            await self._pass.stay()
+            raise _Ending
 
     async def _plan_try(self, failed: Record) -> Record:
         cell = self._cell
@@ -183,6 +186,10 @@ class StepCall:
     async def _pause(self, repeats: int) -> None:
         await asyncio.sleep(min(0.05 * 2 ** min(repeats, 8), LONGEST_PAUSE))
         await self._may_call()
+
+
+class _Ending(BaseException):
+    """Ends a try without an outcome, which is left to the next activation."""
 
 
 class _Unstorable(Exception):
