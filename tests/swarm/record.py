@@ -479,13 +479,13 @@ class Record:
         """Whether the store has let a second lineage begin."""
         return "arbiter" in self.on and len(self.lineages) > 1
 
-    def was_frozen(self, process: str, since: float, until: float) -> bool:
+    def was_frozen(
+        self, process: str, since: float, until: float, by: tuple[str, ...] = ("pause", "suspend", "block")
+    ) -> bool:
         """Return whether a process's application loop stood still at some time of an interval."""
         machine = process.partition(".")[0]
         return any(
-            fault.kind in ("pause", "suspend", "block")
-            and fault.machine == machine
-            and since - fault.seconds <= fault.at <= until
+            fault.kind in by and fault.machine == machine and since - fault.seconds <= fault.at <= until
             for fault in self.faults
         )
 

@@ -82,8 +82,9 @@ def _has_run_as_repetition(call: Call) -> bool:
         return True
     # A sleeping sender's clock stands still, so a call that has expired in the mailbox still has time there.
     expired = call.sent + call.timeout
-    is_repeatable = call.how == "read" or call.has_key
-    return is_repeatable and call.runs[0].at > expired and record.was_frozen(call.process, call.sent, expired)
+    is_repeatable = call.how == "read" or (call.has_key and call.target.is_durable)
+    has_slept = record.was_frozen(call.process, call.sent, expired, by=("suspend",))
+    return is_repeatable and has_slept and call.runs[0].at > expired
 
 
 def order() -> Iterator[Violation]:
