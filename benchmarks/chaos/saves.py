@@ -134,6 +134,7 @@ async def _traced_after(node: Node, keys: range) -> int:
         await _touch(node, keys[first : first + 500])
     while len(node._router.routes):  # noqa: ASYNC110  they are forgotten after half a minute
         await asyncio.sleep(0.1)
+    await asyncio.sleep(1)  # when `stop` returns, the runners of the last actors may still hold their turns
     gc.collect()
     return tracemalloc.get_traced_memory()[0]
 
