@@ -24,6 +24,7 @@ from unittest.mock import patch
 
 from ringcast import Node, Seeds, run, tell
 from ringcast.runtime.activation import runner
+from ringcast.runtime.links import receipts
 from ringcast.runtime.routing import deadlines
 
 from .actors import Till
@@ -113,8 +114,12 @@ async def _least(operation: Operation, turn_on: Callable[[Counter], None], turn_
 
 async def _counted(operation: Operation) -> dict[str, int]:
     tracing, profiling = sys.gettrace(), sys.getprofile()
-    # Counting is slow, so on a busy machine each operation would outlast a time slice and include a sweep.
-    with patch.object(runner, "SLICE", 60.0), patch.object(deadlines, "SWEEP", 1.0):
+    # Counting is slow, so on a busy machine each operation would outlast a time slice, a sweep and a receipt.
+    with (
+        patch.object(runner, "SLICE", 60.0),
+        patch.object(deadlines, "SWEEP", 1.0),
+        patch.object(receipts, "DELAY", 1.0),
+    ):
         return {
             "instructions": await _least(operation, Counter.trace, lambda: sys.settrace(tracing)),
             "calls": await _least(
