@@ -73,6 +73,8 @@ async def test_concurrent_commits_resolve_unknown_outcomes(place: FileGuard, cut
         assert found is not None
         vers[f"r{number}"] = found.ver
     for times in range(3):
+        # Open every connection first. A cut in a handshake is not an unknown outcome: nothing was sent.
+        await asyncio.gather(*(store.reply(id, "none", 0.0) for id in vers))
         proxy.cut = cut
         writes = [Write(id, ver + times, os.urandom(16), 1, b"%d" % times) for id, ver in vers.items()]
         await asyncio.gather(*(commit(store, one, 5.0) for one in writes))

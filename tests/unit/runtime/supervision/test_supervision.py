@@ -199,6 +199,8 @@ async def test_the_mailboxes_of_all_that_restart_are_kept(quick: Place) -> None:
     await tell(b.fail)
     await tell(b.set, 4)
     await eventually(lambda: "stop b: failed" in gates.seen)
+    hosts = {quick.node._host, quick.owner._host}  # pyright: ignore[reportPrivateUsage]
+    await eventually(lambda: any(cell.life.reason == "restarting" for host in hosts for cell in host.cells()))
     assert not later[0].done()
     gates.let_go("a")
     assert [await task for task in later] == [0, None, 3]
