@@ -78,6 +78,7 @@ class ExplicitTurn:
         self.peer = cell.host.node_id
         self.task = asyncio.current_task()
         self._outer: Turn | None = None
+        self._turn: Turn | None = None
         self._cancellations = 0
         """The task's count of cancellations when the block began."""
         self._guard: asyncio.TimerHandle | None = None
@@ -115,13 +116,15 @@ class ExplicitTurn:
                 self._guard.cancel()
         self._cancellations = 0 if self.task is None else self.task.cancelling()
         envelope = self.envelope if own is None else own.envelope  # the call's caller and deadline stay
-        set_turn(Turn(cell, number, envelope))
+        self._turn = Turn(cell, number, envelope)
+        set_turn(self._turn)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         """Wait until the turn is saved or rolled back, and raise if it could not be saved."""
-        set_turn(self._outer)
+        if running_turn() is self._turn:  # the garbage collector closes a coroutine in another context
+            set_turn(self._outer)
         self._left.set_result(error is None)
         try:
             if error is None:

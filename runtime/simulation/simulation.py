@@ -32,6 +32,7 @@ import traceback
 import warnings
 from collections import deque
 from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
+from contextvars import copy_context
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any, Protocol, TypeVar
@@ -261,7 +262,7 @@ class Simulation:
                 self._explain(error)
                 raise
             finally:
-                self._tear_down()
+                copy_context().run(self._tear_down)  # the `finally` of a killed task may set context variables
         finally:
             self._substitutes.remove()
             substitutes.release()

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextvars import ContextVar
+from contextlib import suppress
+from contextvars import ContextVar, Token
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
@@ -113,8 +114,8 @@ class QueueHandle(Handle, Queue[T]):
         """See `Queue`."""
         return _try_numbers.get().get(self.name, 0)
 
-    def _note_try(self, taking: Taking) -> None:
-        _try_numbers.set({**_try_numbers.get(), self.name: taking.grant.tries + 1})
+    def _note_try(self, taking: Taking) -> Token[Mapping[str, int]]:
+        return _try_numbers.set({**_try_numbers.get(), self.name: taking.grant.tries + 1})
 
     def _log_failure(self, taking: Taking, error: BaseException) -> None:
         log, tries = self._shared.host.log, taking.grant.tries + 1
@@ -253,13 +254,13 @@ class _Block(Generic[T]):
                 why = f"{queue._what}: node {host.node_id} is leaving its cluster"
                 raise NodeStopped(why, certainty=NOT_SENT, node=host.node_id)
             taking.session.service.blocks.add(taking)
-        self._taking, self._outer_tries = taking, _try_numbers.get()
-        queue._note_try(taking)
+        self._taking, self._try = taking, queue._note_try(taking)
         return item
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         taking, service = self._taking, self._taking.session.service
-        _try_numbers.set(self._outer_tries)
+        with suppress(ValueError):  # the garbage collector closes a coroutine in another context
+            _try_numbers.reset(self._try)
         service.blocks.discard(taking)
         service.block_ended()
         if error is None:
