@@ -170,8 +170,16 @@ class NextViewPlanner:
 
     def applicants(self, now: float) -> list[Member]:
         """Return the live nodes with an unexpired application, sorted by id."""
-        fresh = [entry.member for _, entry in sorted(self._applications.items()) if now < entry.until]
-        return [member for member in fresh if not self._is_dead(member)]
+        fresh = [entry for _, entry in sorted(self._applications.items()) if now < entry.until]
+        return [entry.member for entry in fresh if not (self._is_dead(entry.member) or self._is_displaced(entry))]
+
+    def _is_displaced(self, application: Application) -> bool:
+        """Return whether a member has spoken from a newcomer's address since it applied: the newcomer has ended."""
+        member, applied = application.member, application.until - _APPLICATION_RETRIES * self._profile.retry
+        return self.view.member(member.id) is None and any(
+            held.address == member.address and self._heard.get(held.identity, applied) > applied
+            for held in self.view.members
+        )
 
     def desired(self, gone: Collection[Identity], now: float) -> tuple[Member, ...]:
         """Return the members that the next view should have, in order of seniority.

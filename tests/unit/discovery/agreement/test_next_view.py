@@ -67,6 +67,18 @@ def test_applicants_are_in_for_a_while() -> None:
     assert made.desired((), NOW + 3.75 * LOCAL.retry) == (A, B, C)
 
 
+def test_an_applicant_is_out_once_a_member_speaks_from_its_address() -> None:
+    made = planner()
+    newcomer = replace(D, address=C.address)
+    assert made.heard(claim(C), NOW - 0.01)
+    assert made.apply(newcomer, NOW)
+    assert newcomer in made.desired((), NOW), "it may be the successor of a member that has ended"
+    assert made.heard(claim(C), NOW + 0.01)
+    assert made.desired((), NOW + 0.01) == (A, B, C)
+    assert made.apply(newcomer, NOW + 0.02)
+    assert newcomer in made.desired((), NOW + 0.02), "the member's message may have been a late one"
+
+
 def test_only_one_of_two_applicants_with_different_stores_is_admitted() -> None:
     made = planner()
     first, second = replace(D, store="one"), Member("e", "e:1", {}, 9, key=b"k", store="two")
