@@ -151,11 +151,12 @@ async def stream_during(change: Callable[[], None], url: str) -> None:
     """Stream 100 answers of 40 s while `change` runs, interrupt one, and keep asking each chat for its history."""
     text = " ".join(map(str, range(198)))
     whole, heard = f"You said: {text} ", dict.fromkeys(range(100), "")
-    limits = httpx.Limits(max_connections=None)
+    # uvicorn closes a connection that is idle for 5 s, which a busy client may just have chosen for its next request.
+    limits = httpx.Limits(max_connections=None, max_keepalive_connections=0)
     async with httpx.AsyncClient(base_url=url, timeout=LIMIT, limits=limits, trust_env=False) as web:
 
         async def listen(chat: int) -> None:
-            number = (await web.post(f"/chats/{chat}", json={"text": text})).json()
+            number = (await web.post(f"/chats/{chat}", json={"text": text})).raise_for_status().json()
             async with web.stream("GET", f"/chats/{chat}/answers/{number}") as response:
                 async for line in response.aiter_lines():
                     answer = json.loads(line)
@@ -167,7 +168,10 @@ async def stream_during(change: Callable[[], None], url: str) -> None:
             return [said["text"] for said in messages if said["role"] != "draft"]
 
         answers = asyncio.gather(*map(listen, heard))
-        while not all(heard.values()):  # noqa: ASYNC110
+        while not all(heard.values()):
+            if answers.done():
+                await answers  # raises the error of a listener
+                pytest.fail(f"some answers ended without a word: {heard}")
             await asyncio.sleep(0.05)
         await asyncio.to_thread(change)
         assert (await web.post("/chats/0/interrupt")).json() == 1
