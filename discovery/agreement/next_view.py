@@ -1,10 +1,11 @@
 """Computes the members that the next view should have. No I/O.
 
 The inputs are SWIM claims, applications (to join, to change a member record, or to leave), lease releases, proofs of
-death, and the members that this voter has frozen. Three rules apply:
+death, and the members that this voter has frozen. Four rules apply:
 
 * A removed run is never readmitted, and neither is a run older than another run of its node. Applications can arrive
   very late.
+* A newcomer is not admitted if a member has spoken from its address since it last applied, because it has ended.
 * A recent message from a member overrides suspicion of that member. Otherwise a node returning from a network partition
   would propose to remove every member that it could not reach.
 * All members that have a store have the same one. If two nodes with different stores apply at once, only one is
