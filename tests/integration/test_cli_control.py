@@ -274,7 +274,7 @@ async def test_a_request_for_unknown_classes_leaves_no_trace(node: Node) -> None
 
 async def test_a_name_that_is_not_a_class_is_not_reported_as_hosted(node: Node) -> None:
     secret = Secret((KEY,)).render().encode()
-    async with Node(cluster=node.cluster, discovery=[Seeds([node.address])], secret=secret) as other:
+    async with Node(cluster=node.cluster, discovery=[Seeds([node.address])], bootstrap="join", secret=secret) as other:
         await node.spawn(props(Reception), on=LeastLoaded())  # about which the nodes talk
         for one in (node, other):
             with pytest.raises(NoAnswerError, match=r"hosted are: (?!.*\bringcast,)"):

@@ -102,7 +102,10 @@ async def test_own_modules_reach_the_workers_and_a_leaking_worker_is_restarted(
     leak = "import time\nheld = []\ndef leak(size): held.append(b'x' * size), time.sleep(600)\n"
     with machine(tmp_path / "far", task_memory=400 << 20) as far:
         node = Node(
-            cluster=far.cluster, discovery=[Seeds([far.address])], config=NodeConfig(task_slots=0, profile="wan")
+            cluster=far.cluster,
+            discovery=[Seeds([far.address])],
+            bootstrap="join",
+            config=NodeConfig(task_slots=0, profile="wan"),
         )
         async with node, cluster(node) as address, distributed.Client(address, asynchronous=True) as client:
             for number in (1, 2, 3, 4, 22):

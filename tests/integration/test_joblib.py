@@ -29,7 +29,10 @@ ONE_SLOT = NodeConfig(task_slots=1)
 @pytest.fixture(scope="module")
 def pool() -> Iterator[Executor]:
     options: dict[str, Any] = {"cluster": new_cluster(), "config": ONE_SLOT, "hosts": []}
-    with Executor(discovery=[], **options) as far, Executor(discovery=[Seeds([far.node.address])], **options) as near:
+    with (
+        Executor(discovery=[], **options) as far,
+        Executor(discovery=[Seeds([far.node.address])], bootstrap="join", **options) as near,
+    ):
         yield near
 
 

@@ -92,7 +92,7 @@ async def old():
     await use_state()
 
 async def new():
-    async with Node(discovery=[Seeds([sys.argv[2]])], hosts=[]) as node:
+    async with Node(discovery=[Seeds([sys.argv[2]])], bootstrap="join", hosts=[]) as node:
         cart = node.ref(Cart, 1)
         await show(cart.total())
         await show(cart.total(tax=1))

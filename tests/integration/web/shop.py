@@ -88,7 +88,7 @@ class Backoffice(Supervisor):
 
 
 async def main(seed: str) -> None:
-    async with Node(discovery=[Seeds([seed])], labels={"zone": "c"}, http="127.0.0.1:0") as node:
+    async with Node(discovery=[Seeds([seed])], bootstrap="join", labels={"zone": "c"}, http="127.0.0.1:0") as node:
         await node.supervise(Backoffice, "office")
         print(json.dumps({"node": node.id, "address": node.address, "http": node.http_address}), flush=True)
         await node.submit(rebuild_index)
