@@ -59,6 +59,7 @@ from .interfaces import (
     require_finished,
     rolled_back_error,
 )
+from .redis_pool import FairPool
 from .redis_register import RedisRegister
 from .redis_room import room_for_claim, room_for_write
 from .redis_server import (
@@ -121,7 +122,7 @@ class RedisStore:
         host = f"{parts.hostname}:{port}" if parts.hostname else ""  # a Unix socket has only a path
         self.name = f"{parts.scheme}://{host}{parts.path}"
         self._address = address
-        self._pool = _pool(address, self.name, connections)
+        self._pool = FairPool(_pool(address, self.name, connections))
         self._is_open = False
         self._id = ""
         """The store's id, or an empty string while the store is closed."""
