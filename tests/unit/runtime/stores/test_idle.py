@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import closing, suppress
 
 import pytest
 
@@ -43,10 +44,10 @@ async def test_an_idle_node_is_nearly_silent(
     sent: list[float] = []
 
     async def pipe(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, times: list[float]) -> None:
-        while data := await reader.read(1 << 20):
-            times.append(time.monotonic())
-            writer.write(data)
-        writer.close()
+        with closing(writer), suppress(ConnectionError):
+            while data := await reader.read(1 << 20):
+                times.append(time.monotonic())
+                writer.write(data)
 
     async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         answers, requests = await asyncio.open_connection("127.0.0.1", server.port)
