@@ -45,6 +45,8 @@ async def test_find_and_export(monkeypatch: pytest.MonkeyPatch) -> None:
         assert await lines("find", "Visit", "by_day", exit_code=1) == []
         assert await lines(*find, '{"day": 1}', exit_code=1) == []
 
-        assert await store.claim(Claim('["find.Visit","broken"]', "", 0, ""))
-        await store.write(Write('["find.Visit","broken"]', 1, bytes(16), 1, b"\xc1"))
+        # The collector may have removed the deleted row by now. A new row then starts above version 1.
+        claimed = await store.claim(Claim('["find.Visit","broken"]', "", 0, ""))
+        assert claimed
+        await store.write(Write('["find.Visit","broken"]', claimed.ver, bytes(16), 1, b"\xc1"))
         assert sorted(one["key"] for one in await lines("export", "Visit", exit_code=1)) == [0, 1, 2, 3, 4]
