@@ -216,13 +216,13 @@ def test_the_share_is_checked() -> None:
 
 
 async def test_a_client_whose_messages_hold_the_loop_waits_and_no_other(tmp_path: Path) -> None:
-    config = NodeConfig(client_share=0.001)
+    config = NodeConfig(client_share=0.001, client_max_values=81_920)  # so that decoding takes several times `LONG`
     async with (
         outside(tmp_path, remote=False, config=config) as out,
         out.client() as heavy,
         out.client(credential=out.credential("other")) as other,
     ):
-        waiting = [submit(heavy.ref(Cart, "ann").add, [()] * 700) for _ in range(60)]
+        waiting = [submit(heavy.ref(Cart, "ann").add, [()] * 7000) for _ in range(60)]
         [link] = [link for link in out.gateway._parts.gateway.links if link.client.name == "web"]
         await eventually(lambda: link.quota.wait(time.monotonic()) > 1.0)
         async with out.client() as again:  # is let in, and waits, too
