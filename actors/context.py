@@ -225,7 +225,10 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         return cast(A, await self._activation.spawn(props, name, restart, on))
 
     async def stop(self, ref: object) -> None:
-        """Stop an actor permanently. ``stop(context.me)`` stops this actor after the current turn."""
+        """Stop an actor. ``stop(context.me)`` stops this actor after the current turn.
+
+        A spawned actor ends permanently. A keyed actor starts again with its next message, even one that already waits.
+        """
         await self._activation.stop(ref)
 
     async def watch(self, ref: object) -> None:
