@@ -50,6 +50,7 @@ FOUND = {
     "a read is repeated after its sender slept": 84909853,
     "a leave waits for a step that is not tried again": 27647910,
     "both ends close a connection with unsent data": 27648024,
+    "an ask is repeated after the store's refusal was lost": 934863041,
 }
 
 
