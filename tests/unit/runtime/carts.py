@@ -34,7 +34,7 @@ async def moving(
     cluster = new_cluster()
     async with Node(cluster=cluster, discovery=[]) as owner:
         seeds = [Seeds([owner.address])]
-        async with Node(cluster=cluster, discovery=seeds, hosts=[]) as caller:
+        async with Node(cluster=cluster, discovery=seeds, bootstrap="join", hosts=[]) as caller:
             await caller.wait_for_members(2, 10)
             carts = [(caller if key % 2 and not only_own else owner).ref(Cart, key) for key in KEYS]
             held = [asyncio.create_task(cart.hold()) for cart in carts]

@@ -266,8 +266,10 @@ async def books(where: str, store: Store | str, **config: Any) -> AsyncIterator[
             yield Place(owner, owner)
             return
         seeds = Seeds([owner.address])
-        async with Node(cluster=cluster, discovery=[seeds], hosts=[], store=store, config=settings) as caller:
-            await caller.wait_for_members(2, 30)  # if the seed answers late, the caller starts alone
+        async with Node(
+            cluster=cluster, discovery=[seeds], bootstrap="join", hosts=[], store=store, config=settings
+        ) as caller:
+            await caller.wait_for_members(2, 30)
             yield Place(caller, owner)
 
 

@@ -140,6 +140,6 @@ async def outside(
         if not remote:
             yield Outside(cluster, secret, gateway, gateway)
             return
-        async with Node(**options, discovery=[Seeds([gateway.address])]) as owner:
+        async with Node(**options, discovery=[Seeds([gateway.address])], bootstrap="join") as owner:
             await gateway.wait_for_members(2, 10)
             yield Outside(cluster, secret, gateway, owner)

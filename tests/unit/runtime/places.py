@@ -53,8 +53,10 @@ async def a_place(where: str, **config: Any) -> AsyncIterator[Place]:
             yield Place(owner, owner)
             return
         seeds = Seeds([owner.address])
-        async with Node(cluster=cluster, discovery=[seeds], hosts=[], config=NodeConfig(**config)) as caller:
-            await caller.wait_for_members(2, 30)  # if the seed answers late, the caller starts alone
+        async with Node(
+            cluster=cluster, discovery=[seeds], bootstrap="join", hosts=[], config=NodeConfig(**config)
+        ) as caller:
+            await caller.wait_for_members(2, 30)
             yield Place(caller, owner)
 
 
