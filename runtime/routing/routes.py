@@ -305,7 +305,13 @@ class Routes:
         """Fail the queued messages that turns sent before this node was fenced, and its queued calls to other nodes.
 
         The next connection would carry them in the name of the node's next incarnation.
+
+        Peers discard the replies that they hold for a removed node. A call that was forwarded to an unconnected peer
+        sees no connection end, so it is resent or failed here. A client's tell has no deadline that would end it.
         """
+        for link in dict.fromkeys(call.link for call in self._calls.values() if not call.is_waiting):
+            if link is not None and not link.is_up:
+                self.link_down(link, f"node {self._node_id} was removed from the cluster")
         for route in list(self._queueing):
             if not route.waiting:
                 continue

@@ -51,6 +51,7 @@ FOUND = {
     "a leave waits for a step that is not tried again": 27647910,
     "both ends close a connection with unsent data": 27648024,
     "an ask is repeated after the store's refusal was lost": 934863041,
+    "a gateway is removed before it connects to the node that has its client's tells": 586377247,
 }
 
 
