@@ -44,6 +44,7 @@ class Faults:
         self._end = c.now + seconds
         self._most = len(c) + 2
         self._broken_paths = self._joins = 0
+        self._healed_at = c.now
         self._is_misdated = False
         """No node starts meanwhile. It would take the wrong date for right, and let replies and messages expire."""
 
@@ -165,6 +166,11 @@ class Faults:
         await asyncio.sleep(seconds)
         self._broken_paths -= 1
         if not self._broken_paths:
+            # Paths heal together, so a short cut lasts as long as the faults that overlap it.
+            for index, fault in enumerate(record.faults):
+                if fault.kind in ("cut", "partition") and fault.at >= self._healed_at:
+                    record.faults[index] = fault._replace(seconds=self._c.now - fault.at)
+            self._healed_at = self._c.now
             await self._c.heal()
             self._c.sim.store.cut_off.clear()  # `heal_store` would also end a light fault
 

@@ -52,6 +52,7 @@ FOUND = {
     "both ends close a connection with unsent data": 27648024,
     "an ask is repeated after the store's refusal was lost": 934863041,
     "a gateway is removed before it connects to the node that has its client's tells": 586377247,
+    "a refusal is lost in a short cut that heals with a longer one": 147428005,
 }
 
 
