@@ -45,7 +45,8 @@ async def main(cluster: str, *seeds: str) -> None:
     stop = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
     config = NodeConfig(drain_timeout=10.0)
-    async with Node(cluster=cluster, discovery=[Seeds(seeds)] if seeds else [], config=config) as node:
+    discovery = [Seeds(seeds)] if seeds else []
+    async with Node(cluster=cluster, discovery=discovery, bootstrap="join" if seeds else "auto", config=config) as node:
         print(f"READY {node.id} {node.address}", flush=True)
         await stop.wait()
 

@@ -41,7 +41,7 @@ async def test_rotation_of_five_nodes_under_load_fails_no_ask(shop: Shop) -> Non
     async with AsyncExitStack() as stack:
         ups = [await stack.enter_async_context(shop.up("--secret", str(path))) for _ in range(NODES)]
         addresses = [(await up.ready())["address"] for up in ups]
-        beside = Node(cluster=shop.cluster, discovery=[Seeds(addresses[:1])], hosts=[], secret=path)
+        beside = Node(cluster=shop.cluster, discovery=[Seeds(addresses[:1])], bootstrap="join", hosts=[], secret=path)
         async with beside as node:
             await node.wait_for_members(NODES + 1, LIMIT)
             gone: list[Event] = []
@@ -85,7 +85,9 @@ async def test_each_step_waits_for_a_node_with_its_own_copy_of_the_secret(shop: 
 
     async with shop.up("--secret", str(path)) as first, shop.up("--secret", str(copy)) as second:
         one, two = await first.ready(), await second.ready()
-        async with Node(cluster=shop.cluster, discovery=[Seeds([two["address"]])], hosts=[], secret=path) as node:
+        async with Node(
+            cluster=shop.cluster, discovery=[Seeds([two["address"]])], bootstrap="join", hosts=[], secret=path
+        ) as node:
             await node.wait_for_members(3, LIMIT)
         assert (await rotate())[0] == 0
         added = Secret.read(path)
@@ -117,7 +119,9 @@ async def test_drop_is_refused_while_a_member_does_not_answer(shop: Shop) -> Non
     made(path)
     async with shop.up("--secret", str(path)) as up:
         other = (await up.ready())["address"]
-        async with Node(cluster=shop.cluster, discovery=[Seeds([other])], hosts=[], secret=path) as node:
+        async with Node(
+            cluster=shop.cluster, discovery=[Seeds([other])], bootstrap="join", hosts=[], secret=path
+        ) as node:
             await node.wait_for_members(2, LIMIT)
             rotate = ("secret", "rotate", str(path), "--node", other)
             assert (await shop.say(*rotate))[0] == 0
@@ -201,7 +205,9 @@ async def test_a_node_with_a_credential_holds_up_the_rotation_until_it_has_a_new
     assert (await shop.say("secret", "issue", *name))[0] == 0
     async with shop.up("--secret", "secret") as full, shop.up("--secret", "paper") as limited:
         one, two = await full.ready(), await limited.ready()
-        async with Node(cluster=shop.cluster, discovery=[Seeds([one["address"]])], hosts=[], secret=path) as node:
+        async with Node(
+            cluster=shop.cluster, discovery=[Seeds([one["address"]])], bootstrap="join", hosts=[], secret=path
+        ) as node:
             await node.wait_for_members(3, LIMIT)
         rotate = ("secret", "rotate", "secret", "--node", one["address"])
         assert (await shop.say(*rotate))[0] == 0

@@ -184,7 +184,7 @@ async def test_the_command_diagnoses_own_and_foreign_nodes(shop: Shop) -> None:
     async with shop.up("--secret", "secret") as up, shop.up("--secret", "other") as other:
         ready, stranger = await up.ready(), await other.ready()
         async with Node(
-            cluster=shop.cluster, discovery=[Seeds([ready["address"]])], hosts=[], secret=secret(OLD)
+            cluster=shop.cluster, discovery=[Seeds([ready["address"]])], bootstrap="join", hosts=[], secret=secret(OLD)
         ) as node:
             await node.wait_for_members(2, LIMIT)
             # This node is not announced, and is found through the other.

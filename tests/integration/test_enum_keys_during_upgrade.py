@@ -29,7 +29,7 @@ class Teller(Actor):
         return await wallet.add()
 
 async def main(store, *seeds):
-    options = {"discovery": [Seeds(list(seeds))], "hosts": []} if seeds else {"discovery": []}
+    options = {"discovery": [Seeds(list(seeds))], "bootstrap": "join", "hosts": []} if seeds else {"discovery": []}
     async with Node(store=store, **options) as node:
         await node.wait_for_members(len(seeds) + 1, 60)
         wallet, counts = node.ref(Wallet, Currency.EUR), []

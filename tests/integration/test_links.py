@@ -24,7 +24,7 @@ class Echo(Actor):
 async def pair(cluster: str) -> AsyncGenerator[tuple[Node, Node]]:
     async with (
         Node(cluster=cluster, discovery=[]) as one,
-        Node(cluster=cluster, discovery=[Seeds([one.address])]) as two,
+        Node(cluster=cluster, discovery=[Seeds([one.address])], bootstrap="join") as two,
     ):
         await asyncio.gather(one.wait_for_members(2, 10), two.wait_for_members(2, 10))
         yield one, two

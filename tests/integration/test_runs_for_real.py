@@ -86,8 +86,10 @@ class Order(DurableActor[list[str]], name="real.Order", idle_after=0.5):
 
 
 def node_of(store: str, cluster: str, *seeds: str) -> Node:
-    discovery = [Seeds(list(seeds))] if seeds else []
-    return Node(cluster=cluster, listen="127.0.0.1:0", discovery=discovery, store=store, config=CONFIG)
+    discovery, bootstrap = ([Seeds(list(seeds))], "join") if seeds else ([], "auto")
+    return Node(
+        cluster=cluster, listen="127.0.0.1:0", discovery=discovery, bootstrap=bootstrap, store=store, config=CONFIG
+    )
 
 
 async def serve(store: str, cluster: str, seed: str) -> None:

@@ -22,7 +22,8 @@ pytestmark = pytest.mark.slow
 MEMBER = """
 import sys, ringcast
 config = ringcast.NodeConfig(task_slots=2)
-ringcast.Executor(cluster=sys.argv[1], discovery=[ringcast.Seeds([sys.argv[2]])], labels={"far": "1"}, config=config)
+seeds = [ringcast.Seeds([sys.argv[2]])]
+ringcast.Executor(cluster=sys.argv[1], discovery=seeds, bootstrap="join", labels={"far": "1"}, config=config)
 sys.stdin.read()
 """
 

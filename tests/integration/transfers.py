@@ -159,7 +159,7 @@ async def run(server: Server, size: int, rounds: int, pause: float) -> tuple[str
 
 
 async def serve(cluster: str, seed: str, store: str) -> None:
-    async with Node(cluster=cluster, discovery=[Seeds([seed])], store=store):
+    async with Node(cluster=cluster, discovery=[Seeds([seed])], bootstrap="join", store=store):
         print("ready", flush=True)
         await asyncio.to_thread(sys.stdin.read)
 

@@ -87,7 +87,7 @@ async def main():
     def fail(error):
         raise error from KeyError("cause")
 
-    async with Node(cluster=sys.argv[1], discovery=[Seeds([sys.argv[2]])], hosts=[]) as node:
+    async with Node(cluster=sys.argv[1], discovery=[Seeds([sys.argv[2]])], bootstrap="join", hosts=[]) as node:
         await node.wait_for_members(2, timeout=60)
         runner = node.ref(Runner, 1)
         values = [Job(1), collections.deque([DeadLetter("a", "m", "why", 1.0)]), collections.Counter("aa")]

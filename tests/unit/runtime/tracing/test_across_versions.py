@@ -26,7 +26,9 @@ UP_TO_MIDDLE = ["CLIENT chain.Front/call", "SERVER chain.Front/call", "CLIENT ch
 
 async def request(spans: Recording, cluster: str, middle: str) -> list[str]:
     """Return ringcast's spans from the request down to the span to which the tell's handler links."""
-    async with Node(cluster=cluster, discovery=[Seeds([middle])], labels={"tier": "edge"}, config=TRACING) as node:
+    async with Node(
+        cluster=cluster, discovery=[Seeds([middle])], bootstrap="join", labels={"tier": "edge"}, config=TRACING
+    ) as node:
         app = FastAPI()
 
         async def endpoint() -> None:
