@@ -135,7 +135,7 @@ class Call(asyncio.Future[Any]):
 
     @property
     def is_told(self) -> bool:
-        """Whether the call carries a client's tell, which runs at most once."""
+        """Whether the call carries the tell of a client or an HTTP user, which runs at most once."""
         return False
 
     @property

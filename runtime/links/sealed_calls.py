@@ -171,7 +171,7 @@ def check_exposed(message: Message, key: Any) -> None:
 class SealedReplies(ClientSink):
     """The sink of a call that a gateway makes for a client."""
 
-    __slots__ = ("is_told", "message", "on_failure", "packed", "peer", "request")
+    __slots__ = ("__weakref__", "is_answered", "is_told", "message", "on_failure", "packed", "peer", "request")
 
     seals: Seals
 
@@ -195,6 +195,7 @@ class SealedReplies(ClientSink):
         if caller.signed_by == HTTP_SIGNER and caller.key:
             self.caller, self.request = replace(caller, key=b""), caller.key
         self.is_told = is_told
+        self.is_answered = False
         self.on_failure: Callable[[BaseException], None] | None = None
         self.seals = seals  # pyright: ignore[reportIncompatibleVariableOverride]
         self.arguments: bytes | None = None
@@ -213,6 +214,7 @@ class SealedReplies(ClientSink):
 
     def reply(self, number: int, value: Any) -> None:
         """Send a sealed reply. For a tell, send None to signal completion."""
+        self.is_answered = True
         try:
             sealed = self.seals.seal(None if self.is_told else value)
         except CodecError as error:
@@ -222,6 +224,7 @@ class SealedReplies(ClientSink):
 
     def fail(self, number: int, error: BaseException) -> None:
         """Send an error reply."""
+        self.is_answered = True
         if self.on_failure is not None:
             self.on_failure(error)
         self.inner.refuse(number, self.seals.failure(error, self.message, self.caller, is_told=self.is_told))

@@ -32,6 +32,7 @@ from ..flow.dead_letters import DeadLetters
 from ..links.authorization import Guard
 from ..links.peers import Peers
 from ..links.sealed_calls import Seals
+from ..routing.forwarded_tells import ForwardedTells
 from ..routing.incoming import Incoming
 from ..routing.node_calls import NodeCalls
 from ..routing.router import Router
@@ -113,6 +114,7 @@ class Parts:
         system.peers = self.peers
         routes = router.routes
         routes.peers, routes.incoming, routes.has_registry = self.peers, incoming, True
+        routes.forwarded_tells = ForwardedTells(host, router.calls, system)
         incoming.peers, incoming.verbs = self.peers, system.verbs
         incoming.seals = seals = self._make_seals()
         incoming.guard = guard = Guard(self.node_id, options.cluster, options.authorize)

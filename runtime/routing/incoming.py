@@ -163,6 +163,8 @@ class Incoming:
         if is_told and sink.peer != self.node_id:
             sink.on_failure = partial(self._tell_failed, sink.peer, message, key)
         envelope = Envelope(message, sink=sink, number=number, trace=trace, sealed=sealed)
+        if hops:
+            self._routes.forwarded_tells.hold(envelope)
         _stamp(envelope, link, ttl)
         self._place(link, kind, key, envelope, version, hops, once)
 

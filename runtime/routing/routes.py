@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from ..activation.kinds import Kind
     from ..activation.lease import LeaseWatch
     from ..links.link import Link
+    from .forwarded_tells import ForwardedTells
     from .incoming import Incoming
     from .locations import Locations
 
@@ -127,6 +128,7 @@ class Routes:
         self.host = host
         self.peers: Linked
         self.incoming: Incoming
+        self.forwarded_tells: ForwardedTells
         self.sink: Sink
         self.locations: Locations
         self.locator: Locator
@@ -307,7 +309,7 @@ class Routes:
         The next connection would carry them in the name of the node's next incarnation.
 
         Peers discard the replies that they hold for a removed node. A call that was forwarded to an unconnected peer
-        sees no connection end, so it is resent or failed here. A client's tell has no deadline that would end it.
+        sees no connection end, so it is resent or failed here.
         """
         for link in dict.fromkeys(call.link for call in self._calls.values() if not call.is_waiting):
             if link is not None and not link.is_up:
@@ -748,19 +750,23 @@ class Routes:
         if link.is_up and not parcel.pack():
             return
         if sink is not None:
+            self.forwarded_tells.hold(envelope)
             if sink == self.sink:
-                if number in self._calls:
-                    self._calls[number].link = link
+                if (call := self._calls.get(number)) is not None:
+                    call.link = link
+                    self.forwarded_tells.watch(call)
             else:  # even if the caller's node is the new owner: its call must survive losing the link to this node
                 self.peers.link(sink.peer).send_frame([wire.MOVED, number, owner, self.view_number])
         link.forward(parcel)
 
     def moved(self, number: int, node: str, view: int) -> None:
         """Record that a peer forwarded a pending call to `node` under view number `view`."""
-        call = self._calls.get(number)
-        if call is not None and node not in self.host.kinds.members and view < self.view_number:
+        if (call := self._calls.get(number)) is None:
+            return
+        self.forwarded_tells.watch(call)
+        if node not in self.host.kinds.members and view < self.view_number:
             self._target_gone(number, call, node)
-        elif call is not None and node in self.host.kinds.members:
+        elif node in self.host.kinds.members:
             call.link = None if node == self._node_id else self.peers.link(node)
             if call.route.node is not None and self.has_registry:
                 member = self.host.kinds.members[node]

@@ -144,6 +144,10 @@ DRAIN_ACTOR: Verb[[str, Key], None] = Verb("drain_actor")
 
 PINS: Verb[[Identity, Identity, int, list[Parts]], bool] = Verb("pins", feature=HOSTING)
 
+# ---- from a gateway: `routing.forwarded_tells` ----------------------------------------------------------------------
+
+HELD_TELLS: Verb[[str], list[int]] = Verb("held_tells")
+
 # ---- sent messages: `durable.post` ---------------------------------------------------------------------------------
 
 DELIVER: Verb[[str, Key, bytes | None, str, list[Parts], int], Parts] = Verb("deliver")

@@ -53,6 +53,7 @@ FOUND = {
     "an ask is repeated after the store's refusal was lost": 934863041,
     "a gateway is removed before it connects to the node that has its client's tells": 586377247,
     "a refusal is lost in a short cut that heals with a longer one": 147428005,
+    "a gateway is blocked while the answers to forwarded tells wait for it": 527142342,
 }
 
 

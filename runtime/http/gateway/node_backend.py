@@ -104,7 +104,7 @@ class NodeBackend:
         sealed = _sealed(parts, invocation)
         limit = invocation.timeout or message.options.timeout or router.ask_timeout
         carried = None if router.carry is None else router.carry.added_to(None)  # it may raise, so it comes first
-        call = UserCall(router, parts.codec)
+        call = UserCall(router, parts.codec, is_told=is_told)
         call.route, call.message, call.link, call.stream = route, message, route.link, stream
         call.deadline = math.inf if is_told or stream is not None else monotonic() + limit
         router.calls[call.number] = call

@@ -16,17 +16,22 @@ from ...routing.router import Router
 class UserCall(Call):
     """An ask, tell or stream. It completes when the handler ends, also for a tell or a stream."""
 
-    __slots__ = ("_codec", "_router", "receipt", "stream")
+    __slots__ = ("_codec", "_is_told", "_router", "receipt", "stream")
 
-    def __init__(self, router: Router, codec: Codec) -> None:
+    def __init__(self, router: Router, codec: Codec, *, is_told: bool) -> None:
         """Take the next call number."""
         super().__init__(loop=router.loop)
         self.number = router.number = router.number + 1
-        self._router, self._codec = router, codec
+        self._router, self._codec, self._is_told = router, codec, is_told
         self.receipt = _Receipt(loop=router.loop)
         self.receipt.router, self.receipt.number = router, self.number
         self.stream: Reader | None = None
         self.parcel = None
+
+    @property
+    def is_told(self) -> bool:
+        """See `Call.is_told`."""
+        return self._is_told
 
     @property
     def accepted(self) -> asyncio.Future[None]:

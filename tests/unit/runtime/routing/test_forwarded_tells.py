@@ -1,0 +1,135 @@
+"""A gateway waits for a forwarded tell as long as a member has it, and no longer."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+
+import httpx
+import pytest
+
+from ringcast import Actor, Client, Node, handler, tell
+from ringcast.http import gateway
+from ringcast.testing import Cluster, ClusterClient, ClusterNode, cluster, simulated
+
+TELLS = 3
+AS_TELL = {"Prefer": "respond-async"}
+
+ran: list[float] = []
+over_http = pytest.mark.parametrize(
+    "is_http", [False, pytest.param(True, marks=pytest.mark.slow)], ids=["client", "http"]
+)
+
+
+class Mill(Actor, expose=True):
+    async def grind(self, seconds: float, fails: bool = False) -> None:
+        await asyncio.sleep(seconds)
+        ran.append(seconds)
+        if fails:
+            raise ValueError("no grain")
+
+    @handler(read_only=True)
+    async def inspect(self) -> None:
+        await self.grind(1.0)
+
+
+async def tell_over_http(method: str, node: Node, **arguments: object) -> None:
+    app = httpx.ASGITransport(
+        gateway(node, [Mill], authenticate=lambda _: "ann", authorize=lambda _user, _actor, _method: True)
+    )
+    async with httpx.AsyncClient(transport=app, base_url="http://localhost", headers=AS_TELL) as web:
+        assert (await web.post(f"/Mill/wheat/{method}", json=arguments)).status_code == 202
+
+
+@dataclass
+class Move:
+    """An actor that is about to leave the node `old`, with tells in its mailbox that came through node 0."""
+
+    c: Cluster
+    old: ClusterNode
+    others: list[ClusterNode]
+    sender: ClusterNode | ClusterClient
+
+    async def outcome(self) -> tuple[int, int, float]:
+        """Return how many of the tells ran, are dead letters, and are pending, after 20 s."""
+        await asyncio.sleep(20)
+        return len(ran) - 1, self.sender.dead_letters.total, self.c.node(0).stats()["calls_pending"]
+
+
+@asynccontextmanager
+async def moving(seconds: float, *, is_http: bool, fails: bool = False) -> AsyncGenerator[Move]:
+    """Let the owner leave during a turn. The actor moves when that ends, 0.5 s after the block begins."""
+
+    async def send(client: Client) -> None:
+        await tell(client.ref(Mill, "wheat").grind, seconds, fails)
+
+    post = partial(tell_over_http, "grind", seconds=seconds, fails=fails)
+    ran.clear()
+    async with cluster(1, hosts=[]) as c:
+        hosts = [await c.add(hosts=[__name__]) for _ in range(3)]
+        await c.settled()
+        sender = c.node(0) if is_http else await c.client(0)
+        old = c.owner(c.ref(Mill, "wheat"))
+        await tell(c.ref(Mill, "wheat").grind, 1.0)
+        for _ in range(TELLS):
+            await (sender.run(post) if isinstance(sender, ClusterNode) else sender.run(send))
+        await asyncio.sleep(0.1)
+        leaving = asyncio.ensure_future(c.leave(old))
+        await asyncio.sleep(0.4)
+        yield Move(c, old, [node for node in hosts if node is not old], sender)
+        leaving.cancel()
+
+
+@over_http
+@pytest.mark.parametrize("fails", [False, pytest.param(True, marks=pytest.mark.slow)])
+@simulated(tls=True)
+async def test_tells_end_whose_answers_found_no_connection(is_http: bool, fails: bool) -> None:
+    async with moving(0, is_http=is_http, fails=fails) as move:
+        for node in move.others:
+            await move.c.reset(0, node)
+        await move.c.block(0, 2.5)
+        assert await move.outcome() == (TELLS, TELLS, 0)
+        assert all("may have been lost" in letter.reason for letter in move.sender.dead_letters)
+
+
+@over_http
+@simulated(tls=True)
+async def test_tells_end_that_died_with_the_node_that_was_forwarding_them(is_http: bool) -> None:
+    async with moving(0, is_http=is_http) as move:
+        for node in move.others:
+            await move.c.reset(move.old, node)
+            await move.c.cut(move.old, node)
+        await asyncio.sleep(0.7)
+        await move.c.power_off(move.old)
+        assert await move.outcome() == (0, TELLS, 0)
+
+
+@over_http
+@simulated(tls=True)
+async def test_slow_tells_are_waited_for(is_http: bool) -> None:
+    async with moving(12, is_http=is_http) as move:
+        assert await move.outcome() == (1, 0, TELLS - 1)
+        assert await move.outcome() == (TELLS, 0, 0)
+
+
+@simulated(tls=True)
+async def test_tells_are_waited_for_on_a_node_that_cannot_say_which_it_has() -> None:
+    async with moving(6, is_http=False) as move:
+        for node in move.others:
+            del node.node._router.routes.incoming.verbs["held_tells"]  # as in release 0.2
+        assert await move.outcome() == (TELLS, 0, 0)
+
+
+@simulated
+async def test_a_tell_over_http_is_not_repeated_even_if_it_only_reads() -> None:
+    ran.clear()
+    async with cluster(2) as c:
+        [other] = (node for node in c.nodes if node is not c.owner(c.ref(Mill, "wheat")))
+        await other.run(partial(tell_over_http, "inspect"))
+        await asyncio.sleep(0.5)
+        await c.reset(0, 1)
+        await asyncio.sleep(3)
+        assert (len(ran), other.dead_letters.total) == (1, 1)
