@@ -37,14 +37,7 @@ class Machine:
     def executor(self, task_slots: int = 0, **options: Any) -> Executor:
         """Join the machine's cluster from this process."""
         config = NodeConfig(task_slots=task_slots, profile=self.profile)
-        return Executor(
-            cluster=self.cluster,
-            discovery=[Seeds([self.address])],
-            bootstrap="join",
-            hosts=[],
-            config=config,
-            **options,
-        )
+        return Executor(cluster=self.cluster, discovery=[Seeds([self.address])], hosts=[], config=config, **options)
 
 
 @contextlib.contextmanager
