@@ -308,6 +308,11 @@ class Runs:
         self.table.stage_new(run)
         return run
 
+    def waiting_asks(self) -> Iterator[Envelope]:
+        """Yield the asks that wait for the end of a run."""
+        for run in self.table:
+            yield from run.askers if run.is_awaited else ()
+
     def withdraw(self, sink: Sink, number: int, *, expired: bool) -> bool:
         """End the wait of an ask, but not its run. Return whether it was found."""
         for run in self.table:
