@@ -9,8 +9,9 @@ data      what a release has stored in SQLite, PostgreSQL and Redis opens, whole
 store     stores that an application wrote against the documented interface still serve a node
 upgrade   a cluster of the release's nodes is replaced, one by one, by nodes of this checkout, under calls: none fails,
           durable state goes on, and from e849f8e on so do shared objects, streams, tasks and clients; from c998b3c on
-          also sent messages, stored collections and background calls. The release's code is taken from this checkout's
-          history, so a shallow clone does not do.
+          also sent messages, stored collections and background calls; from 973eae86 on also runs, indexes, actors that
+          keep running, and the cluster's row. The release's code is taken from this checkout's history, so a shallow
+          clone does not do.
 
 It exits with 1 for what falls short. `tests.servers` installs the servers that are missing. Two parts run at a time.
 Nothing is written to this folder, and several checks may run at once. The files in programs/ stand for users' programs:
@@ -45,7 +46,9 @@ FIRST = "02c5fa4"
 """The release that has actors only: no shared objects and no tasks."""
 SECOND = "e849f8e"
 """The release that has those, but no stored collections, sent messages or backups."""
-RELEASES = [FIRST, SECOND, "c998b3c"]
+THIRD = "c998b3c"
+"""The release that has those too, but no runs, indexes or cluster's row."""
+RELEASES = [FIRST, SECOND, THIRD, "973eae86"]
 """The commits that were released, oldest first."""
 PSQL = ("psql", "-qX", "-v", "ON_ERROR_STOP=1", "-d")
 AT_ONCE = 2
@@ -91,7 +94,9 @@ def surface(releases: list[str]) -> list[Job]:
     return [("surface", partial(program, "surface.py", *(HERE / f"surface-{one}.json" for one in releases)))]
 
 
-def opens(commit: str, address: str) -> None:
+def opens(commit: str, address: str, *how: str) -> None:
+    if commit not in (FIRST, SECOND, THIRD):
+        program("runs.py", "read", address, *how)
     if commit not in (FIRST, SECOND):
         program("outboxes.py", "read", address)
     if commit != FIRST:
@@ -102,7 +107,8 @@ def opens(commit: str, address: str) -> None:
 def in_sqlite(folders: dict[str, Path]) -> None:
     for commit, release in folders.items():
         with tempfile.TemporaryDirectory() as folder:
-            shutil.copyfile(release / "store.sqlite", f"{folder}/store.sqlite")  # without its read-only mode
+            for file in release.glob("store.sqlite*"):  # the cluster's row has a file of its own
+                shutil.copyfile(file, f"{folder}/{file.name}")  # without its read-only mode
             opens(commit, f"sqlite:///{folder}/store.sqlite")
 
 
@@ -132,7 +138,7 @@ def in_files(folders: dict[str, Path]) -> None:
             with tempfile.TemporaryDirectory() as folder:
                 address = f"sqlite:///{folder}/store.sqlite"
                 run(sys.executable, "-m", "ringcast", "store", "restore", release / "store.backup", "--store", address)
-                opens(commit, address)
+                opens(commit, address, "restored")
 
 
 def data(releases: list[str]) -> list[Job]:
@@ -150,7 +156,8 @@ def upgrade(releases: list[str]) -> list[Job]:
     def roll(commit: str) -> None:
         with tempfile.TemporaryDirectory() as folder:
             extract(commit, Path(folder))
-            program("rolling.py", folder, CHECKOUT, {FIRST: "actors", SECOND: "objects"}.get(commit, "sends"))
+            work = {FIRST: "actors", SECOND: "objects", THIRD: "sends"}.get(commit, "runs")
+            program("rolling.py", folder, CHECKOUT, work)
 
     return [(f"upgrade from {commit}", partial(roll, commit)) for commit in releases]
 

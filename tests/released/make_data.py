@@ -26,8 +26,8 @@ from tests.released.check import HERE, apart, program
 from tests.servers import postgresql_server, redis_server
 
 STEPS = [
-    *(("objects.py", "future"), ("outboxes.py", "future"), ("ledger.py", "write")),
-    *(("objects.py", "crash"), ("objects.py", "past"), ("outboxes.py", "past")),
+    *(("runs.py", "future"), ("objects.py", "future"), ("outboxes.py", "future"), ("ledger.py", "write")),
+    *(("objects.py", "crash"), ("objects.py", "past"), ("outboxes.py", "past"), ("runs.py", "past")),
 ]
 """The writers' clocks go back from step to step, so that no step finds an earlier one's reminders due."""
 
@@ -56,6 +56,8 @@ def main() -> None:
             file.execute("VACUUM")  # free pages hold what was deleted
         impersonal(stored := Path(folder, "store.sqlite").read_bytes())
         (out / "store.sqlite").write_bytes(stored)
+        for file in Path(folder).glob("store.sqlite-cluster-*"):  # the cluster's row
+            (out / file.name).write_bytes(file.read_bytes())
     with postgresql_server() as server:
         write(server.address)
         dump = ["pg_dump", "--inserts", "--no-owner", "--no-privileges", "-d", server.address]
