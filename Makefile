@@ -96,10 +96,10 @@ peers: $(VENV)/dev
 	$(BIN)/python -m benchmarks peers
 
 hostile: $(VENV)/dev
-	$(BIN)/python -m benchmarks.hostile $(ARGS)
+	$(BIN)/python -m tests.hostile $(ARGS)
 
 chaos: $(VENV)/dev
-	$(BIN)/python -m benchmarks.chaos $(ARGS)
+	$(BIN)/python -m tests.chaos $(ARGS)
 
 simulate: $(VENV)/dev
 	RINGCAST_LOG=critical $(BIN)/python -m tests.simulation.run --first $(SEED) --count $(SEEDS) --story $(STORY) $(ARGS)

@@ -19,9 +19,10 @@ from tempfile import TemporaryDirectory
 
 from benchmarks.calls.peers import DURABLE_PEERS, PEERS, Peer
 from benchmarks.calls.rows import Row, markdown
-from benchmarks.harness import namespaces, page
+from benchmarks.harness import page
 from benchmarks.harness.machine import machine
 from ringcast import __version__
+from tests import namespaces
 
 from .rows import ROWS
 from .stage import DurableStage

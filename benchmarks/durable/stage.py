@@ -9,7 +9,7 @@ from tempfile import TemporaryDirectory
 
 from benchmarks.calls.peers import DURABLE_PEERS
 from benchmarks.calls.stage import Absent, Process, Stage
-from benchmarks.harness import namespaces
+from tests import namespaces
 
 
 class DurableStage(Stage):

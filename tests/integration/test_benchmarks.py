@@ -7,8 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.harness import namespaces
-from tests import servers
+from tests import namespaces, servers
 
 pytestmark = pytest.mark.slow
 
@@ -106,7 +105,7 @@ def test_a_saved_row_that_fails_leaves_the_others_measured(tmp_path: Path) -> No
 
 def test_a_command_that_runs_apart_sees_only_the_loopback() -> None:
     program = (
-        "import psutil, sys; from benchmarks.harness.namespaces import is_apart; "
+        "import psutil, sys; from tests.namespaces import is_apart; "
         "up = [name for name, one in psutil.net_if_stats().items() if one.isup]; "
         "sys.exit(7 + (up != ['lo'] or not is_apart()))"
     )

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from benchmarks.chaos.saves import left_by
 from ringcast.runtime.routing import routes
+from tests.chaos.saves import left_by
 
 pytestmark = pytest.mark.slow
 

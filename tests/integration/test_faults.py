@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from benchmarks.chaos.kills import killed
-from benchmarks.chaos.moves import restarted
-from benchmarks.chaos.stops import stopped, stopped_briefly
+from tests.chaos.kills import killed
+from tests.chaos.moves import restarted
+from tests.chaos.stops import stopped, stopped_briefly
 
 pytestmark = pytest.mark.slow
 

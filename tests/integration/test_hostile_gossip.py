@@ -1,4 +1,4 @@
-"""Strangers at the UDP port and in multicast DNS, in small numbers; `benchmarks.hostile.gossip` sends more."""
+"""Strangers at the UDP port and in multicast DNS, in small numbers; `tests.hostile.gossip` sends more."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from dataclasses import replace
 
 import pytest
 
-from benchmarks.hostile.gossip import Victim, announcements, gossip
 from ringcast.discovery.profile import LOCAL
 from ringcast.discovery.sources.source import Seeds
+from tests.hostile.gossip import Victim, announcements, gossip
 
 pytestmark = pytest.mark.slow
 

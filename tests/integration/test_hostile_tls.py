@@ -1,12 +1,12 @@
-"""A node refuses unauthorized peers; `benchmarks.hostile.tls` prints the cases."""
+"""A node refuses unauthorized peers; `tests.hostile.tls` prints the cases."""
 
 from __future__ import annotations
 
 import pytest
 
-from benchmarks.hostile.tls import LIMIT, PATIENCE, matrix
 from ringcast import NodeConfig
 from ringcast.discovery.transport import link
+from tests.hostile.tls import LIMIT, PATIENCE, matrix
 
 pytestmark = pytest.mark.slow
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from benchmarks.harness.namespaces import why_not
-from benchmarks.hostile.lan import measured
 from tests import servers
+from tests.hostile.lan import measured
+from tests.namespaces import why_not
 
 pytestmark = pytest.mark.slow
 

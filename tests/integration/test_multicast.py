@@ -11,10 +11,10 @@ from collections.abc import AsyncGenerator, Callable, Iterable
 
 import pytest
 
-from benchmarks.hostile.gossip import MDNS, announcement, multicaster, packet, record, wire_name
 from ringcast.discovery.sources import multicast
 from ringcast.discovery.sources.multicast import SERVICE_TYPE, Zeroconf
 from ringcast.discovery.sources.source import Announcement
+from tests.hostile.gossip import MDNS, announcement, multicaster, packet, record, wire_name
 
 LIMIT = 20.0
 OURS, OTHERS, NEW = "0a" * 16, "0b" * 16, "0c" * 16

@@ -9,14 +9,14 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from benchmarks.chaos import network
-from benchmarks.chaos.cluster import Cluster, asked, cluster
-from benchmarks.chaos.partitions import parted
-from benchmarks.chaos.process import NodeProcess
-from benchmarks.chaos.strain import evicted, warnings_each
-from benchmarks.harness.namespaces import Host, lan
 from ringcast.discovery.profile import LOCAL
 from tests import servers
+from tests.chaos import network
+from tests.chaos.cluster import Cluster, asked, cluster
+from tests.chaos.partitions import parted
+from tests.chaos.process import NodeProcess
+from tests.chaos.strain import evicted, warnings_each
+from tests.namespaces import Host, lan
 
 pytestmark = pytest.mark.slow
 

@@ -15,10 +15,10 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.chaos import network
-from benchmarks.chaos.process import ROOT
-from benchmarks.chaos.replicas import CASES, tried
-from benchmarks.chaos.service import Replica, service
+from tests.chaos import network
+from tests.chaos.process import ROOT
+from tests.chaos.replicas import CASES, tried
+from tests.chaos.service import Replica, service
 from tests.servers import program
 
 pytestmark = pytest.mark.slow
@@ -55,12 +55,12 @@ async def test_a_case_keeps_its_promises(case: str) -> None:
 
 @pytest.fixture
 def released(tmp_path: Path) -> str:
-    """Return a ``PYTHONPATH`` with the release's package and today's benchmarks."""
+    """Return a ``PYTHONPATH`` with the release's package and today's tests."""
     archive = subprocess.run(["git", "archive", RELEASE], cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
         pytest.skip("the git history is not here")
     subprocess.run(["tar", "-x", "-C", tmp_path], input=archive.stdout, check=True)
-    shutil.rmtree(tmp_path / "benchmarks")
+    shutil.rmtree(tmp_path / "tests")
     path = f"{tmp_path}{os.pathsep}{ROOT}"
     words = [sys.executable, "-P", "-c", "import ringcast; print(ringcast.__file__)"]
     assert subprocess.check_output(words, env={**os.environ, "PYTHONPATH": path}, text=True).startswith(str(tmp_path))

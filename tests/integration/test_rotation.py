@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.hostile.rotation import ASKS_PER_SECOND, rotation
 from ringcast import HandshakeRefused, Node, Seeds
 from ringcast.security.private import write_private
 from ringcast.security.secret import Secret, new_key
+from tests.hostile.rotation import ASKS_PER_SECOND, rotation
 
 pytestmark = pytest.mark.slow
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.upgrade.__main__ import run, why_not
-from benchmarks.upgrade.load import Call, audit
 from tests import servers
+from tests.upgrade.__main__ import run, why_not
+from tests.upgrade.load import Call, audit
 
 
 @pytest.mark.slow

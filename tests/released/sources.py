@@ -31,7 +31,9 @@ SET_UP = frozenset(
 """Private names with which tests make secrets, credentials and stores, or run a command. They are not the subject."""
 
 MANUAL = "tests/test_docs.py"
-_NOT_ABOUT_BEHAVIOUR = re.compile(r"tests/(fuzz|released|simulation|swarm|typing|unit/benchmarks)/|tests/test_")
+_NOT_ABOUT_BEHAVIOUR = re.compile(r"tests/(fuzz|released|simulation|swarm|typing|unit/(benchmarks|chaos))/|tests/test_")
+_RIGS = "benchmarks/", "tests/chaos/", "tests/hostile/", "tests/upgrade/", "tests/namespaces.py"
+"""What measures, or injects faults into real processes. A test that uses it is not public."""
 _PRIVATE = re.compile(r"ringcast\.(actors|discovery|runtime|security)[\w.]*")
 _OWN_PACKAGES = "tests", "examples", "benchmarks", "docs"
 _SERVERS = "tests.servers", "benchmarks.servers"
@@ -152,7 +154,8 @@ class Sources:
         """By the bare name, which stands for one in a file that runs examples."""
         for path in sorted(self._files):
             file = PurePosixPath(path)
-            if not file.name.startswith(("test_", "_")) and file.parts[0] in ("tests", "examples"):
+            is_program = file.parts[0] in ("tests", "examples") and not path.startswith(_RIGS)
+            if is_program and not file.name.startswith(("test_", "_")):
                 for text in (file.name, path, path.removesuffix(".py").replace("/", ".")):
                     self._programs.setdefault(text, []).append(path)
                 if file.parts[0] == "examples":
@@ -226,7 +229,7 @@ class Sources:
         own = {name for one in definitions for name in one.bound}
         private |= {name for name in attributes - own if re.match(r"_(?!_|replace|asdict|fields)", name)}
         private |= {text for text in texts if _PRIVATE.fullmatch(text)}  # the target of a patch
-        private |= {file for file in files if file.startswith("benchmarks/")}
+        private |= {file for file in files if file.startswith(_RIGS)}
         uses_api = any(PUBLIC.fullmatch(module) or name == "cli" for module, name in ours) or any(
             re.search(r"^ringcast$|\b(from|import) [\w, ]*ringcast\b", text)
             for text in texts  # a command, or a script

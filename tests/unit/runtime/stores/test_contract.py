@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from benchmarks.chaos.writes import stale_writes
 from ringcast.errors import NOT_SENT, StaleActivation, StoreError
 from ringcast.runtime.stores import (
     Claim,
@@ -26,6 +25,7 @@ from ringcast.runtime.stores import (
     with_listing,
 )
 from ringcast.runtime.stores.interfaces import COMMITTED, FENCED
+from tests.chaos.writes import stale_writes
 
 STALE = 10_000
 """Writes of stale activations, none of which may commit."""

@@ -13,13 +13,13 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.chaos.writes import BLOCK, cut, numbers_in, on_disk, power_cuts, torn
-from benchmarks.chaos.writes import numbered as write
 from ringcast.errors import NOT_SENT, StoreError
 from ringcast.runtime.stores import Claim, Outcome, Write, Written
 from ringcast.runtime.stores.interfaces import COMMITTED
 from ringcast.runtime.stores.sqlite import SQLiteStore
 from ringcast.runtime.stores.sqlite_file import CHECKPOINT
+from tests.chaos.writes import BLOCK, cut, numbers_in, on_disk, power_cuts, torn
+from tests.chaos.writes import numbered as write
 
 CUTS = 1000
 """Total number of power cuts across the three kinds."""

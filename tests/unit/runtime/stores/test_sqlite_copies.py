@@ -15,11 +15,11 @@ from typing import Any
 
 import pytest
 
-from benchmarks.chaos.writes import on_disk
 from ringcast.errors import NOT_SENT, StoreError
 from ringcast.runtime.stores import Claim, Outcome, Write
 from ringcast.runtime.stores.sqlite import SQLiteStore
 from ringcast.runtime.stores.sqlite_mark import Header, read_header
+from tests.chaos.writes import on_disk
 
 
 @asynccontextmanager

@@ -1,7 +1,7 @@
 """Measure what callers see when nodes die, pause, leave, join or are partitioned: ``make chaos``.
 
 Five node processes run with the LAN profile on the loopback. Scenarios that drop packets use network namespaces (root,
-``ip``, ``nft``), and ``n`` needs PostgreSQL too. ``python -m benchmarks.chaos a g`` selects scenarios. Exits with 1 if
+``ip``, ``nft``), and ``n`` needs PostgreSQL too. ``python -m tests.chaos a g`` selects scenarios. Exits with 1 if
 a promise is broken; figures of speed get no verdict. A full run takes about an hour.
 """
 

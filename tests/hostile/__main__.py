@@ -1,6 +1,6 @@
 """Measure how test nodes withstand unauthenticated peers, replays and hostile clients: ``make hostile``.
 
-Runs every scenario and prints one table of figures and promises. ``python -m benchmarks.hostile NAME …`` selects
+Runs every scenario and prints one table of figures and promises. ``python -m tests.hostile NAME …`` selects
 scenarios; ``--inputs`` sets the number of corrupted inputs. Exits with 1 if a promise is broken; figures of speed
 get no verdict.
 """
@@ -19,17 +19,17 @@ from rich.table import Table
 
 from benchmarks.calls.command import measure
 from benchmarks.calls.rows import Work, elapsed
-from benchmarks.chaos.figures import Figure
-from benchmarks.harness.namespaces import why_not
-from benchmarks.hostile import client as hostile_client
-from benchmarks.hostile import gossip as hostile_gossip
-from benchmarks.hostile import membership as hostile_membership
-from benchmarks.hostile import parsers as hostile_bytes
-from benchmarks.hostile import rotation as hostile_rotation
-from benchmarks.hostile import tls as hostile_tls
-from benchmarks.hostile.lan import measured as lan
 from ringcast import run
 from ringcast.security.channels import LINKS, MEMBERSHIP
+from tests.chaos.figures import Figure
+from tests.hostile import client as hostile_client
+from tests.hostile import gossip as hostile_gossip
+from tests.hostile import membership as hostile_membership
+from tests.hostile import parsers as hostile_bytes
+from tests.hostile import rotation as hostile_rotation
+from tests.hostile import tls as hostile_tls
+from tests.hostile.lan import measured as lan
+from tests.namespaces import why_not
 
 
 async def tls(inputs: int) -> list[Figure]:

@@ -8,8 +8,8 @@ from collections.abc import AsyncGenerator
 from dataclasses import dataclass, field
 from typing import Any
 
-from benchmarks.harness.namespaces import lan
 from ringcast.discovery.profile import LAN
+from tests.namespaces import lan
 
 from .cluster import asked, cluster, shuffled
 from .figures import Figure, asks_of, seconds

@@ -1,6 +1,6 @@
 """Measure the effect of half-open connections and unfinished handshakes on members.
 
-``python -m benchmarks.hostile.membership`` prints the figures; `storms` returns them.
+``python -m tests.hostile.membership`` prints the figures; `storms` returns them.
 
 One node asks an actor in another process at a steady rate. Quiet periods alternate with attacks on that node's port by
 a third process. The attacker holds connections that stall at each stage of the handshake, and reopens closed ones. It
@@ -35,13 +35,13 @@ from rich.console import Console
 from rich.table import Table
 
 from benchmarks.harness.child import ready
-from benchmarks.harness.namespaces import Host, lan, why_not
 from ringcast import Actor, Node, Seeds, run
 from ringcast.discovery.address import split_address
 from ringcast.discovery.transport.preamble import preamble
 from ringcast.security.channels import ALPN, LINKS, MEMBERSHIP
 from ringcast.security.private import write_private
 from ringcast.security.secret import Secret, new_key
+from tests.namespaces import Host, lan, why_not
 
 __all__ = ["Load", "StormFigures", "storms"]
 
@@ -52,7 +52,7 @@ ASKS_PER_SECOND = 200
 STRANGERS = 20
 """An attack goes on until the node has closed more than this many of its connections."""
 LAG_INTERVAL = 0.005
-MODULE = "benchmarks.hostile.membership"
+MODULE = "tests.hostile.membership"
 
 
 @dataclass(frozen=True, slots=True)

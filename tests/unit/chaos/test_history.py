@@ -6,8 +6,8 @@ import math
 
 import pytest
 
-from benchmarks.chaos.history import Call, History, Turn
-from benchmarks.chaos.replica import KEYS
+from tests.chaos.history import Call, History, Turn
+from tests.chaos.replica import KEYS
 
 
 @pytest.mark.parametrize(

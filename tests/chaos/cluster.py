@@ -13,9 +13,9 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from benchmarks.harness.namespaces import Host
 from ringcast.security.private import write_private
 from ringcast.security.secret import Secret, new_key
+from tests.namespaces import Host
 
 from .process import NodeProcess
 

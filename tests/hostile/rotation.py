@@ -1,6 +1,6 @@
 """Check that rotating the cluster secret under load fails no call and evicts no node.
 
-``python -m benchmarks.hostile.rotation`` starts five nodes that share a secret's file, asks them 200
+``python -m tests.hostile.rotation`` starts five nodes that share a secret's file, asks them 200
 times a second, and writes the file three times: the new key is added, put first, and the old one
 dropped. After each step it waits until each node follows. A sixth node joins at the end, which only
 has the new key.

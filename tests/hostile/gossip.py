@@ -1,6 +1,6 @@
 """Check that forged datagrams and zeroconf announcements have no effect, and measure their cost.
 
-``python -m benchmarks.hostile.gossip`` runs it all; each function returns figures.
+``python -m tests.hostile.gossip`` runs it all; each function returns figures.
 
 `gossip` sends two test nodes corrupted datagrams, then valid ones, then replays of those, also after the receiver has
 restarted with the same id and port. `announcements` floods multicast DNS on the loopback with corrupted announcements

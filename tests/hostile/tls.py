@@ -1,6 +1,6 @@
 """Check that a test node refuses nine kinds of unauthorized peers, and show the reasons.
 
-``python -m benchmarks.hostile.tls`` prints the matrix; `matrix` returns it.
+``python -m tests.hostile.tls`` prints the matrix; `matrix` returns it.
 
 Eight kinds connect to the link and membership channels. Each skips verification, finishes its side of the handshake,
 sends a member's hello and then a request. The ninth has a client credential and waits for a node to connect. A peer

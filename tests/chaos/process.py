@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
-from benchmarks.harness.namespaces import Host
+from tests.namespaces import Host
 
 __all__ = ["NodeProcess", "Seen"]
 
@@ -84,7 +84,7 @@ class NodeProcess:
     @classmethod
     async def begin(cls, given: Mapping[str, Any], host: Host | None, folder: Path) -> Self:
         """Start a process, and return when it is ready to join."""
-        words = [sys.executable, "-m", "benchmarks.chaos.child", json.dumps(dict(given))]
+        words = [sys.executable, "-m", "tests.chaos.child", json.dumps(dict(given))]
         descriptor, name = tempfile.mkstemp(".log", dir=folder)
         with os.fdopen(descriptor, "wb") as log:
             process = await asyncio.create_subprocess_exec(

@@ -21,9 +21,9 @@ from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import TypeVar
 
-from benchmarks.harness.namespaces import Host, lan
 from benchmarks.servers import Server, postgresql_server
 from ringcast.security.secret import Secret, new_key
+from tests.namespaces import Host, lan
 from tests.postgresql_pair import Pair, postgresql_pair, said
 from tests.servers import START, wait_until_ready
 
@@ -197,7 +197,7 @@ class Service:
             "PYTHONPATH": str(ROOT),
             "PYTHONDONTWRITEBYTECODE": "",  # an image has its bytecode, and compiling would count as start time
         }
-        program = [sys.executable, "-m", "benchmarks.chaos.replica"]
+        program = [sys.executable, "-m", "tests.chaos.replica"]
         for _ in range(count):
             host = self.free.pop(0)
             log = self._folder / f"{host.address}.log"

@@ -6,7 +6,7 @@ import time
 from collections.abc import AsyncGenerator
 from typing import Any
 
-from benchmarks.harness.namespaces import lan
+from tests.namespaces import lan
 
 from .cluster import asked, cluster, shuffled
 from .figures import Figure, seconds

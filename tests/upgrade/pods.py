@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from benchmarks.harness.namespaces import Host
+from tests.namespaces import Host
 
 from .load import APP_PORT
 
@@ -87,7 +87,7 @@ class StatefulSet:
             "RINGCAST_DATA_DIR": str(self._folder / f"data-{replica}"),
         }
         journal, rate = self._folder / f"{host.address}.calls", self._pace.rate / 2 / len(self.replicas)
-        command = host.command(sys.executable, "-m", "benchmarks.upgrade.service", str(journal), str(rate))
+        command = host.command(sys.executable, "-m", "tests.upgrade.service", str(journal), str(rate))
         with journal.with_suffix(".log").open("w") as log:
             process = await asyncio.create_subprocess_exec(*command, cwd=code, env=environment, stdout=log, stderr=log)
         pod = self.pods[replica] = Pod(host, code, process)

@@ -1,6 +1,6 @@
 """Feed corrupted input to every parser that runs before authentication.
 
-``python -m benchmarks.hostile.parsers 10000000`` feeds that many inputs in this process, without sockets: encrypted
+``python -m tests.hostile.parsers 10000000`` feeds that many inputs in this process, without sockets: encrypted
 datagrams, preambles, TLS handshakes on each channel, and the frames that follow a handshake. Inputs are random or
 mutated from valid ones. The check fails on an uncaught error, an accepted input, leaked memory, or a large allocation
 for a declared length.
@@ -20,7 +20,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from benchmarks.hostile.gossip import Memory, damage
 from ringcast.discovery.messages.claims import Claim
 from ringcast.discovery.messages.codec import Codec
 from ringcast.discovery.messages.membership import Ack, Envelope
@@ -32,6 +31,7 @@ from ringcast.security.channels import ALPN, LINKS
 from ringcast.security.secret import Secret, new_key
 from ringcast.security.trust import Trust
 from ringcast.security.tunnel import Tunnel
+from tests.hostile.gossip import Memory, damage
 
 __all__ = ["Figures", "before_authentication"]
 

@@ -1,6 +1,6 @@
 """The application in each pod: durable counters behind HTTP. Runs on the release and on this checkout.
 
-``python -m benchmarks.upgrade.service JOURNAL RATE`` also calls the counters `RATE` times a second as a member.
+``python -m tests.upgrade.service JOURNAL RATE`` also calls the counters `RATE` times a second as a member.
 """
 
 import asyncio
@@ -17,8 +17,8 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
 import ringcast
-from benchmarks.upgrade.load import APP_PORT, calling
 from ringcast import DurableActor, Node
+from tests.upgrade.load import APP_PORT, calling
 
 
 class Counter(DurableActor[int], name="upgrade.Counter"):

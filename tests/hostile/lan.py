@@ -3,7 +3,7 @@
 Four hosts share only a secret. A fifth has another secret: it announces itself, uses the four as seeds, and replays
 every datagram that it sees. A sixth has none, and sends unencrypted messages and garbage to their ports.
 
-    python -m benchmarks.hostile.lan          # root, `ip`
+    python -m tests.hostile.lan          # root, `ip`
 
 Each host records the senders of the data that it decodes. Only the four may appear.
 """
@@ -25,7 +25,6 @@ from pathlib import Path
 from typing import Any, cast
 from unittest import mock
 
-from benchmarks.harness.namespaces import Host, lan, why_not
 from ringcast import ConfigError, HandshakeRefused, Node, Seeds, Zeroconf, run
 from ringcast.discovery.messages.claims import Claim
 from ringcast.discovery.messages.codec import Codec
@@ -34,6 +33,7 @@ from ringcast.discovery.transport.preamble import preamble
 from ringcast.runtime.transport.connection import Connection
 from ringcast.security.channels import ALPN
 from ringcast.security.secret import Secret, new_key
+from tests.namespaces import Host, lan, why_not
 
 CLUSTER = "lan"
 PORT = 7400
@@ -146,7 +146,7 @@ class Process:
 
     def __init__(self, host: Host, role: str, secret: Path, until: float) -> None:
         """Start the process."""
-        words = (sys.executable, "-m", "benchmarks.hostile.lan", role, str(secret), str(until))
+        words = (sys.executable, "-m", "tests.hostile.lan", role, str(secret), str(until))
         self.lines: list[dict[str, Any]] = []
         self.process = subprocess.Popen(host.command(*words), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
         self.errors = ""

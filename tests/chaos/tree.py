@@ -1,4 +1,4 @@
-"""Measure how soon the permanent actors of a killed node restart: ``python -m benchmarks.chaos.tree``.
+"""Measure how soon the permanent actors of a killed node restart: ``python -m tests.chaos.tree``.
 
 One node starts all the actors, three more nodes join, and the first is killed. The time runs from an observer's first
 view without that node until the last actor has run `on_start` on a survivor. All processes share one machine.
@@ -29,7 +29,7 @@ COUNTS = (2000, 10_000)
 _started = [0, 0.0]
 
 
-class Many(Actor, name="benchmarks.Many"):
+class Many(Actor, name="chaos.Many"):
     """One of many permanent actors."""
 
     def __init__(self, number: int) -> None:
@@ -45,7 +45,7 @@ class Many(Actor, name="benchmarks.Many"):
         return self._number
 
 
-class Gauge(Actor, name="benchmarks.Gauge"):
+class Gauge(Actor, name="chaos.Gauge"):
     """Reports how many actors have started in its process."""
 
     async def started(self) -> tuple[int, float]:
@@ -63,7 +63,7 @@ async def serve(cluster: str, label: str) -> None:
 
 async def _process(cluster: str, label: str) -> asyncio.subprocess.Process:
     process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "benchmarks.chaos.tree", "--node", cluster, label),
+        *(sys.executable, "-m", "tests.chaos.tree", "--node", cluster, label),
         stdout=asyncio.subprocess.PIPE,
         cwd=ROOT,
         env={**os.environ, "RINGCAST_LOG": "error", "PYTHONPATH": str(ROOT)},
@@ -142,11 +142,11 @@ def main() -> int:
     parser.add_argument("--node", nargs=2, metavar=("CLUSTER", "LABEL"))
     given = parser.parse_args()
     if given.node:
-        from benchmarks.chaos.tree import serve  # by its own name, not as __main__: its classes are hosted
+        from tests.chaos.tree import serve  # by its own name, not as __main__: its classes are hosted
 
         run(serve(*given.node))
         return 0
-    from benchmarks.chaos.tree import measured
+    from tests.chaos.tree import measured
 
     return run(measured(given.counts))  # type: ignore[no-any-return]
 

@@ -106,7 +106,7 @@ class _Process:
 
     async def start(self) -> None:
         self.run += 1
-        program = [sys.executable, "-m", "benchmarks.chaos.state", *self._arguments, str(self._number)]
+        program = [sys.executable, "-m", "tests.chaos.state", *self._arguments, str(self._number)]
         self._process = await asyncio.create_subprocess_exec(
             *program, f"{self._number}.{self.run}", stdout=asyncio.subprocess.PIPE, cwd=ROOT
         )

@@ -16,9 +16,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from benchmarks.harness import namespaces
 from ringcast.security.private import write_private
 from ringcast.security.secret import Secret, new_key
+from tests import namespaces
 
 from .pods import CHECKOUT
 
@@ -40,7 +40,7 @@ def run(folder: Path, pace: str, release: str = RELEASE) -> int:
     """Run the scenario in an empty folder, and return its exit code. After a failure, print the pods' logs."""
     _prepare(folder, release)
     with namespaces.lan(4) as (driver, *pods):
-        scenario = [sys.executable, "-m", "benchmarks.upgrade.scenario", pace, str(folder)]
+        scenario = [sys.executable, "-m", "tests.upgrade.scenario", pace, str(folder)]
         command = driver.command("sh", "-c", OWN_RESOLVER, str(folder), *scenario, *(pod.namespace for pod in pods))
         with subprocess.Popen(command, cwd=CHECKOUT, process_group=0) as process:
             try:
@@ -59,14 +59,14 @@ def _prepare(folder: Path, release: str) -> None:
     code.mkdir()
     archive = subprocess.check_output(["git", "archive", release, *PACKAGES], cwd=CHECKOUT)
     subprocess.run(["tar", "x"], cwd=code, input=archive, check=True)
-    (code / "benchmarks").symlink_to(CHECKOUT / "benchmarks")
+    (code / "tests").symlink_to(CHECKOUT / "tests")
     (folder / "hosts").touch()
     (folder / "nsswitch.conf").write_text("hosts: files\n")
     write_private(folder / "secret", Secret((new_key(1),)).render())
 
 
 def main(arguments: Sequence[str]) -> int:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.upgrade", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.upgrade", description=__doc__)
     parser.add_argument("--short", action="store_true", help="a fifth of the load and short pauses, as in the tests")
     parser.add_argument("--release", default=RELEASE, metavar="COMMIT", help="upgrade from this (default %(default)s)")
     options = parser.parse_args(arguments)

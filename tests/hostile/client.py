@@ -1,6 +1,6 @@
 """Measure the effect of an authenticated but hostile client on its node.
 
-``python -m benchmarks.hostile.client`` prints the figures; `storm` returns them.
+``python -m tests.hostile.client`` prints the figures; `storm` returns them.
 
 A node process accepts the client and hosts the actors. Another member asks one actor at a steady rate, with and without
 the attack. The client, in a third process, cycles through the `KINDS` of frames on `LINES` connections, at up to
@@ -62,7 +62,7 @@ LONGEST = 60.0
 """Seconds that the attack takes at most, in all."""
 ROUNDS = 3
 ASKS_PER_SECOND = 200
-MODULE = "benchmarks.hostile.client"
+MODULE = "tests.hostile.client"
 CLUSTER = "hostile-client"
 SEALED_MAX = (16 << 20) - 512
 """A little less than the largest message that a node takes from a client."""

@@ -9,8 +9,8 @@ import shutil
 import subprocess
 from collections.abc import Iterable
 
-from benchmarks.harness.namespaces import Host
-from benchmarks.harness.namespaces import why_not as no_namespaces
+from tests.namespaces import Host
+from tests.namespaces import why_not as no_namespaces
 
 __all__ = [
     "closed_port",

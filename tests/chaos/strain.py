@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
-from benchmarks.harness.namespaces import Host, lan
+from tests.namespaces import Host, lan
 
 from .cluster import Cluster, cluster
 from .figures import Figure

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 
-from benchmarks.chaos.tree import COUNTS, SURVIVORS, restarts
+from tests.chaos.tree import COUNTS, SURVIVORS, restarts
 
 from .figures import Figure
 
