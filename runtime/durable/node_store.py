@@ -46,6 +46,8 @@ from ..stores import (
     with_listing,
     with_removal,
 )
+from ..stores.opting_in import not_own
+from ..stores.plain_writes import fitted
 from .alarms import Alarms
 from .claim_line import ClaimLine
 from .class_names import by_value_class, stored_name
@@ -151,9 +153,11 @@ class NodeStore:
         self.index_patience = 0.0
         """Seconds for which a query waits until its index is whole; set by the node."""
         self._indexes: NodeIndexes | None = None
+        self._unindexed: set[ActorType] = set()
         self._host = host
-        self._made: Store | None = None if callable(store) else store
+        self._made: Store | None = None if callable(store) else fitted(store)
         self._make = store if callable(store) else None
+        self._read_replies: Callable[[str, Sequence[str], float], Awaitable[Sequence[bytes | None]]] | None = None
         self._is_named = not callable(store)
         self._patience = patience
         self._start_patience = start_patience
@@ -238,12 +242,13 @@ class NodeStore:
         async with self._opening:
             if self._made is None:
                 assert self._make is not None
-                self._made = self._make()
+                self._made = fitted(self._make())
             if self.store_id is None:
                 store_id = await self._made.open()
                 await self._begin_uses(self._made)
                 self.store_id = store_id
                 self.begin = getattr(self._made, "begin", None)
+                self._read_replies = None if not_own(self._made, ["replies"]) else cast("Any", self._made).replies
                 is_new = getattr(self._made, "is_new", None)
                 self._log.info("the store is open", store=self._made.name, id=self.store_id, new=is_new)
                 self._check()
@@ -435,8 +440,8 @@ class NodeStore:
         store, now = self._made, self._host.dates.earliest()
         assert store is not None, "a claim has opened the store"
         found: Sequence[bytes | None]
-        if (read := getattr(store, "replies", None)) is not None:
-            found = await read(row, keys, now)
+        if self._read_replies is not None:
+            found = await self._read_replies(row, keys, now)
         else:  # the tasks must not belong to the running turn
             found = await Context().run(asyncio.gather, *(store.reply(row, key, now) for key in keys))
         self._counts["state_replays"] += len(found) - found.count(None)
@@ -503,9 +508,13 @@ class NodeStore:
     def entries_of(self, actor: ActorType) -> Entries | None:
         """Return what keeps a class's index entries; None if it has no index, or the open store can keep none."""
         if _has_indexes(actor):
-            with contextlib.suppress(ConfigError):  # its actors work, and a query says what the store lacks
+            try:
                 self.index_store()
                 return self.indexes.of(actor).entries
+            except ConfigError as error:  # its actors work, and a query says what the store lacks
+                if actor not in self._unindexed:
+                    self._unindexed.add(actor)
+                    self._log.warning("the indexes of a class are not kept", actor_class=actor.name, error=str(error))
         elif self._indexes is not None:
             self._indexes.forget(actor)
         return None

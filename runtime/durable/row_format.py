@@ -52,6 +52,11 @@ def split_head(payload: bytes | None) -> tuple[bytes | None, bytes | None]:
     return None if payload[end:] == _NIL else payload[end:], payload[start:end]
 
 
+def is_headless(payload: bytes | None) -> bool:
+    """Return whether a payload is known to have no head. One in an unknown form may have one."""
+    return payload is None or payload.startswith(_START) or _PAGED.match(payload) is not None
+
+
 def is_only_head(payload: bytes | None) -> bool:
     """Return whether a payload holds no state."""
     return payload is None or (payload.endswith(_NIL) and split_head(payload)[0] is None)

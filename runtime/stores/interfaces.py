@@ -44,8 +44,11 @@ from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar, cast
 
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 
+from .opting_in import not_own, unfitted
+
 __all__ = [
     "FLOOR",
+    "INDEX_METHODS",
     "RECEIPT",
     "UNFINISHED",
     "Claim",
@@ -127,6 +130,8 @@ class Reply:
 
 class Write(NamedTuple):
     """An atomic write of one row. This is a tuple for speed, since every save creates one.
+
+    A store that is no `IndexStore` gets a tuple of the first nine fields.
 
     Attributes:
         id: The row's id.
@@ -397,7 +402,8 @@ class ListingStore(Store, Protocol):
 class IndexStore(ItemStore, Protocol):
     """A store that commits `Write.entries`, and reads rows without claiming them. All of ringcast's stores do.
 
-    Each method raises `StoreError` if the store is unavailable. Keys compare as for `items`.
+    These methods are used only if the class that defines `write` has them too, not if it inherits them or passes them
+    on by ``__getattr__``. Each raises `StoreError` if the store is unavailable. Keys compare as for `items`.
     """
 
     async def read_rows(self, ids: Sequence[str], item: str) -> list[Row]:
@@ -445,23 +451,33 @@ class RemovingStore(IndexStore, Protocol):
         ...
 
 
+INDEX_METHODS = "read_rows", "heads", "entries", "count_entries"
+_REMOVING_METHODS = "read_rows", "remove_rows", "remove_items", "leftovers"
+_BESIDE_WRITE = "in the class that defines write (inherited ones and those of __getattr__ are not used)"
+
+
+def _class_of(store: Store) -> str:
+    return type(unfitted(store)).__qualname__
+
+
 def with_removal(store: Store) -> RemovingStore:
     """Return the store, or raise `ConfigError` if it is an application's own store that cannot remove rows."""
-    needs = "items", "find_items", "read_rows", "remove_rows", "remove_items", "leftovers", "guards_floor"
-    if lacks := [name for name in needs if not hasattr(store, name)]:
+    lacks = [name for name in ("items", "find_items", "guards_floor") if not hasattr(store, name)]
+    if lacks := not_own(store, _REMOVING_METHODS) + lacks:
         raise ConfigError(
-            f"{store.name} cannot erase an actor, and keeps the rows of deleted ones: {type(store).__qualname__} must "
-            f"have {', '.join(lacks)}; see ringcast.stores.RemovingStore"
+            f"{store.name} cannot erase an actor, and keeps the rows of deleted ones: {_class_of(store)} must "
+            f"have {', '.join(lacks)}, {_BESIDE_WRITE}; see ringcast.stores.RemovingStore"
         )
     return cast("RemovingStore", store)
 
 
 def with_indexes(store: Store) -> IndexStore:
     """Return the store, or raise `ConfigError` if it is an application's own store that keeps no indexes."""
-    if lacks := [name for name in ("read_rows", "heads", "entries", "count_entries") if not hasattr(store, name)]:
+    if lacks := not_own(store, INDEX_METHODS):
         raise ConfigError(
-            f"{store.name} cannot keep indexes, nor serve find, count and read: {type(store).__qualname__} must commit "
-            f"Write.items and Write.entries, and have the methods {', '.join(lacks)}; see ringcast.stores.IndexStore"
+            f"{store.name} cannot keep indexes, nor serve find, count and read: {_class_of(store)} must commit "
+            f"Write.items and Write.entries, and have the methods {', '.join(lacks)}, {_BESIDE_WRITE}; see "
+            f"ringcast.stores.IndexStore"
         )
     return cast("IndexStore", store)
 
@@ -471,7 +487,7 @@ def with_items(store: Store) -> ItemStore:
     if not (hasattr(store, "items") and hasattr(store, "find_items")):
         raise ConfigError(
             f"{store.name} cannot hold queues, dicts, kept topics, stored collections or sent messages: "
-            f"{type(store).__qualname__} must commit Write.items and have the methods items and find_items; see "
+            f"{_class_of(store)} must commit Write.items and have the methods items and find_items; see "
             f"ringcast.runtime.stores.ItemStore"
         )
     return cast("ItemStore", store)
@@ -481,7 +497,7 @@ def with_listing(store: Store) -> ListingStore:
     """Return the store, or raise `ConfigError` if it is an application's own store that cannot list its rows."""
     if not hasattr(store, "ids"):
         raise ConfigError(
-            f"{store.name} cannot list its rows: {type(store).__qualname__} must have the method ids; see "
+            f"{store.name} cannot list its rows: {_class_of(store)} must have the method ids; see "
             f"ringcast.runtime.stores.ListingStore"
         )
     return cast("ListingStore", store)

@@ -15,6 +15,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from ringcast.clock import monotonic
 from ringcast.errors import StoreError
 
+from .opting_in import not_own
+
 __all__ = ["INTERVAL", "Versions", "versions_of"]
 
 INTERVAL = 1.0
@@ -53,6 +55,6 @@ class Versions:
 
 
 def versions_of(store: object) -> Versions | None:
-    """Return a store's `Versions`, which only the stores on servers have."""
-    found = getattr(store, "versions", None)
+    """Return a store's `Versions`, which only the stores on servers have. They read rows as `read_rows` does."""
+    found = None if not_own(store, ["read_rows"]) else getattr(store, "versions", None)
     return found if isinstance(found, Versions) else None

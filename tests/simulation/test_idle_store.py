@@ -38,7 +38,7 @@ def _counted(name: str) -> Callable[..., Any]:
     return request
 
 
-for _name in ("claim", "write", "reply", "due", "items", "find_items", "prune"):
+for _name in ("claim", "write", "reply", "due", "items", "find_items", "read_rows", "prune"):
     setattr(Server, _name, _counted(_name))
 
 

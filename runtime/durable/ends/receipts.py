@@ -13,7 +13,7 @@ from ringcast.errors import NOT_SENT, CodecError, StoreError
 from ...stores import RemovingStore
 from ...stores.interfaces import RECEIPT
 from ..outbox import Sent, line_name
-from ..row_format import split_head
+from ..row_format import is_headless
 from ..row_items import AT_ONCE, decode
 from .rules import SPAN, is_waiting
 
@@ -93,7 +93,7 @@ class Senders:
             last = page[-1]
             for start in range(0, len(page), ROWS):
                 rows = await self._store.read_rows([id for _, id in page[start : start + ROWS]], SPAN)
-                yield [row.id for row in rows if split_head(row.payload)[1] is not None]
+                yield [row.id for row in rows if not is_headless(row.payload)]
 
     def _decoded(self, row: str, item: tuple[str, bytes]) -> Sent:
         try:

@@ -132,6 +132,8 @@ class SimulatedStore(MemoryStore):
         await self._reach()
         return await super().count_entries(id, low, high)
 
+    leftovers = MemoryStore.leftovers
+
     async def remove_rows(self, rows: Sequence[tuple[str, int]], *, with_replies: bool = False) -> list[str]:
         """See `RemovingStore`."""
         await self._reach()

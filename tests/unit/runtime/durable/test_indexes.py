@@ -81,6 +81,9 @@ async def test_entries_follow_the_state_and_queries_touch_nothing() -> None:
 
 
 class Recording(MemoryStore):
+    read_rows, heads = MemoryStore.read_rows, MemoryStore.heads
+    entries, count_entries = MemoryStore.entries, MemoryStore.count_entries
+
     def __init__(self) -> None:
         super().__init__("recording")
         self.writes: list[Write] = []
