@@ -496,7 +496,6 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
 
         return send()
 
-    @awaited
     async def save(self) -> None:
         """Save a durable actor's state now, and release the tells, spawns and timers held back so far in this turn.
 

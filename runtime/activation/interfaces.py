@@ -67,6 +67,8 @@ class Transaction(Protocol):
 
     turn: Turn
     timers: list[CellTimer] | None
+    is_over: bool
+    has_failed_save: bool
 
     def keep(self, effect: Callable[[], Awaitable[None] | None], undo: Callable[[], object] | None = None) -> None:
         """Defer an effect until the turn is saved."""

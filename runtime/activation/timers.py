@@ -169,6 +169,14 @@ class CellTimer(Timer):
         if heir is not None or attributes:
             self._is_cancelled = False
             self._arm(max(when - cell.host.loop.time(), 0.0))
+            if heir is None and not (transaction.is_over or transaction.has_failed_save):
+                cell.host.log.warning(
+                    "a handler has cancelled a timer and then raised, so the rollback has resumed the timer",
+                    actor=cell.name,
+                    timer=self._message.name,
+                    attribute=attributes[0],
+                    advice="to keep it stopped, `await self.context.save()` after cancel() and before you raise",
+                )
 
     def _may_be_replaced_by(self, other: CellTimer) -> bool:
         is_dropped = other._handle is None and other._sent is None and not other._is_cancelled

@@ -16,7 +16,7 @@ from .checked_calls import Values, alias_of, changed_in, construct_checked, is_s
 from .dataclass_kind import DataclassKind
 from .extensions import Code
 from .record_kind import Build, RecordKind, check_names, derives
-from .unknown_fields import Fields, assigned_from
+from .unknown_fields import Fields
 
 
 class ModelKind(RecordKind):
@@ -184,12 +184,12 @@ def _complete_private(model: Any) -> None:
         elif declared.default is not sys.modules["pydantic_core"].PydanticUndefined:
             private[name] = copy.deepcopy(declared.default)
     object.__setattr__(model, "__pydantic_private__", private or None)
-    if computed := missing.keys() & assigned_from(model.__class__, "model_post_init"):
+    if not model.model_post_init.__module__.startswith("pydantic."):  # the class has one of its own
         with contextlib.suppress(Exception):  # it may also check the fields, which must not keep them from loading
             trial = copy.deepcopy(model)  # it has run at the sender too, and must not convert a field twice
             object.__setattr__(trial, "__pydantic_private__", None)
             trial.model_post_init(None)
-            private |= {name: value for name, value in trial.__pydantic_private__.items() if name in computed}
+            private |= {name: value for name, value in trial.__pydantic_private__.items() if name in missing}
             object.__setattr__(model, "__pydantic_private__", private)
 
 

@@ -240,19 +240,6 @@ def _names_in(cls: type) -> Iterator[str]:
                     yield from _assigned_by(inspect.unwrap(function))
 
 
-def assigned_from(cls: type, method: str) -> set[str]:
-    """Return the attributes that a method assigns, in any base class, itself or through the methods that it names."""
-    assigned: set[str] = set()
-    names, members = [method], [item for base in cls.__mro__ for item in vars(base).items()]
-    for wanted in names:  # it grows
-        for name, member in members:
-            if name == wanted and isinstance(member, FunctionType):
-                function = inspect.unwrap(member)
-                assigned.update(_assigned_by(function))
-                names += [one for one in function.__code__.co_names if one not in names]
-    return assigned
-
-
 def _assigned_by(function: object) -> Iterator[str]:
     code: object = getattr(function, "__code__", None)
     if isinstance(code, CodeType):

@@ -16,7 +16,7 @@ from ringcast.errors import CodecError, StoreError
 from ...discovery.partitions.groups import BUILT_IN
 from ..codec.unknown_fields import carrying
 from ..stores import Claimed
-from .built_attributes import attribute_ahead, attributes_at_start
+from .built_attributes import BuiltAttributes
 from .reminder_table import NO_REMINDERS, ReminderTable
 from .state_parts import NOTED_MAX, StateParts
 from .upkeep import USE_A_TURN
@@ -40,8 +40,8 @@ class KeptState:
     """
 
     __slots__ = (
-        "_at_start",
         "_background_ver",
+        "_built",
         "_cell",
         "_may_have_strayed",
         "_unknown",
@@ -60,8 +60,7 @@ class KeptState:
         self.has_unchecked_reads = False
         self._unknown: dict[str, Any] = {}
         """The stored state's fields that only newer code has. They outlive a replacement of the state."""
-        self._at_start: dict[str, Any] | None = None
-        """The attributes that may have been built from the state, with their first values."""
+        self._built: BuiltAttributes | None = None
         self._may_have_strayed = False
         """Whether the state may have changed outside a transaction since it was last compared or saved."""
         self._background_ver = -1
@@ -92,7 +91,7 @@ class KeptState:
         cell = self._cell
         self.parts = None  # most actors are idle, and should take little memory
         if cell.spawn_state is None and not cell.kind.name.startswith(BUILT_IN):
-            self._at_start = attributes_at_start(self._actor)
+            self._built = BuiltAttributes.of(self._actor)
 
     def reset(self) -> bytes | None:
         """Replace the state with an initial one, and return its `snapshot`."""
@@ -178,6 +177,8 @@ class KeptState:
         most = NOTED_MAX if has_attributes else 1
         if (self.parts is None or self.parts.most < most) and not self._cell.kind.name.startswith(BUILT_IN):
             self.parts = StateParts(actor.state, most)
+        if self._built is not None and not ((shared := self._cell.shared) and shared.has_unsaved_turns):
+            self._built.note(actor)
         return before
 
     def roll_back(self, before: bytes | None, *, has_company: bool, has_failed_save: bool) -> None:
@@ -191,11 +192,12 @@ class KeptState:
         if before != self.last_saved:
             self.note_stray_change()
         self.restore(before)
-        if self._at_start and has_failed_save and cell.actor is not None and not cell.row.is_stale:
+        if self._built and has_failed_save and cell.actor is not None and not cell.row.is_stale:
             is_restored = (parts or StateParts(None, 1)).is_referred_to_by
-            if (name := attribute_ahead(cell.actor, self._at_start, is_restored)) is not None:
+            if (name := self._built.ahead(cell.actor, is_restored)) is not None:
                 what = "a save has failed, and an attribute may be ahead of the state: the actor is made anew"
-                cell.host.log.warning(what, actor=cell.name, attribute=name)
+                advice = "if it is not built from the state, start it as None, and create it at its first use"
+                cell.host.log.warning(what, actor=cell.name, attribute=name, advice=advice)
                 cell.renew()
 
     def decoded(self, payload: bytes) -> Any:

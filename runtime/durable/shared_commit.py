@@ -235,6 +235,11 @@ class SharedCommit:
         self._state, self._point, state.parts = packed, Savepoint.of(cell), None
         return True
 
+    @property
+    def has_unsaved_turns(self) -> bool:
+        """Whether turns have ended that a failed write would undo."""
+        return self._whole is not None or self.writing is not None
+
     def rolls_back(self, turn: SharedTurn) -> bool:
         """Undo a turn back to the last savepoint. Return False if it goes back to the last write instead."""
         cell = self._cell

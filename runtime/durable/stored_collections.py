@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import contextlib
 import dis
+import functools
 import operator
 import sys
 import warnings
 from collections.abc import AsyncIterator, Callable, Iterable
 from enum import Enum
-from types import FrameType
+from types import CodeType, FrameType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, cast
 from uuid import UUID
 
@@ -80,6 +81,9 @@ class _Decoding(Generic[V]):
         return self._decode(await anext(self._items))
 
 
+_LOADS = "LOAD_FAST", "LOAD_DEREF", "LOAD_NAME", "LOAD_GLOBAL"
+
+
 class _Collection:
     """What lists and dicts have in common."""
 
@@ -97,10 +101,10 @@ class _Collection:
         raise TypeError(f"{self!r} cannot be sent or stored; read its items, and pass those")
 
     def __bool__(self) -> bool:
-        """Return True. If it is empty, raise for ``if self.name:``, and warn for what may be a test for None."""
+        """Return whether it has items for ``if self.name:``. Any other test may be one for None, and is true."""
         if self._extent() is None:
-            if _has_just_read(sys._getframe(1), self._name):  # pyright: ignore[reportPrivateUsage]
-                raise self._not_in_memory("`if`", "await ….count()")
+            if _has_just_read(sys._getframe(1), self._cell.actor, self._name):  # pyright: ignore[reportPrivateUsage]
+                return False
             what = f"the stored {self._name!r} is true although it is empty: test `await ….count()`, or `is not None`"
             warnings.warn(what, RuntimeWarning, stacklevel=2)
         return True
@@ -339,11 +343,23 @@ def _count(method: str, number: int) -> int:
     return number
 
 
-def _has_just_read(frame: FrameType, attribute: str) -> bool:
-    """Return whether the operand of the frame's current instruction can only be the attribute of that name."""
-    steps = [step for step in dis.get_instructions(frame.f_code) if step.offset <= frame.f_lasti]
-    while steps and not steps[-1].is_jump_target:
-        steps.pop()
-        if steps and steps[-1].opname not in ("PRECALL", "COPY", "EXTENDED_ARG"):
-            return steps[-1].opname == "LOAD_ATTR" and steps[-1].argval == attribute
-    return False
+def _has_just_read(frame: FrameType, actor: object, attribute: str) -> bool:
+    """Return whether the operand of the frame's current instruction can only be this attribute of this actor."""
+    variable = _read_from(frame.f_code, frame.f_lasti, attribute)
+    return variable is not None and frame.f_locals.get(variable, frame.f_globals.get(variable)) is actor
+
+
+@functools.lru_cache(maxsize=256)
+def _read_from(code: CodeType, offset: int, attribute: str) -> str | None:
+    """Return the variable whose attribute is the operand of the instruction at `offset` on every path, if any."""
+    *before, current = (step for step in dis.get_instructions(code) if step.offset <= offset)
+    passed = [current]
+    while before and before[-1].opname in ("PRECALL", "COPY", "EXTENDED_ARG"):
+        passed.append(before.pop())
+    if len(before) < 2 or any(step.is_jump_target for step in (before[-1], *passed)):
+        return None
+    load, read = before[-2:]
+    if (read.opname, read.argval) != ("LOAD_ATTR", attribute) or not any(one in load.opname for one in _LOADS):
+        return None
+    names: str | tuple[str, ...] = load.argval  # one step may name two variables
+    return names if isinstance(names, str) else names[-1]

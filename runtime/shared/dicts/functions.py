@@ -26,6 +26,7 @@ Function = Callable[..., Any]
 
 _HARMLESS: dict[str, Function] = {name_of(fn): fn for fn in (sum, min, max, any, all, len, bool)}
 _SCALARS = (int, float, str, bytes, tuple, frozenset)
+_CONSTANTS = 0, 0.0, "", b"", ()
 
 
 class CodeMissing(CodecError):
@@ -90,9 +91,11 @@ def updated(shared: Shared, form: ValueFormat, key: Any, stored: bytes | None, c
     method, fn, args, kwargs = call
     value = _new_value(form, key) if stored is None else form.unpack(stored)[1]
     before = form.pack(value, key)
-    result, is_part = (
-        call_watching(fn, value, args, kwargs) if method == "update" else (fn(value, *args, **kwargs), False)
-    )
+    if method == "update":
+        takes_scalars = value.__class__ is dict and any(_replaces(form, value, one) for one in _CONSTANTS)
+        result, is_part = call_watching(fn, value, args, kwargs, takes_scalars=takes_scalars)
+    else:
+        result, is_part = fn(value, *args, **kwargs), False
     if inspect.iscoroutine(result):
         result.close()
         raise TypeError(f"{form.what}: the function of {method} must not return a coroutine")

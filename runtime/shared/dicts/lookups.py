@@ -1,40 +1,53 @@
 """Tells a value that the function of `Dict.update` has only looked up from a new one.
 
 A part of a list or dict is recognised by its identity. The default of ``room.pop("absent", {})`` is not: only a
-subclass of `dict` sees that it came from a lookup. That would surprise code that checks the exact type, so a function
-gets one only if its bytecode, or that of the application's functions that it names, has a lookup with such a default.
+subclass of `dict` sees that it came from a lookup. So a function gets such a subclass, unless its bytecode shows that
+it makes no such lookup and calls nothing unknown. In doubt it is watched, which only ``type(value) is dict`` reveals.
 """
 
 from __future__ import annotations
 
-import contextlib
+import builtins
 import copy
 import dis
 import functools
 import inspect
-import operator
-import sysconfig
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import takewhile
-from types import CodeType, FunctionType, MethodType
-from typing import Any, cast
+from types import CodeType, FunctionType
+from typing import Any
 
-_LIBRARIES = tuple({sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib")})
 _CONSTANTS = "LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT"
 _PLAIN_STEPS = (*_CONSTANTS, "LOAD_FAST", "LOAD_DEREF", "PRECALL")
-_DATA = frozenset({type(None), bool, int, float, str, bytes, tuple, list, dict, set})
+_SCALARS = frozenset({type(None), bool, int, float, str, bytes})
+_CONTAINERS = frozenset({tuple, list, set, frozenset})
+_METHODS = frozenset(
+    {"__class__", "__name__"}
+    | {name for kind in (dict, *_SCALARS, *_CONTAINERS) for name in dir(kind) if not name.startswith("_")}
+)
+_HARMLESS = frozenset(
+    id(getattr(builtins, name))
+    for name in """abs all any bool bytes dict divmod enumerate float frozenset int isinstance iter len list max min
+    next range repr reversed round set sorted str sum tuple type zip KeyError LookupError TypeError ValueError
+    """.split()  # noqa: SIM905
+)
+_SEARCHED_MAX = 200
+"""The functions and values that are looked at before a function counts as unknown."""
 
 
 def call_watching(
-    fn: Callable[..., Any], value: Any, args: Sequence[Any], kwargs: Mapping[str, Any]
+    fn: Callable[..., Any], value: Any, args: Sequence[Any], kwargs: Mapping[str, Any], *, takes_scalars: bool
 ) -> tuple[Any, bool]:
-    """Return the result of `fn`, and whether that is only something that it got out of the value, a dict or a list."""
+    """Return the result of `fn`, and whether that is only something that it got out of the value, a dict or a list.
+
+    `takes_scalars` says that a result other than a dict could replace a dict, so that any default matters.
+    """
     if value.__class__ is not list and value.__class__ is not dict:
         return fn(value, *args, **kwargs), False
     contents = value.values() if value.__class__ is dict else value
     parts = list(contents)
-    if value.__class__ is dict and _may_return_default(fn, [*args, *kwargs.values()]):
+    if value.__class__ is dict and (takes_scalars or not _makes_no_lookup([fn, *args, *kwargs.values()])):
         watched = _WatchedDict.of(value, parts)
         result = fn(watched, *args, **kwargs)
         value.clear()
@@ -49,7 +62,17 @@ def call_watching(
     return result, is_part
 
 
-class _WatchedDict(dict[Any, Any]):
+class _LikeDict(type):
+    """Makes a class equal to `dict`, so that libraries which choose by a table of types, as PyYAML does, take it."""
+
+    def __eq__(cls, other: object) -> bool:
+        return other is cls or other is dict
+
+    def __hash__(cls) -> int:
+        return hash(dict)
+
+
+class _WatchedDict(dict[Any, Any], metaclass=_LikeDict):
     """A dict that notes what its lookups return. Whatever is made from it or its class is a plain dict."""
 
     returned: list[object]
@@ -76,50 +99,30 @@ class _WatchedDict(dict[Any, Any]):
         return dict, (), None, None, iter(self.items())
 
 
-def _may_return_default(fn: object, arguments: list[object]) -> bool:
-    """Return whether a function, or one that it names or is given, may get a dict from `get` or `pop` as a default."""
-    waiting, seen, package = [*arguments, fn], dict[int, object](), None
-    while waiting:
-        one = waiting.pop()
-        if type(one) in _DATA or id(one) in seen:
+_WatchedDict.__name__ = "dict"
+
+
+def _makes_no_lookup(found: list[Any]) -> bool:
+    """Return whether these are only plain values and functions that can reach no `get` or `pop` with a default."""
+    seen: set[int] = set(_HARMLESS)
+    for one in found:  # grows while it is read
+        kind: type = one.__class__
+        if kind in _SCALARS or id(one) in seen:
             continue
-        seen[id(one)] = one
-        if isinstance(one, operator.methodcaller):
-            return True
-        if isinstance(one, functools.partial):
-            bound = cast("Any", one)
-            waiting += [*bound.args, *bound.keywords.values(), bound.func]
-        elif isinstance(one, MethodType | staticmethod | classmethod):
-            method = cast("Any", one)
-            waiting += [getattr(method, "__self__", None), method.__func__]
-        elif isinstance(one, FunctionType):
-            package = package or _package(one)  # the application may be installed like a library
-            if _package(one) == package or not one.__code__.co_filename.startswith(_LIBRARIES):
-                if _has_open_lookup(one.__code__):
-                    return True
-                waiting += _named_by(one, [*arguments, *seen.values()])
+        seen.add(id(one))
+        if kind is FunctionType and (names := _globals_if_plain(one.__code__)) is not None:
+            found += [one.__globals__.get(name, getattr(builtins, name, None)) for name in names]
+            try:
+                found += [one.__defaults__, one.__kwdefaults__, *(cell.cell_contents for cell in one.__closure__ or ())]
+            except ValueError:  # a cell is empty
+                return False
+        elif (kind is dict or kind in _CONTAINERS) and len(one) <= _SEARCHED_MAX:
+            found += one.items() if kind is dict else one
         else:
-            waiting.append(_attribute(one, "__call__"))
-    return False
-
-
-def _package(fn: FunctionType) -> str:
-    return str(fn.__module__).partition(".")[0]
-
-
-def _attribute(owner: object, name: str) -> object:
-    return inspect.getattr_static(owner, name, None)
-
-
-def _named_by(fn: FunctionType, others: list[object]) -> list[object]:
-    """Return the globals and free variables of a function, and the attributes that it names of them and `others`."""
-    names = {name for code in _codes(fn.__code__) for name in code.co_names}
-    found: list[object] = [fn.__globals__[name] for name in names if name in fn.__globals__]
-    for cell in fn.__closure__ or ():
-        with contextlib.suppress(ValueError):  # it is empty
-            found.append(cell.cell_contents)
-    owners = [one for one in (*found, *others) if type(one) not in _DATA and not isinstance(one, FunctionType)]
-    return found + [_attribute(owner, name) for owner in owners for name in names]
+            return False
+        if len(found) > _SEARCHED_MAX:
+            return False
+    return True
 
 
 def _codes(code: CodeType) -> Iterator[CodeType]:
@@ -130,14 +133,26 @@ def _codes(code: CodeType) -> Iterator[CodeType]:
 
 
 @functools.lru_cache(maxsize=1024)
-def _has_open_lookup(code: CodeType) -> bool:
-    """Return whether code names `get` or `pop`, other than to call it with a constant default, or `get` with none."""
+def _globals_if_plain(code: CodeType) -> frozenset[str] | None:
+    """Return the globals that code reads. Return None if it uses a name in any way that is not known to be harmless."""
+    names: set[str] = set()
     for steps in (list(dis.get_instructions(one)) for one in _codes(code)):
         for at, step in enumerate(steps):
-            if step.opname in ("LOAD_ATTR", "LOAD_METHOD") and step.argval in ("get", "pop"):
-                given = list(takewhile(lambda one: one.opname.startswith(_PLAIN_STEPS), steps[at + 1 :]))
-                call, loads = steps[at + 1 + len(given)], [one for one in given if one.opname != "PRECALL"]
-                is_constant = call.arg == 2 and bool(loads) and loads[-1].opname in _CONSTANTS
-                if call.opname != "CALL" or not (is_constant or (call.arg == 1 and step.argval == "get")):
-                    return True
-    return False
+            if step.opname == "LOAD_GLOBAL":
+                names.add(step.argval)
+            elif step.opcode in dis.hasname:
+                if step.opname not in ("LOAD_ATTR", "LOAD_METHOD") or step.argval not in _METHODS:
+                    return None
+                if step.argval in ("get", "pop") and not _has_constant_default(step.argval, steps[at + 1 :]):
+                    return None
+    return frozenset(names)
+
+
+def _has_constant_default(method: str, following: list[dis.Instruction]) -> bool:
+    """Return whether the steps call a method at once with a constant default, or call `get` with none."""
+    given = list(takewhile(lambda one: one.opname.startswith(_PLAIN_STEPS), following))
+    call, loads = following[len(given)], [one for one in given if one.opname != "PRECALL"]
+    count = sum(max(one.opname.count("LOAD_FAST"), 1) for one in loads)  # one step may load two variables
+    if call.opname != "CALL" or call.arg != count:  # that call only makes an argument
+        return False
+    return (count == 2 and loads[-1].opname in _CONSTANTS) or (count == 1 and method == "get")

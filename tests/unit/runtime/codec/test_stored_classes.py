@@ -187,13 +187,16 @@ class User(pydantic.BaseModel):
     _login: str = pydantic.PrivateAttr(default_factory=lambda it: it["email"][:3])
     _domain: str
     _unset: int
+    _parts: list = []
     def model_post_init(self, context):
         self.seen.append(1)
         self._visits = 1
+        self._parts.extend(self.email.split("@"))
         self.split()
     def split(self): self._domain = self.email[4:]
 """)
     user = loaded(new.User, data)
+    assert user.__pydantic_private__.pop("_parts") == ["ann", "shop.example"]
     assert (user.seen, user.__pydantic_private__) == ([1], {"_visits": 3, "_login": "ann", "_domain": "shop.example"})
 
 

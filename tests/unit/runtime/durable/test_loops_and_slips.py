@@ -99,7 +99,6 @@ class Ledger(DurableActor[int], name="test.LoopLedger"):
             "pop": lambda: self.cents.pop(1),
             "remind": lambda: self.context.remind("x", At(4e9), self.fill),
             "forget": lambda: self.context.forget("x"),
-            "save": self.context.save,
             "delete_state": self.context.delete_state,
         }
         calls[how]()
@@ -161,7 +160,7 @@ async def test_a_loop_that_falls_too_far_behind_raises(ledger: Ledger, monkeypat
 
 
 async def test_a_forgotten_await_undoes_its_turn(ledger: Ledger) -> None:
-    for how in ["append", "extend", "trim", "clear", "set", "pop", "remind", "forget", "save", "delete_state"]:
+    for how in ["append", "extend", "trim", "clear", "set", "pop", "remind", "forget", "delete_state"]:
         for suspends in (False, True):
             with pytest.raises(RuntimeError, match=rf"slip is undone, because it called {how}\(\).*await"):
                 await ledger.slip(how, suspends=suspends)
@@ -178,10 +177,9 @@ async def test_the_operators_of_containers_name_their_remedy(ledger: Ledger) -> 
         with pytest.raises(TypeError, match=f"stays in the store.*{remedy}"):
             await ledger.evaluate(expression)
     tests = ["bool(self.lines)", "not self.lines", "1 if self.lines else 0", "self.lines and 1"]
-    for expression in tests:
-        with pytest.raises(TypeError, match=r"stays in the store.*count"):
-            await ledger.evaluate(expression)
-    for may_be_none in ("bool(lines)", "[1 for one in (None, self.lines) if one]"):
+    assert [await ledger.evaluate(f"bool({expression})") for expression in tests[:3]] == [False, True, False]
+    holder = "bool(type('Holder', (), {'lines': lines}).lines)"
+    for may_be_none in ("bool(lines)", "[1 for one in (None, self.lines) if one]", holder):
         with pytest.warns(RuntimeWarning, match="'lines' is true although it is empty.*count"):
             assert await ledger.evaluate(may_be_none)
     await ledger.fill()

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import collections
+import io
+import logging
 import time
 import uuid
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any
 
 import numpy as np
+import pydantic
 import pytest
 
 from ringcast import At, DurableActor, StoreError, Timer, handler, stored_list, testing
@@ -157,6 +162,90 @@ async def test_an_attribute_that_is_built_from_the_state_does_not_outlive_a_fail
         assert len(events) == (1 if key == "alias" else 2)
 
 
+@dataclass(slots=True)
+class Entry:
+    tags: list[str]
+
+
+class Notebook:
+    def __init__(self) -> None:
+        self.pages = {"first": [Entry([])]}
+        self.log = logging.getLogger(__name__)
+
+
+MEMORIES: dict[str, tuple[Callable[[], Any], Callable[[Any], object]]] = {
+    "list": (list, lambda it: it.append(1)),
+    "long list": (lambda: [0] * 5000, lambda it: it.__setitem__(2500, it[2500] + 1)),
+    "set": (set, lambda it: it.add(len(it))),
+    "counter": (collections.Counter, lambda it: it.update("a")),
+    "in a tuple": (lambda: [(1, [])], lambda it: it[0][1].append(1)),
+    "object": (Notebook, lambda it: it.pages["first"][0].tags.append("a")),
+    "model": (lambda: Basket(items=[]), lambda it: it.items.append(1)),
+    "array": (lambda: np.zeros(3), lambda it: it.__iadd__(1)),
+    "too long": (lambda: [0] * 50_000, lambda it: it.append(1)),
+    "too many": (lambda: [[] for _ in range(1000)], lambda it: it[0].append(1)),
+    "opaque": (io.StringIO, lambda it: it.write("a")),
+}
+"""How to make each kind of attribute, and how to change it."""
+UNSEEN = "too long", "too many", "opaque"
+
+
+class Basket(pydantic.BaseModel):
+    items: list[int]
+
+
+class Meter(DurableActor[int], name="test.AgreeingMeter"):
+    async def on_start(self) -> None:
+        events.append(self.state)
+        self._memory = MEMORIES[self.context.key][0]()
+        self._label = "meter"
+
+    async def add(self, *, remembers: bool) -> None:
+        self.state += 1
+        if remembers:
+            MEMORIES[self.context.key][1](self._memory)
+
+
+class SharingMeter(Meter, name="test.AgreeingSharingMeter", shares_commit=True): ...
+
+
+@pytest.mark.parametrize("cls", [Meter, SharingMeter])
+@testing.simulated
+async def test_a_failed_save_ends_an_activation_only_if_its_turns_may_have_changed_an_attribute(
+    cls: type[Meter],
+) -> None:
+    async with testing.cluster(1) as cluster:
+        for kind in MEMORIES:
+            for remembers in (False, True):
+                meter = cluster.ref(cls, kind)
+                await meter.add(remembers=True)
+                events.clear()
+                await cluster.degrade_store(refuses=1)
+                calls = meter.add(remembers=remembers), meter.add(remembers=False)
+                assert all(isinstance(one, StoreError) for one in await asyncio.gather(*calls, return_exceptions=True))
+                await cluster.heal_store()
+                await meter.add(remembers=False)
+                assert bool(events) == (remembers or kind in UNSEEN), (kind, remembers)
+
+
+class Purse(DurableActor[int], name="test.AgreeingPurse"):
+    async def add(self) -> None:
+        self.state += 1
+        self.context.save()  # type: ignore[unused-coroutine]  # pyright: ignore[reportUnusedCoroutine]
+
+    async def total(self) -> int:
+        return self.state
+
+
+@testing.simulated
+async def test_a_save_that_is_not_awaited_is_warned_of_and_its_turn_is_saved() -> None:
+    async with testing.cluster(1) as cluster:
+        with pytest.warns(RuntimeWarning, match="Context.save' was never awaited"):
+            await cluster.ref(Purse, 0).add()
+        await cluster.node(0).stop(cluster.ref(Purse, 0))
+        assert await cluster.ref(Purse, 0).total() == 1
+
+
 class Device(DurableActor[int], name="test.AgreeingDevice"):
     def __init__(self) -> None:
         self._watchdog: Timer | None = None
@@ -172,6 +261,11 @@ class Device(DurableActor[int], name="test.AgreeingDevice"):
             self._watchdog = self.context.after(10, self.alarm)
         if fails:
             raise LookupError
+
+    async def stop_for_good(self) -> None:
+        await self.report("stop")
+        await self.context.save()
+        raise LookupError
 
     async def race(self, *, withdraw: bool) -> None:
         timer = self.context.after(1, self.alarm)
@@ -212,6 +306,17 @@ async def test_a_rollback_resumes_a_cancelled_timer_and_it_can_be_cancelled_agai
             await asyncio.sleep(13)
             assert events == [pytest.approx(began + 10 + 2 * reports_again, abs=0.5)]
             events.clear()
+        assert any("resumed the timer" in str(line) for line in cluster.sim.log) == (then == "stop")
+
+
+@testing.simulated
+async def test_a_save_keeps_a_timer_stopped() -> None:
+    async with testing.cluster(1) as cluster:
+        await cluster.ref(Device, 0).report("attribute")
+        with pytest.raises(LookupError):
+            await cluster.ref(Device, 0).stop_for_good()
+        await asyncio.sleep(20)
+        assert events == []
 
 
 @testing.simulated

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import copy
+import itertools
 import operator
 from collections.abc import Callable
 from functools import partial
@@ -72,6 +74,53 @@ async def test_a_default_is_not_stored_however_the_lookup_is_reached(node: Node)
     results = [await rooms.update("k", fn) for fn in functions]
     results += [await rooms.update("k", fn, argument) for fn, argument in with_argument]
     assert (results, await rooms.get("k")) == ([{"away": True}] * 10, {"ann": 1})
+
+
+EVENTS = {"leave": leave}
+Function = Callable[[Any], Any]
+WAYS: list[Callable[[Function], Function]] = [
+    through,
+    partial,
+    lambda fn: lambda room: {"event": fn}["event"](room),
+    lambda fn: lambda room: next(map(fn, [room])),
+    lambda fn: lambda room, inner=fn: inner(room),  # type: ignore[misc]
+    lambda fn: lambda room: operator.call(fn, room),
+]
+LOOKUPS: list[Function] = [
+    lambda room: EVENTS["leave"](room),
+    lambda room: getattr(room, "po" + "p")("absent", {"away": True}),
+    lambda room: room.get("absent", dict(away=True)),  # noqa: C408
+    lambda room: max([room.get], key=id)("absent", {"away": True}),
+    lambda room: room.get(str(room), {"away": True} if room else None),
+]
+
+
+@on_one_node
+async def test_only_a_new_value_is_stored_through_any_chain_of_calls(node: Node) -> None:
+    rooms: Dict[str, Any] = node.dict("rooms", dict)
+    makers: list[Function] = [lambda room: {"away": bool(room.get("ann", {}))}, lambda room: {"away": True}]
+    for outer, inner, last in itertools.product(WAYS, WAYS, LOOKUPS + makers):
+        await rooms.set("k", {"ann": 1})
+        assert await rooms.update("k", outer(inner(last))) == {"away": True}
+        assert await rooms.get("k") == ({"away": True} if last in makers else {"ann": 1})
+
+
+@on_one_node
+async def test_a_constant_default_is_not_stored_in_a_dict_that_could_hold_it(node: Node) -> None:
+    mixed: Dict[str, Any] = node.dict("mixed", dict[str, int] | int)
+    await mixed.set("k", {"ann": 1})
+    assert (await mixed.update("k", lambda room: room.get("bob", 7)), await mixed.get("k")) == (7, {"ann": 1})
+
+
+@on_one_node
+async def test_libraries_take_a_watched_value_for_a_dict(node: Node) -> None:
+    def look(room: Room) -> Any:
+        kind: Any = type(room)
+        return {dict: "by table"}[kind], kind.__name__, repr(room), type(copy.deepcopy(room)) is dict
+
+    rooms: Dict[str, Any] = node.dict("rooms", dict)
+    await rooms.set("k", {"ann": 1})
+    assert await rooms.update("k", look) == ("by table", "dict", "{'ann': 1}", True)
 
 
 @simulated
