@@ -18,13 +18,17 @@ from .verbs import message_parts
 P = ParamSpec("P")
 R = TypeVar("R")
 
+_LEAST_SHARE = 0.6
+"""The least share of a refused call's remaining time that is waited. The calls ahead of it take at least as much."""
+
 
 @dataclass(frozen=True, slots=True)
 class Retry:
     """`retry` with other settings: ``await Retry(attempts=10, idempotent=True)(lamp.turn, "on")``.
 
     Attributes:
-        attempts: The maximum number of calls, including the first. Each has the ref's full timeout.
+        attempts: The maximum number of calls, including the first. Each has the ref's full timeout. If
+            overload refuses one early, most of the time that it had left passes before the next.
         backoff: The delays between the calls.
         idempotent: Declare that the handler may safely run twice, so that any certainty allows a retry.
     """
@@ -60,7 +64,9 @@ class Retry:
                     if uncertain is None or uncertain is error:
                         raise
                     raise uncertain from error  # NOT_SENT would be untrue of the attempts as a whole
-            await asyncio.sleep(self.backoff.delay(attempt, random.Random()))
+                unused = (error.retry_after or 0.0) if isinstance(error, CallError) else 0.0
+            rng = random.Random()  # spreads the callers of a burst, so that the actor has work all the while
+            await asyncio.sleep(self.backoff.delay(attempt, rng) + unused * rng.uniform(_LEAST_SHARE, 1.0))
             attempt += 1
 
 
@@ -69,7 +75,8 @@ async def retry(method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P
 
     `Unreachable`, `MailboxFull` and `CallTimeout` are retried if the handler has certainly not run. If it may have run,
     they and `StoreError` are retried only for a `read_only` handler, or for a call with an idempotency key to a durable
-    actor. Other errors are raised at once. There are 7 attempts with about 6 s of delays in all; see `Retry`.
+    actor. Other errors are raised at once. There are 7 attempts with about 6 s of delays in all, and each
+    has the ref's timeout; see `Retry`.
     """
     return await Retry()(method, *args, **kwargs)
 

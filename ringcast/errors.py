@@ -91,6 +91,7 @@ class CallError(RingcastError):
         method: The message name, such as ``add``.
         node: The id of the node that had the call, if known.
         place: How far the call got: queued (behind which message, for how long), running (since when), or unknown.
+        retry_after: The seconds that the call had left, if it was refused early because of overload; otherwise None.
     """
 
     certainty: Certainty
@@ -98,6 +99,7 @@ class CallError(RingcastError):
     method: str | None = None
     node: str | None = None
     place: str | None = None
+    retry_after: float | None = None
 
     def __init__(
         self,

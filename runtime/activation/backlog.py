@@ -7,9 +7,11 @@ The owner knows only deadlines, so it takes the time that the newest message has
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from ..flow.overload import EARLY, Line
+from ..flow.refusals import early
 from .envelope import Envelope
 from .mailbox import uncharge
 from .outcomes import crowded_out, turned_away
@@ -40,9 +42,10 @@ class Backlog(Line):
         waiting = cell.waiting
         if not (self.is_refusing and waiting) or message.is_side or message.streams:
             return False
-        if self.admits(waiting + 1, envelope.deadline - now, now):  # the running turn is ahead of it too
+        left, ahead = envelope.deadline - now, waiting + 1  # the running turn is ahead of it too
+        if self.admits(self.unexpired(ahead, _deadlines(cell), left, now), left, now):
             return False
-        sink.fail(envelope.number, turned_away(cell, message, waiting, self.wait(waiting)))
+        sink.fail(envelope.number, early(turned_away(cell, message, waiting, self.wait(waiting)), left))
         return True
 
     def drops_head(self, cell: Cell, now: float) -> bool:
@@ -65,10 +68,15 @@ class Backlog(Line):
         uncharge(queue.popleft())
         cell.room()
         if (sink := envelope.sink) is not None:
-            sink.fail(envelope.number, crowded_out(cell, envelope.message, len(queue)))
+            sink.fail(envelope.number, early(crowded_out(cell, envelope.message, len(queue)), envelope.deadline - now))
         else:
             cell.host.dead_letter(cell, envelope, "the actor is overloaded, and the message was about to expire")
         return True
+
+
+def _deadlines(cell: Cell) -> Iterator[float]:
+    yield from (envelope.deadline for envelope in cell.queue or ())
+    yield from (envelope.deadline for envelope, _ in (cell.parked or {}).values())
 
 
 def reviewed(cell: Cell, now: float) -> Backlog | None:

@@ -9,6 +9,7 @@ from ringcast.errors import MAYBE_EXECUTED, ActorStopped, CallError, CallTimeout
 
 from ...actors.messages import Message
 from ...actors.methods import is_binding_error
+from ..flow.refusals import early
 from .delivery import Delivery
 from .envelope import Envelope
 
@@ -65,7 +66,8 @@ def not_loaded(cell: Cell, waiting: int, envelope: Envelope) -> CallError:
         f"{cell.name} was not loaded for {envelope.message.name}: the store is overloaded, and {waiting} more actors "
         f"of node {cell.host.node_id} wait for it; call fewer inactive actors at once, or give the call more time"
     )
-    return cell.error(MailboxFull, envelope.message, what, place=f"refused at node {cell.host.node_id}")
+    error = cell.error(MailboxFull, envelope.message, what, place=f"refused at node {cell.host.node_id}")
+    return early(error, envelope.deadline - monotonic())
 
 
 def not_saved_in_time(cell: Cell, message: Message, pending: int) -> CallError:

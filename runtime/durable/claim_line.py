@@ -55,12 +55,16 @@ class ClaimLine:
         is_for_callers = bool(cell.queue) and cell.spawn_state is None and not cell.is_dormant
         if is_for_callers and (deadline := _deadline(cell)) < math.inf:
             self._latest = deadline
-            if line.is_refusing and not line.admits(len(self._waiting) + len(self._running), deadline - now, now):
+            if line.is_refusing and not self._admits(line, deadline - now, now):
                 self._refuse(cell)
                 return False
         place = self._waiting[cell] = _Place(cell.host.loop.create_future(), is_for_callers)
         await place.decided
         return cell in self._running
+
+    def _admits(self, line: Line, left: float, now: float) -> bool:
+        deadlines = (_deadline(cell) if place.is_for_callers else math.inf for cell, place in self._waiting.items())
+        return line.admits(line.unexpired(len(self._waiting) + len(self._running), deadlines, left, now), left, now)
 
     def insist(self, cell: Cell) -> None:
         """Keep a cell's claim, if it waits, whatever becomes of its callers."""

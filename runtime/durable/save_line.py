@@ -14,6 +14,7 @@ from ringcast.clock import monotonic
 from ..activation.envelope import Envelope
 from ..activation.outcomes import not_saved_in_time
 from ..flow.overload import Line
+from ..flow.refusals import early
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
@@ -62,5 +63,5 @@ class SaveLine:
         line.advance(now)
         if line.admits(self.pending, envelope.deadline - now, now):
             return False
-        sink.fail(envelope.number, not_saved_in_time(cell, message, self.pending))
+        sink.fail(envelope.number, early(not_saved_in_time(cell, message, self.pending), envelope.deadline - now))
         return True

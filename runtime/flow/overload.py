@@ -18,6 +18,7 @@ References:
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 EARLY: Final = 0.5
@@ -47,6 +48,8 @@ OUTLIER: Final = 4.0
 """The longest turn counts as at most this many of the others, because it may have been a pause."""
 STALL: Final = 0.5
 """Seconds that the longest turn may count as in any case: it may not end, or stand for a batch of replies."""
+RECOUNT: Final = 0.1
+"""Seconds for which a count of the calls that will expire is used, because making it takes a pass over the line."""
 
 
 class TurnTime:
@@ -90,7 +93,7 @@ class Line:
         is_refusing: Whether it has refused a call.
     """
 
-    __slots__ = ("_handlers", "_late", "_late_at", "_running", "_seen", "_turns", "is_refusing")
+    __slots__ = ("_expiring", "_handlers", "_late", "_late_at", "_running", "_seen", "_turns", "is_refusing")
 
     def __init__(self, now: float) -> None:
         """Start measuring."""
@@ -102,6 +105,8 @@ class Line:
         """Busy seconds since the last turn ended."""
         self._late = 0
         self._late_at = self._seen = now
+        self._expiring = 0, now
+        """How many of the waiting calls will expire before their turn, and until when that count is used."""
 
     # ---- events ----------------------------------------------------------------------------------
 
@@ -137,6 +142,24 @@ class Line:
         if self._late >= ENOUGH:  # to refuse a handler that is quicker than the others would save little
             needed = max(SPARE * own, NEAR * newest * min(own / turn, 1.0) if is_long else 0.0)
         return left >= min(needed, (own + newest) / 2, newest) or self._refuse(now)
+
+    def unexpired(self, ahead: int, deadlines: Iterable[float], left: float, now: float) -> int:
+        """Return how many of `ahead` calls will take a turn, given the `deadlines` of those that wait, in order.
+
+        That matters only to a call with far more time `left` than they had, which outlasts them.
+        """
+        if self.wait(ahead) <= PART * left:
+            return ahead
+        if now >= self._expiring[1]:
+            turn, expiring = self.wait(1), 0
+            begins = now + turn
+            for deadline in deadlines:
+                if deadline < begins:
+                    expiring += 1
+                else:
+                    begins += turn
+            self._expiring = expiring, now + RECOUNT
+        return max(ahead - self._expiring[0], 1)
 
     def admits(self, ahead: int, left: float, now: float) -> bool:
         """Return whether a call may join the line behind `ahead` others."""

@@ -2,7 +2,19 @@
 
 from __future__ import annotations
 
-from ringcast.errors import NOT_SENT, MailboxFull
+import math
+from typing import TypeVar
+
+from ringcast.errors import NOT_SENT, CallError, MailboxFull
+
+E = TypeVar("E", bound=CallError)
+
+
+def early(error: E, left: float) -> E:
+    """Return the refusal of a call that had `left` seconds, marked so that `retry` does not lose that time."""
+    if 0 < left < math.inf:
+        error.retry_after = left
+    return error
 
 
 def mailbox_full(actor: str, method: str, node: str, place: str) -> MailboxFull:

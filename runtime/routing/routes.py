@@ -25,6 +25,7 @@ from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, ActorStopped, CallError, C
 from ...actors.ref import display, is_spawned
 from ..activation.envelope import Envelope, Sink
 from ..activation.idempotency import Remembered
+from ..flow.refusals import early
 from ..flow.remote_load import TELLS, RemoteLoad
 from ..flow.slices import BUDGET, CHECK, TASK, TASKS_PER_SLICE, Job, consume
 from ..links.calls import Call, Parcel
@@ -608,7 +609,7 @@ class Routes:
             return True
         ask_load.refused(handler, now)
         self.refused += 1
-        self._refuse(parcel, not_in_time(route, call.message, ahead, wait, left, self._node_id))
+        self._refuse(parcel, early(not_in_time(route, call.message, ahead, wait, left, self._node_id), left))
         return False
 
     def bulk_sent(self, route: Route, link: Link) -> None:

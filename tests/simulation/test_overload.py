@@ -360,3 +360,37 @@ async def test_sent_messages_do_not_starve_a_caller() -> None:
         assert 0 < await using(c.ref(Account, 0), timeout=0.5).count() < 30
         await asyncio.sleep(3.0)
         assert await c.ref(Account, 0).count() == 30
+
+
+@pytest.mark.parametrize("caller", [0, 1])
+@simulated
+async def test_retry_has_the_patience_of_all_its_attempts_although_refusals_come_early(caller: int) -> None:
+    async def book(account: Account, number: int) -> None:
+        await asyncio.sleep(number / 10)
+        await retry(using(account, idempotency_key=str(number)).work, 1.1)
+
+    async def burst(node: Node) -> int:
+        await asyncio.gather(*(book(node.ref(Account, 0), number) for number in range(110)))
+        return await node.ref(Account, 0).count()
+
+    async with cluster(2) as c:
+        assert await c.node(caller).run(burst) == 110
+
+
+@pytest.mark.parametrize("way", ["actor", "pool"])
+@simulated
+async def test_a_call_that_outlasts_all_ahead_of_it_is_answered(way: str) -> None:
+    async def after(seconds: float, ask: Ask) -> object:
+        await asyncio.sleep(seconds)
+        return await ask()
+
+    async def load(node: Node) -> list[object]:
+        model = node.ref(Model, 0) if way == "actor" else await node.pool(props(Model), size=1)
+        crowd = [after(n / 4, partial(model.work, 2.3)) for n in range(200)]
+        patient = [after(2 * n + 0.1, using(model, timeout=120).note) for n in range(25)]
+        return list(await asyncio.gather(*patient, *crowd, return_exceptions=True))
+
+    async with cluster(1) as c:
+        outcomes = await c.node(0).run(load)
+    assert outcomes[:25] == [None] * 25
+    assert any(isinstance(one, CallError) and one.retry_after for one in outcomes[25:])

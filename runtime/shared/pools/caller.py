@@ -25,6 +25,7 @@ from ....actors.ref import POOL, ActorRef, UnknownRef, display, ref_class
 from ....actors.turn import running_turn
 from ....actors.verbs import tell, using
 from ...flow.overload import Line
+from ...flow.refusals import early
 from ...links.calls import SCALARS
 from ...transport import verbs
 from ..shared import Service, Shared
@@ -97,8 +98,10 @@ class Balancer:
         now = monotonic()
         line = self._line = self._line or Line(now)
         ahead = len(self.waiting) + len(self.actors) if self.waiting else 0
-        if line.is_refusing and not line.admits(ahead, deadline - now, now):
-            return None
+        if line.is_refusing:
+            ahead = line.unexpired(ahead, (place.deadline for place in self.waiting), deadline - now, now)
+            if not line.admits(ahead, deadline - now, now):
+                return None
         place: asyncio.Future[ActorRef | None] = asyncio.get_running_loop().create_future()
         self.waiting.append(_Place(place, handler, deadline))
         try:
@@ -278,7 +281,7 @@ class PoolCaller:
                 if (actor := free(balancer) or await balancer.wait(message.name, end)) is not None:
                     return balancer, actor, True
         why = "became free in time" if monotonic() >= end else "would become free in time: it is overloaded"
-        raise CallTimeout(
+        error = CallTimeout(
             f"none of the pool's {len(balancer.actors)} actors {why}; give it a larger size=, or "
             f"the call more time with using(ref, timeout=…)",
             certainty=NOT_SENT,
@@ -286,6 +289,7 @@ class PoolCaller:
             method=message.name,
             node=self._shared.host.node_id,
         )
+        raise early(error, end - monotonic())
 
     def abandon(self, number: int) -> None:
         """See `Caller.abandon`."""

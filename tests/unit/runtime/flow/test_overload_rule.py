@@ -91,3 +91,14 @@ def test_overload_lasts_longer_the_slower_the_turns_are() -> None:
     assert (quick.is_over(now + CALM - 0.1), quick.is_over(now + CALM + 0.1)) == (False, True)
     slow, now = measured(*[5.0] * 9, missed=1)
     assert (slow.is_over(now + 5.0 * MEMORY / 2), slow.is_over(now + 5.0 * MEMORY)) == (False, True)
+
+
+def test_calls_that_will_expire_do_not_count_against_one_that_outlasts_them() -> None:
+    line, now = measured(*[2.0] * MEMORY, missed=ENOUGH)
+    deadlines = [now + 0.3 * place for place in range(1, 101)]
+    assert line.unexpired(101, deadlines, 1000.0, now) == 101, "it fits behind all of them"
+    ahead = line.unexpired(101, deadlines, 120.0, now)
+    assert line.wait(ahead) == pytest.approx(32.0, abs=2.0)
+    assert line.admits(ahead, 120.0, now)
+    assert not line.admits(line.unexpired(101, (), 30.0, now), 30.0, now)
+    assert line.unexpired(101, [math.inf] * 100, 120.0, now + 1) == 101
