@@ -71,8 +71,11 @@ DRAIN_CHECKS_PER_SECOND = 100_000
 """Maximum cells checked per second while the node waits for them to end."""
 REVIVALS_MAX = 5
 """How often the last node activates one actor while it leaves, before it refuses asks from outside any turn."""
-QUEUES_FOR = 2.0
-"""Seconds for which the last node queues asks from outside any turn at a busy actor while it leaves."""
+QUEUES_FOR, REFILLS_MAX = 2.0, 10
+"""While the last node leaves, a busy actor takes asks from outside any turn for so many seconds. It takes so many of
+them in any case, during the first half of the drain."""
+LAST_TURNS = 2.0
+"""Seconds at the end of a drain in which feeds hold no actor, so that its last turn is not cut off with them."""
 STOPS_PER_ITERATION = 10
 """Maximum calls of `stop` that begin in one loop iteration."""
 
@@ -118,10 +121,13 @@ class Host(Background):
         self._retirements: dict[Cell, asyncio.Event] = {}
         self.lingering = Lingering(self)
         self._idle_sweep = IdleSweep(self)
-        self._is_drained = False
+        self._is_drained = self._has_ended_feeds = False
         self._revivals: Counter[tuple[Kind, Any]] = Counter()
         """The activations of each keyed actor since the node began to leave."""
-        self._queues_until = math.inf
+        self._refills: Counter[tuple[Kind, Any]] = Counter()
+        """The asks from outside any turn to each actor since then."""
+        self._overfilled: set[tuple[Kind, Any]] = set()
+        self._queues_until = self._refills_until = math.inf
         self.spawned_while_fencing: list[Cell] | None = None
         """The actors that were spawned since `fence_activations` began; None at other times."""
 
@@ -279,10 +285,15 @@ class Host(Background):
     def _refuse_insistent(self, cell: Cell, envelope: Envelope) -> bool:
         """Refuse an ask that keeps the last node from leaving, by reviving or refilling an actor; return whether so."""
         is_busy = (cell.queue or cell.current) and not cell.life.is_ending
-        is_refilled = is_busy and cell.kind.group != BUILT_IN and monotonic() > self._queues_until
-        is_revived = self._revivals[cell.kind, cell.key] > REVIVALS_MAX
-        is_insistent = is_revived or (is_refilled and current_turn.get() is None)
-        if not is_insistent or isinstance(envelope.sink, Delivery) or self.lifecycle.has_successors():
+        is_refilled, actor, now = False, (cell.kind, cell.key), monotonic()
+        if cell.kind.group != BUILT_IN and current_turn.get() is None:
+            self._refills[actor] += 1
+            has_had_enough = self._refills[actor] > REFILLS_MAX or now > self._refills_until
+            if is_busy and has_had_enough and now > self._queues_until:
+                self._overfilled.add(actor)  # for good, or the last of its callers would go on alone
+            is_refilled = actor in self._overfilled
+        is_revived = self._revivals[actor] > REVIVALS_MAX
+        if not (is_revived or is_refilled) or isinstance(envelope.sink, Delivery) or self.lifecycle.has_successors():
             return False
         self.refuse(envelope, cell.key, self._not_begun(cell.name, envelope))
         return True
@@ -449,11 +460,18 @@ class Host(Background):
         """Return the error for a message that no remaining node can take."""
         method = envelope.message.name
         what = f"{actor}.{method} was not begun: node {self.node_id} leaves, and no other can run it"
+        what += "; let callers finish before the node leaves"
         return NodeStopped(what, certainty=NOT_SENT, actor=actor, method=method, node=self.node_id)
+
+    @property
+    def serves_feeds(self) -> bool:
+        """Whether the node leaves, and an actor with a stream that may be quiet for ever still stays and answers."""
+        return self.is_leaving and not self._has_ended_feeds
 
     async def drain(self, seconds: float) -> None:
         """Retire all activations and wait up to `seconds` for them, then cancel the remaining turns."""
         end, self._queues_until = monotonic() + seconds, monotonic() + QUEUES_FOR
+        self._refills_until = end - seconds / 2
         while True:
             self.lifecycle.refuse_spawns()
             self._retired.clear()
@@ -464,6 +482,9 @@ class Host(Background):
                 self._retired.clear()
                 is_awaited = True
             left, count = end - monotonic(), self.count()
+            if left < min(LAST_TURNS, seconds / 2) and not self._has_ended_feeds:
+                self._has_ended_feeds = True
+                self.lingering.check_all()
             if left <= 0 or not count:
                 break
             with contextlib.suppress(TimeoutError):

@@ -3,7 +3,7 @@
 Long work is a running call whose handler has a ``timeout``. The actor's key is pinned (`discovery.partitions.pins`), so
 all members go on sending its messages here, while the other keys of its partition move. The actor answers as usual
 while streams or background calls of that kind run, and retires at the first moment without one. A running turn is
-followed by no other.
+followed by no other. A feed, which may never end, is long work only at a leave; see `Host.serves_feeds`.
 
 A leaving node waits no longer than `Host.drain` allows. If a member does not honour pins, or does not acknowledge them
 in time, the work gets `Host.move_seconds` like any other.
@@ -143,9 +143,13 @@ class Lingering:
         could_stay = self._may_stay
         self._is_agreed = is_agreed(view) and len(view.members) >= kinds.groups.quorum and not self.is_limited()
         if could_stay and not self._may_stay:
-            self._host.run_in_slices(self._check_all())
+            self.check_all()
         if changed or self._places:
             self._host.loop.call_soon(self.follow, changed)
+
+    def check_all(self) -> None:
+        """Retire the lingering actors that may not stay any longer."""
+        self._host.run_in_slices(self._check_all())
 
     def _check_all(self) -> Job:
         for cell in list(self._since):
@@ -201,7 +205,7 @@ class Lingering:
         self._is_overdue = True
         what = "long work is cut short for a move, because other actors wait for a node that does not answer"
         self._host.log.warning(what, nodes=[node for node, _ in self._pins.behind()], after=ANNOUNCE_TIMEOUT)
-        self._host.run_in_slices(self._check_all())
+        self.check_all()
 
     def fenced(self) -> None:
         """Forget all pins, after `fence_activations` has removed every activation."""
@@ -220,19 +224,21 @@ def side_work(cell: Cell, before: float = 0.0) -> int | None:
     A `read_only` call counts only if it began by the monotonic time `before`: on a busy actor there is always one.
     """
     for turn, (envelope, _, since, blocks) in (cell.side or SideTurns()).items():
-        if _is_long(envelope) and (not blocks or since <= before):
+        if _is_long(cell, envelope) and (not blocks or since <= before):
             return turn
     return None
 
 
 def _has_long_work(cell: Cell) -> bool:
-    if cell.current is not None and _is_long(cell.current):
+    if cell.current is not None and _is_long(cell, cell.current):
         return True
-    return any(_is_long(envelope) for envelope, *_ in cell.side_turns)
+    return any(_is_long(cell, envelope) for envelope, *_ in cell.side_turns)
 
 
-def _is_long(envelope: Envelope) -> bool:
+def _is_long(cell: Cell, envelope: Envelope) -> bool:
     """Return whether a call has a timeout. A stream that may be quiet for ever is a feed, which has no end."""
     message = envelope.message
     timeout = message.options.timeout
-    return timeout is not None and not (message.streams and timeout >= TIMEOUT_MAX)
+    if timeout is not None and message.streams and timeout >= TIMEOUT_MAX:
+        return cell.host.serves_feeds and not cell.is_kept
+    return timeout is not None

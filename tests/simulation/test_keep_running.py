@@ -272,9 +272,11 @@ async def test_wrong_use_is_refused() -> None:
             await c.ref(Plain, "a").keep(30)  # type: ignore[arg-type]
 
 
-@pytest.mark.parametrize(("items", "is_kept", "gets"), [(0, False, 0), (12, False, 12), (1000, True, 2)])
+@pytest.mark.parametrize(("items", "is_kept", "gets"), [(12, False, 12), (1000, True, 2)])
 @simulated
-async def test_a_feed_holds_a_leaving_actor_only_while_it_flows(items: int, is_kept: bool, gets: int) -> None:
+async def test_a_feed_holds_a_leaving_actor_until_it_ends_unless_the_actor_keeps_running(
+    items: int, is_kept: bool, gets: int
+) -> None:
     async with cluster(2, hosts=HOSTS) as c:
         owner, got = c.owner(c.ref(Plain, "a")), list[int]()
         ref = next(node for node in c.nodes if node is not owner).ref(Plain, "a")
@@ -292,3 +294,56 @@ async def test_a_feed_holds_a_leaving_actor_only_while_it_flows(items: int, is_k
         await reading
         assert len(got) == gets
         assert c.now - begun < 10
+
+
+class Thinker(Actor, name="keep.Thinker"):
+    @handler(read_only=True, timeout=math.inf)
+    async def answer(self, seconds: float) -> AsyncIterator[str]:
+        yield "forty"
+        await asyncio.sleep(seconds)
+        yield "two"
+
+    async def post(self) -> None:
+        await asyncio.sleep(0.3)
+
+
+@pytest.mark.parametrize("is_called", [False, True])
+@pytest.mark.parametrize(("thinks", "words"), [(25, ["forty", "two"]), (1000, ["forty"])])
+@simulated
+async def test_a_quiet_feed_has_the_time_of_the_drain_and_keeps_no_caller_waiting(
+    thinks: float, words: list[str], is_called: bool
+) -> None:
+    async with cluster(2, hosts=HOSTS) as c:
+        owner, got = c.owner(c.ref(Thinker, "a")), list[str]()
+        ref = next(node for node in c.nodes if node is not owner).ref(Thinker, "a")
+
+        async def read() -> None:
+            with suppress(CallError):
+                async for word in ref.answer(thinks):
+                    got.append(word)
+
+        reading = asyncio.create_task(read())
+        await asyncio.sleep(1)
+        begun, leaving = c.now, asyncio.ensure_future(c.leave(owner))
+        while is_called and not leaving.done():
+            await asyncio.wait_for(ref.post(), 3)
+        await asyncio.gather(leaving, reading)
+        assert (got, c.now - begun < 35) == (words, True)
+
+
+@simulated
+async def test_a_quiet_feed_does_not_hold_its_actor_when_a_node_joins() -> None:
+    async with cluster(1, hosts=HOSTS) as c:
+
+        async def read(key: int) -> None:
+            with suppress(CallError):
+                async for _ in c.ref(Thinker, key).answer(1000):
+                    pass
+
+        readers = [asyncio.create_task(read(key)) for key in range(8)]
+        await asyncio.sleep(1)
+        await c.add()
+        await asyncio.sleep(6)
+        assert any(reader.done() for reader in readers)
+        for reader in readers:
+            reader.cancel()

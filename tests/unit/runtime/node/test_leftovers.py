@@ -147,3 +147,19 @@ async def test_the_last_node_leaves_while_callers_keep_a_mailbox_full() -> None:
         await c.leave(0)
         assert c.now - began < 10
         assert callers.result() == [Certainty.NOT_SENT] * 4
+
+
+@simulated
+async def test_the_last_node_lets_callers_finish_a_few_calls() -> None:
+    async def work(node: Node) -> None:
+        for _ in range(5):
+            await node.ref(Dawdler, 1).work()
+
+    async def start_working(node: Node) -> asyncio.Future[tuple[None, None]]:
+        return asyncio.gather(work(node), work(node))
+
+    async with cluster(1) as c:
+        workers = await c.node(0).run(start_working)
+        await asyncio.sleep(0.1)
+        await c.leave(0)
+        assert list(workers.result()) == [None, None]
