@@ -101,11 +101,13 @@ class RowUse:
         register: The row's place, which the membership closes; None if the node does not follow the row.
         timeout: T in seconds, if it does.
         highest: See `Founding`.
+        has_named_peers: See `Founding`.
     """
 
     register: Register | None = None
     timeout: float | None = None
     highest: int = 0
+    has_named_peers: bool = False
 
 
 def first_number(highest: int) -> int:

@@ -79,7 +79,8 @@ class Participant:
         )
         self._handoff = Handoff(shares_of, profile, rng)
         self._contacts = Contacts("" if doubts_address else me.address, profile, rng)
-        self._address_faults = AddressFaults(me.address, profile)
+        has_named_peers = founding is not None and founding.has_named_peers
+        self._address_faults = AddressFaults(me.address, profile, has_named_peers=has_named_peers)
         self._who = me.identity
         self._duplicate = DuplicateId(profile)
         self._runs = {me.incarnation}

@@ -47,6 +47,7 @@ class Founding:
         row_timeout: T in seconds, if the node uses the cluster's row in the store; see `arbiter.py`.
         highest: For a node that does not, a view number that its store has reserved as the last before its own; 0 if
             view numbers start at 1.
+        has_named_peers: Whether it looks for members in the row although it has seeds or DNS, and has not asked to.
     """
 
     is_allowed: bool = True
@@ -54,6 +55,7 @@ class Founding:
     expect: int = 1
     row_timeout: float | None = None
     highest: int = 0
+    has_named_peers: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,11 +1,12 @@
 """Notices addresses that keep nodes apart, and names the setting that mends each. No I/O.
 
-A node cannot tell a wrong address from a peer that has not started, so it goes on serving. It reports four faults:
+A node cannot tell a wrong address from a peer that has not started, so it goes on serving. It reports five faults:
 
 * *Shared*: another live node advertises this node's address.
 * *Balanced*: a discovered address leads to this node at one time and to another node at another.
 * *Unanswered*: no node has ever answered at a discovered address, perhaps because it is of the other IP family.
 * *Unreachable*: a member's messages arrive, but nobody can connect to the address that it advertises.
+* *Bypassed*: the node has joined members that the store named, and its own seeds or DNS lead to no other node.
 
 A shared address is reported for as long as it lasts, the others once. Reports and memory are bounded, because anyone on
 the network can announce addresses.
@@ -58,8 +59,11 @@ class _Unreached:
 class AddressFaults:
     """One node's observations of its own address, of discovered addresses and of those of its members."""
 
-    def __init__(self, own_address: str, profile: Profile) -> None:
-        """Start with nothing seen."""
+    def __init__(self, own_address: str, profile: Profile, *, has_named_peers: bool = False) -> None:
+        """Start with nothing seen. See `Founding` for `has_named_peers`."""
+        self._awaits_first_peer = has_named_peers
+        self._bypass: tuple[str, float] | None = None
+        """The address at which the first peer was found, and when, if that may not have come from discovery."""
         self._address = own_address
         self._host = _host_of(own_address)
         self._profile = profile
@@ -82,6 +86,8 @@ class AddressFaults:
             unreached.heard_at = now
         if sender.address == self._address and not is_own:
             return self._shared(sender, now)
+        if self._awaits_first_peer and not is_own:
+            self._awaits_first_peer, self._bypass = False, None if dialled is None else (dialled, now)
         discovered = self._discovered.get(dialled or "")
         if discovered is None or (discovered.is_own if is_own else discovered.is_other):
             return []
@@ -105,7 +111,20 @@ class AddressFaults:
             now: Current time in seconds.
         """
         self._checked_at = now
-        return [*self._unreachable(unreached, now), *self._unanswered(members, now)]
+        return [*self._unreachable(unreached, now), *self._unanswered(members, now), *self._bypassed(members, now)]
+
+    def _bypassed(self, members: Collection[Member], now: float) -> list[Effect]:
+        if self._bypass is None or len(members) < 2 or now < self._bypass[1] + self._profile.discovery_window:
+            return []
+        (address, _), self._bypass = self._bypass, None
+        if address in self._discovered or any(seen.is_other for seen in self._discovered.values()):
+            return []
+        what = (
+            "this node has joined members that it found only in the store, not by its own seeds or DNS. If they are "
+            "another service, the two now share locks, caches and topics: give each its own RINGCAST_CLUSTER, or set "
+            "RINGCAST_STORE_SHARED=yes"
+        )
+        return [AddressFault(what, address)]
 
     def _shared(self, other: Claim, now: float) -> list[Effect]:
         if now < self._shared_at + self._profile.redial:

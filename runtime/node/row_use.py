@@ -18,7 +18,7 @@ from ...discovery.cluster_row import DECIDER, TIMEOUT, WITHOUT_STORE, RowUse
 from ...discovery.profile import Profile
 from ..config import NodeConfig
 from ..durable.node_store import NodeStore
-from ..durable.store_user import NOBODY
+from ..durable.store_user import BY_NAME, NOBODY
 from ..stores.registers import RowRegister
 from .options import Options
 
@@ -69,7 +69,7 @@ async def open_row(options: Options, profile: Profile, node_store: NodeStore) ->
     register = make(options.cluster)
     user = options.describe(options.trust)
     if register.is_on_server and user.looks != NOBODY and not user.is_shared:
-        return RowUse(register, timeout)
+        return RowUse(register, timeout, has_named_peers=user.looks == BY_NAME)
     from ...discovery.storage.row_requests import count_on  # imported late, like the rest of the membership
 
     try:

@@ -117,6 +117,7 @@ class PostgreSQLStore:
         self._server = PostgreSQLServer(place)
         self._most = connections
         self._connections: ConnectionPool | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._id = ""
         self._rollback = ""
         """The evidence of a rollback, or an empty string if none was detected."""
@@ -158,12 +159,22 @@ class PostgreSQLStore:
                     raise
                 for warning in found:
                     self._log.warning(warning)
-                self._connections = connections
+                self._connections, self._loop = connections, asyncio.get_running_loop()
         return self._id
 
     def cluster_register(self, cluster: str) -> PostgreSQLRegister:
         """See `registers`."""
-        return PostgreSQLRegister(self._server.address, cluster)
+        return PostgreSQLRegister(self._server.address, cluster, self._lend)
+
+    async def _lend(self, statement: str, parts: list[Any]) -> Any:
+        """Run a register's statement once, on the store's loop and connections, and return its row."""
+        if self._loop is None or self._loop.is_closed():
+            raise StoreError(f"{self.name} is not open", certainty=NOT_SENT)
+        running = self._execute(lambda connection: connection.fetchrow(statement, *parts))
+        try:
+            return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(running, self._loop))
+        except _OutcomeUnknown as lost:
+            raise StoreError(str(lost), certainty=NOT_SENT) from lost
 
     async def claim(self, claim: Claim) -> Claimed | None:
         """See `Store`."""

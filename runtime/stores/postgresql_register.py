@@ -2,14 +2,18 @@
 
 Each request is one statement, which suits poolers. It compares the value and not a version, because a failover that
 loses the last writes would give their versions out again.
+
+A register has a connection of its own. If the server has none to spare for it at the start, it uses the store's.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
+from ringcast.logger import get_logger
 
 from .connections import ConnectionPool
 from .postgresql_address import PostgreSQLAddress
@@ -34,6 +38,8 @@ _ATTEMPTS = 2
 
 _CLOSE_TIMEOUT = 0.5
 
+_TOO_MANY_CONNECTIONS = "53300"
+
 _ERRORS: tuple[type[Exception], ...] = (*FAILURES, ConfigError)
 
 
@@ -42,8 +48,12 @@ class PostgreSQLRegister:
 
     is_on_server = True
 
-    def __init__(self, address: PostgreSQLAddress, cluster: str) -> None:
-        """Prepare to connect."""
+    def __init__(
+        self, address: PostgreSQLAddress, cluster: str, lend: Callable[[str, list[Any]], Awaitable[Any]]
+    ) -> None:
+        """Prepare to connect. `lend` runs a statement on a connection of the store, and returns its row."""
+        self._lend = lend
+        self._has_connected = self._borrows = False
         self._name = address.name
         self._row = register_row(cluster)
         self._server = PostgreSQLServer(address)
@@ -52,9 +62,22 @@ class PostgreSQLRegister:
     async def swap(self, expected: bytes | None, new: bytes | None) -> tuple[bool, bytes | None]:
         """See `Register`. Nothing is tried again: the caller must learn that the server was away."""
         statement, *parts = (_READ,) if new is None else (_CREATE, new) if expected is None else (_SWAP, new, expected)
+        if self._borrows:
+            is_swapped, found = await self._lend(statement, [self._row, *parts])
+            return is_swapped, found
         try:
-            return await self._fetch(self._connections.take_idle() or await self._acquire(), statement, parts)
+            connection = self._connections.take_idle() or await self._acquire()
+            self._has_connected = True
+            return await self._fetch(connection, statement, parts)
         except _ERRORS as error:
+            if getattr(error, "sqlstate", None) == _TOO_MANY_CONNECTIONS and not self._has_connected:
+                self._borrows = True
+                get_logger("ringcast").warning(
+                    "the server has no connection to spare for the cluster's row, so it shares those of the store",
+                    store=self._name,
+                    advice="allow one more for each node, or a blocked event loop counts as a store that is away",
+                )
+                return await self.swap(expected, new)
             if getattr(error, "sqlstate", None) in ("26000", "42P05"):  # a pooler has lost a prepared statement
                 self._server.disable_cache()
             raise StoreError(f"{self._name}: {str(error) or type(error).__name__}", certainty=NOT_SENT) from error

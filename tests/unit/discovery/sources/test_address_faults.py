@@ -106,3 +106,20 @@ def test_a_member_that_is_heard_but_never_reached_is_reported_once() -> None:
     fault = only(faults_at(21.0, [PEER]))
     assert (fault.address, "RINGCAST_ADVERTISE" in fault.what) == (PEER.address, True)
     assert faults_at(99.0, [PEER]) == []
+
+
+@pytest.mark.parametrize("has_named_peers", [False, True])
+@pytest.mark.parametrize("first", ["the store's", "discovered", "incoming", "the store's, then a seed"])
+def test_members_that_only_the_store_has_named_are_reported_once(first: str, has_named_peers: bool) -> None:
+    core = AddressFaults(ME.address, LAN, has_named_peers=has_named_peers)
+    core.found(PEER.address if first == "discovered" else "seed:7400", 0.0)
+    core.heard(claim(PEER), None if first == "incoming" else PEER.address, 0.0, is_own=False)
+    assert core.check([ME, PEER], [], 0.1) == core.check([], [], 3.0) == []
+    if first.endswith("a seed"):
+        core.heard(claim(PEER), "seed:7400", 3.0, is_own=False)
+    faults = core.check([ME, PEER], [], 4.0)
+    if has_named_peers and first == "the store's":
+        assert "RINGCAST_CLUSTER" in only(faults).what
+    else:
+        assert faults == []
+    assert core.check([ME, PEER], [], 5.0) == []

@@ -13,13 +13,14 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from ringcast import Actor, Node, Seeds, StoreError
+from ringcast import Actor, DurableActor, Node, Seeds, StoreError
 from ringcast.discovery.cluster_row import Register
 from ringcast.discovery.machine import has_ended, process_name
 from ringcast.runtime.cli.store import _store_at
 from ringcast.runtime.stores import Claim, Store, store_at
 from ringcast.runtime.stores.registers import RowRegister
 from ringcast.runtime.stores.transfer import transfer
+from tests.postgresql_pair import said
 from tests.servers import free_port, postgresql_server, redis_server
 from tests.unit.runtime.stores.conftest import address, empty
 
@@ -27,6 +28,12 @@ from tests.unit.runtime.stores.conftest import address, empty
 class Exporter(Actor, name="registers.Exporter"):
     async def epoch(self) -> int:
         return self.context.epoch
+
+
+class Till(DurableActor[int], name="registers.Till"):
+    async def add(self) -> int:
+        self.state += 1
+        return self.state
 
 
 def register_of(store: Any, cluster: str = "shop") -> Register:
@@ -189,3 +196,16 @@ def test_the_end_of_a_process_is_known_only_in_its_own_container() -> None:
     ended = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.strip()
     assert has_ended(ended) == (sys.platform == "linux")
     assert not any(map(has_ended, (process_name(), f"elsewhere{ended}", "", "a b c")))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("split_brain", ["majority", "store"])
+async def test_a_node_serves_with_one_connection_to_postgresql(split_brain: Any) -> None:
+    with postgresql_server() as server:
+        said(server, "CREATE ROLE single LOGIN CONNECTION LIMIT 1")
+        said(server, "CREATE DATABASE single OWNER single")
+        store, me = f"postgresql://single@127.0.0.1:{server.port}/single", f"127.0.0.1:{free_port()}"
+        for total in (1, 2):
+            node = Node(listen=me, discovery=[Seeds([me])], store=store, split_brain=split_brain)
+            async with asyncio.timeout(60), node:
+                assert await node.ref(Till, 0).add() == total
