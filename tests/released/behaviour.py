@@ -40,7 +40,7 @@ from tests.released.check import CHECKOUT, FIRST, HERE, RELEASES, extract
 from tests.released.sources import Sources
 
 PACKAGE = "ringcast", "actors", "discovery", "runtime", "security"
-REASONS = "corrected", "private"
+REASONS = "corrected", "conflict", "private"
 RERUNS = 3
 LIMIT = 3600
 """Seconds for one run of pytest."""
