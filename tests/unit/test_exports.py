@@ -12,6 +12,7 @@ import importlib.util
 import re
 from collections.abc import Iterator
 from pathlib import Path
+from typing import get_args
 
 import pytest
 
@@ -186,3 +187,7 @@ def test_only_released_options_count_runs_under_another_name_than_tries() -> Non
         and re.search("attempts|retries", word := part.arg if isinstance(part, ast.arg) else name_of(part))
     }
     assert found == {("Retry", "attempts"), ("TaskKeywords", "retries")}, "see the conventions in CONTRIBUTING.md"
+
+
+def test_the_type_of_keys_can_be_joined_with_none() -> None:
+    assert type(None) in get_args(importlib.import_module("ringcast.types").ActorKey | None)
