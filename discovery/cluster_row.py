@@ -57,6 +57,7 @@ class Row:
         process: Identifies the writer's process to later ones on its machine.
         is_foreign: Whether the row was written with another secret, so that its contents prove nothing. Not stored.
         is_orphan: Whether the writer's process is known to have ended. Not stored.
+        is_damaged: Whether it is foreign because it cannot be read at all. Not stored.
     """
 
     lineage: str
@@ -69,6 +70,7 @@ class Row:
     process: str = ""
     is_foreign: bool = False
     is_orphan: bool = False
+    is_damaged: bool = False
 
 
 class Register(Protocol):

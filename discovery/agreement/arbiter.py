@@ -273,7 +273,7 @@ class Arbiter:
         if self._has_warned or not row.is_foreign or not self.watch.is_live(now):
             return []
         self._has_warned = True
-        return [Warn(_FOREIGN, "unknown", "unknown")]
+        return [Warn(_why_foreign(row), "unknown", "unknown")]
 
     # Other nodes
 
@@ -354,14 +354,21 @@ class Arbiter:
         if row is None or not row.addresses:
             return ""
         if not watch.is_live(now):
-            return f"the cluster's row in the store to stay unchanged for {row.timeout:g} s, in case its members live"
-        return f"the cluster's row in the store: {_FOREIGN}" if row.is_foreign else _unreached(row, standing.me)
+            return (
+                f"the cluster's row in the store to stay unchanged for {watch.patience:g} s, in case its members live"
+            )
+        return (
+            f"the cluster's row in the store: {_why_foreign(row)}" if row.is_foreign else _unreached(row, standing.me)
+        )
 
 
-_FOREIGN = (
-    "a cluster with this name and another secret uses the store. Give all replicas of a service the same secret, and "
-    "each service its own RINGCAST_CLUSTER"
-)
+def _why_foreign(row: Row) -> str:
+    if row.is_damaged:
+        return "the cluster's row is damaged, and is replaced once it stays unchanged. Find out what else writes to it"
+    return (
+        "a cluster with this name and another secret uses the store, unless its row was edited. Give all replicas of a "
+        "service the same secret, and each service its own RINGCAST_CLUSTER"
+    )
 
 
 def _unreached(row: Row, me: Member) -> str:

@@ -25,6 +25,9 @@ _NEVER = float("-inf")
 _GAP = 0.6
 """The share of T after which a wait for the next answer breaks the series of reads."""
 
+_UNSIGNED = 3
+"""How many times its own T a node waits at most for a foreign row. A writer with five times that still shows itself."""
+
 
 class RowWatch:
     """The last row that a node has seen, and for how long it has stayed the same.
@@ -89,8 +92,14 @@ class RowWatch:
 
     def is_stale(self, now: float) -> bool:
         """Return whether an unbroken series of reads has shown one row for T, so that no member counts on it."""
-        timeout = max(self._timeout, self.row.timeout if self.row is not None else 0.0)
-        return self.is_current(now) and now >= self._same_since + timeout * self._stretch
+        return self.is_current(now) and now >= self._same_since + self.patience * self._stretch
+
+    @property
+    def patience(self) -> float:
+        """Seconds for which the row must stay unchanged. Anybody may have written the T of a foreign one."""
+        row = self.row
+        claimed = 0.0 if row is None else min(row.timeout, _UNSIGNED * self._timeout) if row.is_foreign else row.timeout
+        return max(self._timeout, claimed)
 
 
 def _nonce(row: Row | None) -> str | None:

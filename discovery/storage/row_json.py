@@ -61,7 +61,7 @@ def decode_row(data: bytes | None, keys: Sequence[bytes]) -> Row | None:
         )
     except (ValueError, TypeError, KeyError):
         nonce = hashlib.sha256(data).hexdigest()
-        return Row("", 0, ("unknown:1",), False, 0.0, nonce, _highest(stored), is_foreign=True)
+        return Row("", 0, ("unknown:1",), False, 0.0, nonce, _highest(stored), is_foreign=True, is_damaged=True)
 
 
 def counted_on(data: bytes | None) -> tuple[int, bytes]:

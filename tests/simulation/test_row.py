@@ -450,6 +450,25 @@ def test_a_majority_yields_only_to_a_live_row_of_its_own_cluster() -> None:
     assert world.serving() == set()
 
 
+@pytest.mark.parametrize("is_foreign", [False, True])
+def test_only_a_signed_row_is_believed_about_its_timeout(is_foreign: bool) -> None:
+    watch = RowWatch(T, 0.0)
+    row = Row("other", 1, ("host:1",), True, 1200.0, "nonce", 1, is_foreign=is_foreign)
+    stale = list[bool]()
+    for step in range(4 * REQUESTS):
+        watch.saw(row, now := step * T / REQUESTS, now)
+        stale.append(watch.is_stale(now))
+    assert stale == [is_foreign and step >= 3 * REQUESTS for step in range(4 * REQUESTS)]
+
+
+def test_a_damaged_row_is_not_blamed_on_another_secret() -> None:
+    world = settled(Mode.MAJORITY)
+    world.row = replace(row_of(world), lineage="", nonce="damaged", is_foreign=True, is_damaged=True)
+    world.run(3 * T)
+    assert ["row is damaged" in warning.what for warning in world.warnings] == [True]
+    assert not row_of(world).is_foreign
+
+
 def test_an_applicant_turns_to_the_lineage_that_has_taken_over() -> None:
     world = settled(Mode.STORE, Mode.STORE, Mode.STORE)
     isolate(world, "0")

@@ -41,6 +41,7 @@ def test_a_damaged_row_is_foreign_and_not_empty(data: bytes) -> None:
     row = decode_row(data, [KEY])
     assert row is not None
     assert row.is_foreign
+    assert row.is_damaged
     assert row.addresses
 
 
