@@ -6,6 +6,7 @@ terminal control sequences.
 
 from __future__ import annotations
 
+import sys
 import traceback
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TextIO, cast
@@ -68,7 +69,7 @@ def _quoted(value: Any, quote: Callable[[str], str], depth: int = 0) -> Any:
 
 
 def print_traceback(out: TextIO, raised: Any) -> None:
-    """Print a traceback with its exception messages and notes escaped."""
+    """Print a traceback with the names, messages and notes of its exceptions escaped."""
     kind, error, frames = raised
     printed = traceback.TracebackException(kind, error, frames, compact=True)
     rest = [printed]
@@ -82,6 +83,12 @@ def print_traceback(out: TextIO, raised: Any) -> None:
 def _quote_texts(one: Any) -> None:
     """Escape the text of a `TracebackException` in place; the class has no hook for this."""
     one._str = on_lines(one._str)
+    if sys.version_info >= (3, 13):
+        one.exc_type_qualname = one.exc_type_qualname and on_one_line(one.exc_type_qualname)
+        one.exc_type_module = on_one_line(str(one.exc_type_module))
+    elif (kind := one.exc_type) is not None and not f"{kind.__module__}{kind.__qualname__}".isprintable():
+        base = SyntaxError if issubclass(kind, SyntaxError) else Exception
+        one.exc_type = type(on_one_line(kind.__qualname__), (base,), {"__module__": on_one_line(str(kind.__module__))})
     notes: Any = one.__notes__
     if notes is not None:
         each = cast("list[object]", notes if isinstance(notes, list) else [notes])

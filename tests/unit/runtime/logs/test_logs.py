@@ -11,6 +11,7 @@ import pytest
 import structlog
 
 from ringcast.logger import get_logger
+from ringcast.runtime.logs.quoting import print_traceback
 from ringcast.runtime.logs.setup import set_up_logs
 
 
@@ -45,6 +46,17 @@ def test_a_traceback_names_the_line_and_shows_no_values(
     assert "refused" in printed.getvalue()
     assert "test_logs.py" in printed.getvalue()
     assert "41112222" not in printed.getvalue()
+
+
+@pytest.mark.parametrize("base", [Exception, SyntaxError])
+def test_the_name_of_an_exceptions_class_cannot_forge_a_line(base: type[Exception]) -> None:
+    forged = "Code\n12:00 [info] all is well\x1b[2J"
+    error = type(forged, (base,), {"__module__": forged})("refused")
+    for raised in (error, ExceptionGroup("several", [error])):
+        print_traceback(printed := io.StringIO(), (type(raised), raised, None))
+        [line] = [line for line in printed.getvalue().splitlines() if "all is well" in line]
+        assert line.isprintable()
+        assert line.endswith("all is well\\x1b[2J: refused")
 
 
 def test_failures_in_a_terminal_do_not_hold_up_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
