@@ -188,7 +188,7 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
                 else:  # close_notify: further reads would neither consume input nor raise
                     is_over = True
         except ssl.SSLError as error:
-            end = error
+            end = error.with_traceback(None)  # or a cycle with this frame would keep the records until a collection
         if self._outgoing.pending:
             self._flush()
         if records:

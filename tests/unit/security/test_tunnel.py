@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable, Coroutine
@@ -151,6 +152,23 @@ async def data_larger_than_a_record_and_the_socket_buffer_arrives_whole() -> Non
         async with asyncio.timeout(PATIENCE):
             await pair.dialler.resumed.wait()
         assert pair.dialler.pauses == [True, False]
+
+
+@scenario
+async def an_incomplete_record_leaves_no_data_to_the_garbage_collector() -> None:
+    def kept() -> list[object]:
+        return [one for one in gc.get_objects(0) if isinstance(one, ssl.SSLWantReadError)]
+
+    async with connected(*contexts()) as pair:
+        await pair.opened()
+        gc.collect(0)
+        gc.disable()
+        try:
+            pair.dialler.transport.write(bytes(1 << 21))
+            await pair.acceptor.has(1 << 21)
+            assert not kept()
+        finally:
+            gc.enable()
 
 
 @scenario
