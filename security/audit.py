@@ -12,6 +12,7 @@ import logging
 import os
 import socket
 import sys
+from collections.abc import Generator
 from datetime import UTC, datetime
 from time import monotonic
 
@@ -48,6 +49,22 @@ def audit(event: str, **fields: object) -> None:
     except OSError as error:
         log = get_logger("ringcast").bind(node=fields.get("node"))
         log.error("the audit log cannot be written", error=str(error), entry=line)
+
+
+@contextlib.contextmanager
+def audited(action: str, event: str, **fields: object) -> Generator[dict[str, object]]:
+    """Record an operator's action before it acts, because it may stop halfway. Then record `event`, or its failure.
+
+    Yields:
+        The fields of `event`, to which the block may add its results.
+    """
+    audit("action begun", action=action, **fields)
+    try:
+        yield fields
+    except BaseException as error:
+        audit("action failed", action=action, **fields, reason=str(error) or type(error).__name__)
+        raise
+    audit(event, **fields)
 
 
 def audit_refusal(event: str, **fields: object) -> None:

@@ -17,7 +17,7 @@ import click
 
 from ringcast.errors import ConfigError
 
-from ...security.audit import audit, operator
+from ...security.audit import audited, operator
 from ...security.credential import Credential, is_credential, issue
 from ...security.identity import CLIENT, NODE, Role
 from ...security.material import Certificates, FromCertificates, FromSecret
@@ -181,13 +181,14 @@ def issue_(
         held = Secret.parse(data, f"the secret {source}")
         renewed = _renewed(target, role, name, cluster)
         made = issue(held, cluster, role, name, now=time.time(), ttl=ttl, allow=allow or None, renewed=renewed)
-        if renewed is not None:
-            write_private(target, made.render())
-        elif not create_private(target, made.render()):
-            raise ConfigError(f"{target} was just created by another process")
-    what = made.identity
-    may = _allowed(what.allow, role)
-    audit("credential issued", by=operator(), who=what, allow=may, until=_when(made.until), key=held.signing.id)
+        what = made.identity
+        may = _allowed(what.allow, role)
+        fields = {"who": what, "allow": may, "until": _when(made.until), "key": held.signing.id}
+        with audited("issue credential", "credential issued", by=operator(), **fields):
+            if renewed is not None:
+                write_private(target, made.render())
+            elif not create_private(target, made.render()):
+                raise ConfigError(f"{target} was just created by another process")
     print_line(
         f"{target}: {what}, {'renewed ' if renewed else ''}until {_when(made.until)}, signed by key {held.signing.id}; "
         f"it may call {', '.join(may) if isinstance(may, list) else may}"
@@ -250,10 +251,10 @@ class _Rotation:
     def step(self) -> Step:
         """Apply the next step and print the result."""
         step, old = next_step(self.secret), self.secret
-        replace_secret(self.path, old, changed(old, time.time()))
-        self.secret = Secret.read(self.path)
-        key = newest(self.secret).id
-        audit("secret rotated", by=operator(), file=self.path, step=step.value, key=key)
+        with audited("rotate secret", "secret rotated", by=operator(), file=self.path, step=step.value) as fields:
+            replace_secret(self.path, old, changed(old, time.time()))
+            self.secret = Secret.read(self.path)
+            fields["key"] = key = newest(self.secret).id
         gone = ", ".join(key.id for key in old.keys if key not in self.secret.keys)
         if self.options.as_json:
             accepts = [key.id for key in self.secret.keys]

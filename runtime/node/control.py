@@ -47,7 +47,7 @@ from ...discovery.address import join_address, split_address
 from ...discovery.msgpack_check import check_msgpack
 from ...discovery.partitions.ring import Key
 from ...discovery.transport.knock import TOKEN_BYTES
-from ...security.audit import audit, audit_refusal
+from ...security.audit import audit, audit_refusal, audited
 from ...security.channels import CONTROL
 from ...security.streams import accepted
 from ..durable.row_names import tuple_key
@@ -86,7 +86,7 @@ AUDITED: Final = {
     "restart": "actor restarted",
     "restart outcome": None,
 }
-"""The requests about actors and their data, with the event that each leaves in the audit log."""
+"""The requests about actors and their data, with the event that each leaves in the audit log if it succeeds."""
 
 KEY_KINDS: Final[Mapping[str, Callable[[str], Key]]] = {
     "str": str,
@@ -206,43 +206,49 @@ class Control:
             return framed({"error": why})
 
     async def _act(self, request: dict[str, Any], asker: str, who: Identity | None) -> dict[str, Any]:
-        def record(**fields: object) -> None:
-            if (event := AUDITED[request["what"]]) is not None:
-                audit(event, node=self._node.id, who=who, address=asker, by=request.get("by"), **fields)
+        what, reports = request["what"], self._reports
 
-        match request["what"]:
+        def recorded(**fields: object) -> contextlib.AbstractContextManager[dict[str, object]]:
+            if (event := AUDITED[what]) is None:
+                return contextlib.nullcontext(fields)
+            return audited(what, event, node=self._node.id, who=who, address=asker, by=request.get("by"), **fields)
+
+        match what:
             case "restart":
-                self._restarts.begin(request["actor"], is_forced=bool(request.get("force")))
-                record(actor=request["actor"], force=bool(request.get("force")))
+                with recorded(actor=request["actor"], force=bool(request.get("force"))):
+                    self._restarts.begin(request["actor"], is_forced=bool(request.get("force")))
                 return await self._restarts.outcome(request["actor"])
             case "restart outcome":
                 return await self._restarts.outcome(request["actor"])
             case "queues" | "failed items" | "retry items" | "drop items" | "clear queue":
-                answer = await self._reports.shared.operate(request)
-                record(queue=request.get("queue"), count=answer.get("count"))
+                with recorded(queue=request.get("queue"), ids=_listed(request)) as done:
+                    answer = await reports.shared.operate(request)
+                    done.update(ids=None, count=answer.get("count"))
             case "find states" | "export states":
                 from ..durable.indexes import for_operators
 
-                kind = self._reports.kind(request["class"])
-                answer = await for_operators.answer(self._reports.store.indexes, kind, request)
-                record(actor_class=kind.name, index=request.get("index"), count=len(answer.get("lines", ())))
+                kind = reports.kind(request["class"])
+                with recorded(actor_class=kind.name, index=request.get("index")) as done:
+                    answer = await for_operators.answer(reports.store.indexes, kind, request)
+                    done.update(count=len(answer.get("lines", ())))
             case "unsent" | "retry sent" | "drop sent":
-                answer = await self._reports.store.post.answer(request["what"], request.get("ids"))
-                record(ids=" ".join(answer.get("ids", ())) or None)
+                with recorded(ids=_listed(request)) as done:
+                    answer = await reports.store.post.answer(what, request.get("ids"))
+                    done.update(ids=_listed(answer))
             case "erase state":
                 from ..durable.ends.erasure import Erasure
 
                 key = KEY_KINDS[request["kind"]](request["key"])
-                erasure = Erasure(self._host, self._reports.store, self._reports.kind(request["class"]), key)
-                answer = await erasure.run()
-                record(actor=erasure.name)
+                erasure = Erasure(self._host, reports.store, reports.kind(request["class"]), key)
+                with recorded(actor=erasure.name):
+                    answer = await erasure.run()
             case _:
                 from ..durable.admin import StoredActor
 
                 key = KEY_KINDS[request["kind"]](request["key"])
-                actor = StoredActor(self._host, self._reports.store, self._reports.kind(request["class"]), key)
-                answer = await (actor.show() if request["what"] == "state" else actor.delete())
-                record(actor=actor.name)
+                actor = StoredActor(self._host, reports.store, reports.kind(request["class"]), key)
+                with recorded(actor=actor.name):
+                    answer = await (actor.show() if what == "state" else actor.delete())
         return answer
 
     @cached_property
@@ -339,6 +345,10 @@ class Control:
             "address": owner.address,
             "active": key in kind.cells if owner.id == self._node.id else None,
         }
+
+
+def _listed(message: dict[str, Any]) -> str | None:
+    return " ".join(map(str, message.get("ids") or ())) or None
 
 
 def _is_limited(who: Identity | None) -> bool:

@@ -9,13 +9,15 @@ from typing import Any
 
 import pytest
 
-from ringcast import ConfigError, HandshakeRefused, Node, NotAllowed, RingcastError, Seeds
+from ringcast import ConfigError, DurableActor, HandshakeRefused, Node, NotAllowed, RingcastError, Seeds, index, submit
+from ringcast.runtime.durable import admin
+from ringcast.runtime.node.control import AUDITED
 from ringcast.security import audit
 from ringcast.security.credential import issue
 from ringcast.security.secret import Secret, new_key
 from tests.unit.runtime.cli.beside_nodes import invoke
 from tests.unit.runtime.outside import Cart, outside
-from tests.unit.runtime.places import eventually
+from tests.unit.runtime.places import eventually, gates
 
 
 @pytest.fixture
@@ -26,8 +28,8 @@ def log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "audit.jsonl"
 
 
-def events(log: Path, name: str) -> list[dict[str, Any]]:
-    return [entry for entry in map(json.loads, log.read_text().splitlines()) if entry["event"] == name]
+def events(log: Path, name: str | None = None) -> list[dict[str, Any]]:
+    return [entry for entry in map(json.loads, log.read_text().splitlines()) if name in (None, entry["event"])]
 
 
 async def ringcast(*words: object) -> object:
@@ -74,6 +76,60 @@ async def test_operator_actions_and_refusals_of_limited_nodes_are_audited(log: P
         [entry] = events(log, name)
         assert entry["by"].startswith("ann@")
     assert events(log, "node drained")[0]["node"] == site.owner.id
+
+
+class Account(DurableActor[int], name="audit.Account"):
+    by_sum = index(lambda state: state)
+
+    async def add(self, gate: str | None = None) -> None:
+        self.state += 1
+        if gate is not None:
+            await gates.passing(gate)
+
+
+ACTIONS = {
+    "state": "state show Account a",
+    "find states": "state find Account by_sum",
+    "export states": "state export Account",
+    "unsent": "state unsent",
+    "retry sent": "state retry --all",
+    "drop sent": "state drop --all --yes",
+    "failed items": "queue failed numbers",
+    "retry items": "queue retry numbers 1",
+    "drop items": "queue drop numbers 1 --yes",
+    "clear queue": "queue clear numbers --yes",
+    "restart": "restart Account a",
+    "delete state": "state delete Account a --yes",
+    "erase state": "state erase Account a --yes",
+}
+
+
+@pytest.mark.slow
+@pytest.mark.smoke
+async def test_an_operators_action_is_audited_before_it_acts(log: Path) -> None:
+    assert ACTIONS.keys() == {action for action, event in AUDITED.items() if event is not None}
+    async with Node(discovery=[], hosts=[__name__], store="memory:") as node:
+        await node.queue("numbers", int).put(1)
+        await node.ref(Account, "a").add()
+        for action, words in ACTIONS.items():
+            await ringcast(*words.split(), "--node", node.address, "--timeout", 30)
+            begun, ended = events(log)[-2:]
+            assert (begun["event"], begun["action"], ended["event"]) == ("action begun", action, AUDITED[action])
+            assert begun["by"].startswith("ann@")
+
+
+async def test_an_erasure_that_stops_halfway_is_audited(log: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(admin, "STOP_WAIT", 0)
+    async with Node(discovery=[], hosts=[__name__], store="memory:") as node:
+        busy = submit(node.ref(Account, "a").add, "gate")
+        await gates.entered("gate")
+        assert await ringcast("state", "erase", "Account", "a", "--yes", "--node", node.address) == 1
+        gates.let_go("gate")
+        await busy
+    [begun], [failed] = events(log, "action begun"), events(log, "action failed")
+    assert (begun["action"], begun["actor"]) == (failed["action"], failed["actor"])
+    assert (begun["action"], begun["actor"], bool(failed["reason"])) == ("erase state", "audit.Account['a']", True)
+    assert not events(log, "actor erased")
 
 
 def test_a_flood_of_refusals_is_bounded_and_counted(log: Path, monkeypatch: pytest.MonkeyPatch) -> None:
