@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, cast
 from .turn import refuse_between_steps
 
 if TYPE_CHECKING:
+    from .actor import ActorType
     from .durable import DurableActor
 
 S = TypeVar("S")
@@ -62,13 +63,15 @@ class Index(Generic[S, V]):
 class DeclaredIndex(Generic[V]):
     """The result of `index`. As an attribute of a class it gives that class's `Index`."""
 
-    def __init__(self, function: Callable[[Any], V | None], version: int) -> None:
+    def __init__(self, function: Callable[[Any], V | None], version: int, expose: bool | None = None) -> None:
         """Check the arguments of `index`."""
         if not callable(function) or inspect.iscoroutinefunction(function):
             raise TypeError(f"index({function!r:.100}): it takes a plain function of the state")
         if type(version) is not int or not 0 < version < 1 << 31:
             raise TypeError(f"index(…, version={version!r:.100}): it takes a whole number, at least 1")
-        self.name, self.function, self.version = "", function, version
+        if expose is not None and type(expose) is not bool:
+            raise TypeError(f"index(…, expose={expose!r:.100}): it takes True, for clients to use the index, or False")
+        self.name, self.function, self.version, self.expose = "", function, version, expose
 
     def __set_name__(self, owner: type, attribute: str) -> None:
         """Take the attribute's name."""
@@ -84,7 +87,7 @@ class DeclaredIndex(Generic[V]):
         return Index(owner, self.name, self.version, self.function)
 
 
-def index(function: Callable[[Any], V | None], *, version: int = 1) -> DeclaredIndex[V]:
+def index(function: Callable[[Any], V | None], *, version: int = 1, expose: bool | None = None) -> DeclaredIndex[V]:
     """Declare an index in the body of a `DurableActor`: ``by_customer = index(lambda state: state.customer)``.
 
     Its entries are saved with the state, so `Node.find` shows a change as soon as the call has returned.
@@ -93,8 +96,16 @@ def index(function: Callable[[Any], V | None], *, version: int = 1) -> DeclaredI
         function: Gives the value of a state, or None to leave the actor out. It must depend on the state alone. A value
             is a str, bytes, number, bool, UUID, enum member, date, time, datetime, timedelta, or a tuple of these.
         version: Raise it when the function changes. The index is then built again in the background.
+        expose: Whether clients may `find` and `count` with it. One such index also lets them `read`, so they see the
+            whole state of every actor of the class. By default as the class's ``expose``, with a warning if that is on.
     """
-    return DeclaredIndex(function, version)
+    return DeclaredIndex(function, version, expose)
+
+
+def open_indexes(actor: ActorType) -> list[DeclaredIndex[Any]]:
+    """Return the indexes of a class that clients may use."""
+    declared: tuple[DeclaredIndex[Any], ...] = getattr(actor.cls, "__indexes__", ())
+    return [one for one in declared if (actor.options.expose if one.expose is None else one.expose)]
 
 
 def indexes_in(cls: type) -> tuple[DeclaredIndex[Any], ...]:
@@ -148,9 +159,9 @@ class IndexAccess(ABC):
 
         Raises:
             TypeError: If a bound is not a value that an index can hold.
-            ValueError: If the cursor is not from this index, or a bound is NaN or too long.
+            ValueError: If the cursor is not from this index, or a bound is NaN, too long or too deep.
             StoreError: If the store is unavailable, or the index is not whole within the ask timeout.
-            NotAllowed: If the class is closed to this client.
+            NotAllowed: If the index is closed to this client.
         """
         refuse_between_steps("find()", _AS_STEP)
         found = self._open("finder").find(index, equal, start, stop, reverse, after, limit)

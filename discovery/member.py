@@ -31,6 +31,7 @@ __all__ = [
     "KEY_BYTES",
     "MACHINE",
     "ROLE",
+    "WITH_CALLERS",
     "Event",
     "Identity",
     "LeaseLost",
@@ -58,6 +59,9 @@ MACHINE = "machine"
 
 INDEXES = "indexes"
 """The feature of members that maintain the indexes of their classes, and answer queries."""
+
+WITH_CALLERS = "callers"
+"""Its value if the member takes a query together with its caller. In release 0.3.0 the value is empty."""
 
 ENDS = "ends"
 """The feature of members that stay correct when empty rows and receipts are removed from the store."""

@@ -102,7 +102,8 @@ class NodeConfig:
             delays other work more often.
         client_max_depth: Maximum nesting depth of lists, dicts and other values from a client.
         client_max_hashed: Maximum entries in a client's dict or set whose keys are not all str or bytes.
-        client_in_flight_bytes: Like `link_in_flight_bytes`, for each client.
+        client_in_flight_bytes: Like `link_in_flight_bytes`, for each client. Each MiB also lets one of its queries work
+            at a time, and at least two do.
         client_unsent_bytes: Like `unsent_bytes`, for each client.
         bulk_window_bytes: Maximum bytes of large messages in flight to one peer while there is no other traffic to it.
             The window doubles if the peer consumes it within 2 ms, and is 32 KiB alongside small messages. A higher

@@ -795,6 +795,13 @@ class Cell(Mailbox):
         """Return whether the turn of this number has begun and not ended."""
         return (self.turn == turn and self.current is not None) or (self.side is not None and turn in self.side)
 
+    def calls(self) -> list[Envelope]:
+        """Return the messages that run or wait here."""
+        if self.task is None and not self.queue and not self.side:
+            return []  # most activations are idle
+        others = (envelope for envelope, *_ in (*self.side_turns, *(self.parked or {}).values()))
+        return [*([] if self.current is None else [self.current]), *others, *(self.queue or ())]
+
     def holds(self, envelope: Envelope) -> bool:
         """Return whether a message is still queued or running here."""
         return (

@@ -6,7 +6,9 @@ The totals are updated incrementally: summing a thousand connections for each ca
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import AsyncGenerator, Callable, Hashable
+from contextlib import asynccontextmanager
 
 from ..config import NodeConfig
 from ..flow.in_flight import Account, InFlight
@@ -30,6 +32,22 @@ class Budget:
         self.bytes = 0
         """The sum of the connections' accounts: arguments of pending calls, and announced large messages."""
         self.quota = TimeQuota(share)
+        self._lines: dict[Hashable, asyncio.Semaphore] = {}
+        self._in_line = Counter[Hashable]()
+
+    @asynccontextmanager
+    async def turn(self, line: Hashable, places: int) -> AsyncGenerator[None]:
+        """Hold one of the `places` of a line, which exists while somebody is in it."""
+        if line not in self._lines:
+            self._lines[line] = asyncio.Semaphore(places)
+        self._in_line[line] += 1
+        try:
+            async with self._lines[line]:
+                yield
+        finally:
+            self._in_line[line] -= 1
+            if not self._in_line[line]:
+                del self._lines[line], self._in_line[line]
 
     def must_wait(self, config: NodeConfig) -> bool:
         """Return whether there is no room for another call now, but tells are under way that will make room."""
@@ -75,7 +93,7 @@ class Budget:
 
     def is_unused(self, now: float) -> bool:
         """Return whether the budget equals a new one and can be discarded."""
-        return not self.links and not self.calls and self.quota.is_full(now)
+        return not self.links and not self.calls and not self._lines and self.quota.is_full(now)
 
 
 class ClientAccount(Account):

@@ -16,7 +16,7 @@ import secrets
 from collections import deque
 from collections.abc import Callable, Generator, Iterable
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic, unix_time
 from ringcast.errors import NOT_SENT, CallError, CodecError, MailboxFull, NotAllowed, RingcastError, Unreachable
@@ -250,6 +250,11 @@ class ClientLink(Link):
         if self._confirms:
             self._notices.sent(class_name, method, key, reason)
 
+    async def replies_sent(self, but_bytes: int) -> None:
+        """Wait until the client has read its replies, but for so many bytes."""
+        if self.connection is not None:
+            await self.connection.replies_sent(but_bytes)
+
     def spend(self, seconds: float) -> None:
         """Charge time spent outside a step to the client's quota, if it exceeds `LONG`."""
         if seconds > LONG:
@@ -291,11 +296,6 @@ class ClientLink(Link):
     def abandon(self, call: RelayedCall) -> None:
         """Cancel a call without notifying the client."""
         self.over(call)
-        self._router.abandon(call.number)
-
-    def withdraw(self, call: RelayedCall, error: NotAllowed) -> None:
-        """Fail and cancel a call that the client is no longer authorized to make."""
-        call.fail(error)
         self._router.abandon(call.number)
 
     # ---- receiving -----------------------------------------------------------------------------------
@@ -455,7 +455,6 @@ class ClientLink(Link):
         except (NotAllowed, CallError) as error:
             self._refuse_call(frame, error)
             return
-        self.gateway.review()
         router = self._router
         number = router.number = router.number + 1
         call = router.new_call(RelayedCall, route, message, number, _deadline(frame, message))
@@ -476,9 +475,7 @@ class ClientLink(Link):
             if frame.key == TASK_KEY:
                 self.gateway.tasks.run_for_client(call, self.client, f"{frame.class_name}:{frame.method}", frame.sealed)
             else:
-                from .queries import run_query  # imported on first use
-
-                run_query(cast("Any", self.gateway.host.shared).store, self.gateway.seals, call, self.client, frame)
+                self.gateway.queries.run_for_client(self, call, frame)
             return
         if route.link is not None:
             self.spend(seconds)
@@ -526,7 +523,7 @@ class ClientLink(Link):
             CallError: If the client is over its budget, or no member hosts the actor.
         """
         self._check_room(frame)
-        self.gateway.guard.check(self.client, frame.class_name, frame.key, frame.method)
+        self.gateway.guard.admit(self.client, frame.class_name, frame.key, frame.method)
         if frame.key == TASK_KEY or is_query(frame.key, frame.method):
             return Message(frame.class_name, frame.method, None, False, PASSING.options, number=PASSING.number)
         kinds = self.gateway.host.kinds

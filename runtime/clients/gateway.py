@@ -29,7 +29,7 @@ from ...security.audit import audit, audit_refusal
 from ...security.channels import CLIENTS
 from ...security.identity import Identity
 from ..links.hello import check_protocol
-from ..links.revocation import Review, refusal, withdraw
+from ..links.revocation import refusal, withdraw
 from ..transport import frames as wire
 from ..transport.connection import Connection
 from ..transport.frames import framed
@@ -39,7 +39,6 @@ from .budget import Budget
 from .client_link import ClientLink
 from .handshakes import HandshakeWorker
 from .pace import Pace, PacedTunnel, TimeQuota
-from .relayed_call import RelayedCall
 
 if TYPE_CHECKING:
     from ...security.trust import Trust
@@ -47,11 +46,13 @@ if TYPE_CHECKING:
     from ..codec.codec import Codec
     from ..config import NodeConfig
     from ..links.authorization import Guard
+    from ..links.calls import Call
     from ..links.route import Route
     from ..links.sealed_calls import Seals
     from ..routing.incoming import Incoming
     from ..routing.router import Router
     from ..tasks.exposed import ExposedTasks
+    from .query_service import Queries
 
 ROUTES_MAX = 8192
 """Maximum routes cached for clients, including those in use."""
@@ -71,6 +72,7 @@ class Gateway:
         guard: Guard,
         seals: Seals,
         tasks: ExposedTasks,
+        queries: Queries,
     ) -> None:
         """Create the gateway from the node's parts. `codec` encodes for clients and must not use pickle."""
         self.trust = trust
@@ -82,6 +84,7 @@ class Gateway:
         self.guard = guard
         self.seals = seals
         self.tasks = tasks
+        self.queries = queries
         self.links: set[ClientLink] = set()
         self.pace = Pace()
         self.calls = 0
@@ -91,7 +94,6 @@ class Gateway:
         self._authorities = trust.node_authorities
         self._handshakes = PendingHandshakes(config, lambda: host.kinds.members)
         self._worker = HandshakeWorker()
-        self._review = None if guard._authorize is None else Review(host, self._reauthorize_all)
         self._is_leaving = False
         self._gone = asyncio.Event()
         self.log = get_logger("ringcast").bind(node=trust.node_id)
@@ -214,7 +216,7 @@ class Gateway:
             if link.renewal_token in tokens and link.client.name == client.name:
                 link.extend_until(client, end)
                 for call in list(link.under_way):
-                    self._reauthorize(link, call)
+                    self.reauthorize(link.client, call)
 
     def _audited(self, connection: Connection) -> dict[str, object]:
         return {"node": self.trust.node_id, "who": connection.identity, "address": connection.peer_host}
@@ -256,28 +258,22 @@ class Gateway:
         for name in [name for name, budget in self._budgets.items() if budget.is_unused(now)]:
             del self._budgets[name]
 
-    def review(self) -> None:
-        """Start rechecking the authorization of pending calls periodically, if the node has an `authorize` hook."""
-        if self._review is not None:
-            self._review.begin()
-
-    def _reauthorize_all(self) -> Iterator[bool]:
-        """Recheck the authorization of each pending call; see `Review`."""
+    def review_calls(self) -> Iterator[bool]:
+        """Look at the pending calls of this node's clients; see `Review`."""
         for link in list(self.links):
             for call in list(link.under_way):
                 if call in link.under_way:
-                    self._reauthorize(link, call)
+                    self.reauthorize(link.client, call)
                 yield True
 
-    def _reauthorize(self, link: ClientLink, call: RelayedCall) -> None:
-        """Cancel a call if its client is no longer authorized to make it."""
-        route, method = call.route, call.message.name
-        error = refusal(self.guard, link.client, route.kind.name, route.key, method)
-        if error is not None:
-            cell = route.kind.cells.get(route.key)
-            if cell is not None:
+    def reauthorize(self, caller: Identity, call: Call) -> None:
+        """Fail and cancel a call that this node makes for a client or an HTTP user who may no longer make it."""
+        route = call.route
+        if (error := refusal(self.guard, caller, route.kind.name, route.key, call.message.name)) is not None:
+            if (cell := route.kind.cells.get(route.key)) is not None:
                 withdraw(cell, self.router.sink, call.number)
-            link.withdraw(call, error)
+            call.fail(error)
+            self.router.abandon(call.number)
 
     def route_used(self, route: Route) -> None:
         """Mark a route as used, and evict the least recently used one above `ROUTES_MAX`."""

@@ -1,4 +1,4 @@
-"""Both ends of a client's `find`, `count` and `read`; see `durable.indexes.for_clients`."""
+"""The client's end of `find`, `count` and `read`; see `query_service` for the node's."""
 
 from __future__ import annotations
 
@@ -12,15 +12,10 @@ from ..links.authorization import QUERY
 if TYPE_CHECKING:
     from ...actors.actor import ActorType
     from ...actors.indexes import Index
-    from ...security.identity import Identity
     from ..codec.codec import Codec
     from ..durable.indexes.finder import Hit
     from ..durable.indexes.keys import Bounds
-    from ..durable.node_store import NodeStore
-    from ..links.calls import Call
-    from ..links.sealed_calls import Seals
     from ..routing.router import Router
-    from .call_frame import CallFrame
 
 _WAITING = 0.8
 """The part of a call's timeout for which a node waits for an index, so that its own error arrives in time."""
@@ -68,18 +63,3 @@ class ClientSource:
             return await call
         finally:
             router.abandon(call.number)
-
-
-def run_query(store: NodeStore, seals: Seals, call: Call, client: Identity, frame: CallFrame) -> None:
-    """Answer a call that the guard has allowed. The query is cancelled if the call ends first."""
-
-    async def run() -> None:
-        try:
-            args, may_all = list(seals.arguments(frame.sealed)[0]), client.may(frame.class_name, "*")
-            found = await store.answer_query(frame.class_name, frame.method, frame.key[1], args, may_all)
-            call.set_result(seals.seal(found))
-        except Exception as error:
-            call.fail(error)
-
-    task = store.indexes.host.background(run())
-    call.add_done_callback(lambda _: task.cancel())

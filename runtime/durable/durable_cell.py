@@ -243,6 +243,10 @@ class DurableCell(Cell):
             return self.open_runs().begin(envelope)
         return self.host.invoke(self, envelope)
 
+    def calls(self) -> list[Envelope]:
+        """Return `Cell.calls`, and the asks that wait for a run."""
+        return super().calls() if self.runs is None else [*super().calls(), *self.runs.waiting_asks()]
+
     def cancel_call(self, sink: Sink, number: int, expired: bool) -> bool:
         """Cancel a call like `Cell.cancel_call`. An ask that waits for a run only stops waiting."""
         if super().cancel_call(sink, number, expired):

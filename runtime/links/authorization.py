@@ -8,6 +8,9 @@ arguments are decoded:
                  node's wherever its messages arrive
     authorize    the `Node(authorize=…)` hook, which sees every message from outside this node
 
+Every way in ends in `Guard.check`, with the real caller, at the node that has the data. A gateway checks first, so
+that a refusal is cheap. What was allowed is checked again for as long as it waits; see `revocation`.
+
 A link between unlimited nodes without a hook is not checked at all. Every other link gets a frame filter.
 
 A limited node is a member and runs application code, but a compromised one is confined to its patterns. It cannot reply
@@ -17,8 +20,7 @@ to calls made to other nodes, act for other nodes or clients, spawn or stop acto
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
-from functools import partial
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.errors import CodecError, NotAllowed
@@ -31,8 +33,10 @@ from ...security.audit import audit_refusal
 from ...security.identity import NODE, Identity
 from ...security.patterns import allows_names, last_part, wider_pattern
 from ..transport import frames as wire
+from ..transport.verbs import QUERY_FOR
 
 if TYPE_CHECKING:
+    from ..activation.envelope import ErrorSink
     from .link import Link
     from .revocation import Review
     from .sealed_calls import Seals
@@ -42,6 +46,7 @@ FrameFilter = Callable[[Iterable[list[Any]]], Iterable[list[Any]]]
 QUERY = "ringcast:find"
 """Begins the key of a client's `find`, `count` or `read`. The hook gets the rest: an actor's key, or else this text."""
 
+_FOR_CLIENTS = "call for clients; connect to another node"
 _MESSAGES = frozenset({wire.REQUEST, wire.REQUEST_X, wire.TELL, wire.TELL_X})
 _ANSWERS = frozenset({wire.REPLY, wire.ERROR, wire.ITEM, wire.END, wire.MOVED})
 
@@ -89,10 +94,19 @@ class Guard:
         self._cluster = cluster
         self._authorize = authorize
         self.review: Review | None = None
-        """Re-authorizes the pending calls of other nodes. Created when the first peer connects."""
+        """Checks again whatever waits. The node sets it if there is a hook, because only that can change its mind."""
         self._log = get_logger("ringcast").bind(node=node_id)
 
-    def note_refusal(self, caller: Identity, error: NotAllowed) -> None:
+    @property
+    def has_hook(self) -> bool:
+        """Whether the node has an `authorize` hook."""
+        return self._authorize is not None
+
+    def identity_of(self, link: Link) -> Identity:
+        """Return who is at the other end of a link. Without TLS, the id that the peer claims is trusted."""
+        return link.identity or Identity(NODE, self._cluster, link.peer, b"")
+
+    def note_refusal(self, caller: Identity | None, error: NotAllowed) -> None:
         """Count a refused call, and record it in the audit log."""
         self.refused += 1
         audit_refusal("call refused", node=self._node_id, who=caller, reason=error)
@@ -128,23 +142,22 @@ class Guard:
                 reason += f"; shared objects need the hook to allow nodes the classes that begin with {BUILT_IN!r}"
             raise NotAllowed(f"{actor}.{method}: authorize refused {caller.role} {caller.name}{reason}")
 
+    def admit(self, caller: Identity, class_name: str, key: Any, method: str) -> None:
+        """Check a message that arrives, and have the review run while it waits; see `check`."""
+        self.check(caller, class_name, key, method)
+        if self.review is not None:
+            self.review.begin()
+
     def frame_filter(self, link: Link, seals: Seals) -> FrameFilter | None:
         """Return the frame filter for a newly connected link, or None if the link needs no checks."""
-        caller = link.identity
-        if caller is None:  # without TLS, the id that the peer claims is trusted
-            caller = Identity(NODE, self._cluster, link.peer, b"")
-        if self._authorize is not None and self.review is None:
-            from .revocation import Review, review_peer_calls  # imported late to avoid an import cycle
-
-            host = link.incoming.host
-            self.review = Review(host, partial(review_peer_calls, host, self, self._cluster))
+        caller = self.identity_of(link)
         if caller.allow is not None:
             return LimitedFilter(self, link, caller, seals).allowed_frames
         return None if self._authorize is None else HookFilter(self, link, caller, seals).allowed_frames
 
 
 def is_query(key: Any, method: str) -> bool:
-    """Return whether a client's call is a `find`, `count` or `read`; see `durable.indexes.for_clients`."""
+    """Return whether a client's call is a `find`, `count` or `read`; see `clients.query_service`."""
     return key.__class__ is tuple and len(key) == 2 and key[0] == QUERY and method in ("find", "count", "read")
 
 
@@ -211,43 +224,49 @@ class HookFilter:
         return True
 
     def _is_allowed(self, frame: list[Any]) -> bool:
-        code = frame[0]
+        code, link, caller = frame[0], self._link, self._caller
         try:
             if code in _MESSAGES:
                 number, key = (frame[2], frame[3]) if code in (wire.REQUEST, wire.REQUEST_X) else (frame[1], frame[2])
-                kind, message = self._link.messages[number]
-                self._check_message(kind.name, key, message.name)
+                kind, message = link.messages[number]
+                if code == wire.REQUEST_X and frame[6][4] not in (None, link.peer, link.node_id):
+                    caller = self._origin(link.incoming.asker(link, frame))
+                self._check_message(caller, kind.name, key, message.name)
             elif code == wire.FOR_CLIENT:
-                client = self._seals.caller(frame[7][1])
-                self._check_message(frame[2], frame[4], frame[3], client)
+                caller = self._seals.caller(frame[7][1])
+                self._check_message(caller, frame[2], frame[4], frame[3])
             elif code == wire.SYSTEM and frame[2] == "deliver":  # the messages of `Context.send`
                 for _, _, method, _ in frame[7]:
-                    self._check_message(frame[3], frame[4], method)
+                    self._check_message(caller, frame[3], frame[4], method)
         except NotAllowed as error:
-            self._refuse(frame, error)
+            self._refuse(frame, caller, link.incoming.asker(link, frame), error)
             return False
         return True
 
-    def _check_message(self, class_name: str, key: Any, method: str, client: Identity | None = None) -> None:
-        self._guard.check(client or self._caller, class_name, key, method)
-        if self._guard.review is not None:
-            self._guard.review.begin()
+    def _origin(self, asker: ErrorSink) -> Identity:
+        """Return the node that has made a forwarded ask. Until it connects, its id tells its certificate's name."""
+        shown: Identity | None = getattr(asker, "identity", None)
+        member = self._link.incoming.host.kinds.members.get(asker.peer)
+        if shown is not None or member is None or self._caller.name == "*":
+            return shown or self._caller
+        return replace(self._caller, name=member.id.rpartition(".")[0] or member.id, key=member.key)
 
-    def _refuse(self, frame: list[Any], error: NotAllowed) -> None:
-        """Return the message's credit to the peer, and send it the error."""
+    def _check_message(self, caller: Identity, class_name: str, key: Any, method: str) -> None:
+        self._guard.admit(caller, class_name, key, method)
+
+    def _refuse(self, frame: list[Any], caller: Identity, asker: ErrorSink, error: NotAllowed) -> None:
+        """Return the message's credit to the peer, and send the error to `asker`, who waits for the reply."""
         link, code = self._link, frame[0]
-        self._guard.note_refusal(self._caller, error)
+        self._guard.note_refusal(caller, error)
         if code == wire.SYSTEM:
-            link.fail(frame[1], error)
-            return
-        if code == wire.FOR_CLIENT:
+            asker.fail(frame[1], error)
+        elif code == wire.FOR_CLIENT:
             link.grant(unknown_messages(frame[2], "?"), frame[4], 1)
-            link.refuse(frame[1], self._seals.error(error))
-            return
-        if code in (wire.REQUEST, wire.REQUEST_X):
+            asker.refuse(frame[1], self._seals.error(error))
+        elif code in (wire.REQUEST, wire.REQUEST_X):
             _, message = link.messages[frame[2]]
             link.grant(message, frame[3], 1)
-            link.fail(frame[1], error)
+            asker.fail(frame[1], error)
         else:
             _, message = link.messages[frame[1]]
             link.grant(message, frame[2], 1)
@@ -273,15 +292,14 @@ class LimitedFilter(HookFilter):
             if type(frame[2]) is str and frame[2] in self._guard.open_verbs:
                 frame.insert(3, link)
                 return True
-            link.fail(frame[1], NotAllowed(f"{self._credential_name} is limited: it may not {frame[2]} actors"))
+            what = _FOR_CLIENTS if frame[2] == QUERY_FOR.name else f"{frame[2]} actors"
+            link.fail(frame[1], NotAllowed(f"{self._credential_name} is limited: it may not {what}"))
             return False
         if code == wire.DEFINE and frame[5] is not None:
             raise CodecError(f"{self._credential_name} is limited, and sent a class by value")
         if code == wire.FOR_CLIENT:  # a limited node could name any client
-            self._refuse(
-                frame,
-                NotAllowed(f"{self._credential_name} is limited: it may not call for clients; connect to another node"),
-            )
+            why = f"{self._credential_name} is limited: it may not {_FOR_CLIENTS}"
+            self._refuse(frame, self._caller, link, NotAllowed(why))
             return False
         if code == wire.REQUEST_X:
             meta = frame[6]
@@ -292,13 +310,13 @@ class LimitedFilter(HookFilter):
                 meta[6] = f"node {self._caller.name}: {meta[6]}"
         return super()._is_allowed(frame)
 
-    def _check_message(self, class_name: str, key: Any, method: str, client: Identity | None = None) -> None:
+    def _check_message(self, caller: Identity, class_name: str, key: Any, method: str) -> None:
         if class_name.startswith(BUILT_IN):
             raise NotAllowed(
                 f"{self._credential_name} is limited: it may not use locks, topics or other shared objects"
             )
         check_allowed(self._caller, class_name, method)
-        super()._check_message(class_name, key, method, client)
+        super()._check_message(caller, class_name, key, method)
 
     @property
     def _credential_name(self) -> str:

@@ -103,7 +103,7 @@ class Incoming(Protocol):
         ...
 
     def asker(self, link: Link, frame: list[Any]) -> ErrorSink:
-        """Return the sink for errors about an undecodable request, which may have been forwarded."""
+        """Return the sink for errors about a request that is not delivered, which may have been forwarded."""
         ...
 
     def forget_old_cancels(self, link: Link, now: float) -> None:

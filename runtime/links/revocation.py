@@ -4,22 +4,24 @@
 also the only way to block one client before its credential expires. So it is called again about once a second for every
 pending call from outside the node, and the calls that it now refuses are ended.
 
-A gateway reviews its clients' calls, and an owner reviews calls from other nodes, because either may be the only one
-with a hook. The hook is application code and there may be thousands of streams, so the review uses at most `SHARE` of
-the event loop's time, and runs less often if necessary.
+A node has one `Review`. It covers the calls that the node makes for clients and HTTP users, and those that other nodes
+have sent to its actors and indexes, because either end may be the only one with a hook. The hook is application code
+and there may be thousands of streams, so the review uses at most `SHARE` of the event loop's time, and runs less often
+if necessary.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, NotAllowed
 
-from ...security.identity import NODE, Identity
-from ..activation.envelope import Envelope, Sink
+from ...security.identity import Identity
+from ..activation.envelope import Envelope, Sink, key_of
 from ..activation.idempotency import Remembered
 from .link import Link
 from .sealed_calls import SealedReplies
@@ -40,30 +42,44 @@ SHARE = 0.02
 class Review:
     """Runs rounds of re-authorization while any call is pending."""
 
-    def __init__(self, host: Host, look: Callable[[], Iterator[bool]]) -> None:
+    def __init__(self, host: Host, *looks: Callable[[], Iterator[bool]]) -> None:
         """Create an idle review.
 
         Args:
             host: Runs the background task.
-            look: Runs one round. After each step it yields whether that step found a pending call.
+            looks: Each runs a part of a round. After each step it yields whether that step found a pending call.
         """
         self._host = host
-        self._look = look
+        self._looks = (*looks, self._look_at_watched)
+        self._watched: dict[asyncio.Future[Any], Callable[[], None]] = {}
+        self._is_needed = False
         self._task: asyncio.Task[None] | None = None
 
     def begin(self) -> None:
-        """Start the background task, unless it is running."""
+        """Have another round follow, because a call has arrived."""
+        self._is_needed = True
         if self._task is None:
             self._task = self._host.background(self._run_rounds())
 
+    def watch(self, pending: asyncio.Future[Any], check: Callable[[], None]) -> None:
+        """Call `check` in each round until `pending` is done. This is for calls that no look would find."""
+        self._watched[pending] = check
+        pending.add_done_callback(self._watched.pop)
+        self.begin()
+
+    def _look_at_watched(self) -> Iterator[bool]:
+        for pending, check in list(self._watched.items()):
+            if not pending.done():
+                check()
+            yield True
+
     async def _run_rounds(self) -> None:
-        is_needed = True
         try:
-            while is_needed:
+            while self._is_needed:
                 await asyncio.sleep(PAUSE)
-                is_needed, begun = False, monotonic()
-                for is_under_way in self._look():
-                    is_needed |= is_under_way
+                self._is_needed, begun = False, monotonic()
+                for is_under_way in chain.from_iterable(look() for look in self._looks):
+                    self._is_needed |= is_under_way
                     if (took := monotonic() - begun) > SLICE:
                         await asyncio.sleep(took / SHARE)
                         begun = monotonic()
@@ -83,54 +99,43 @@ def refusal(guard: Guard, caller: Identity, class_name: str, key: Any, method: s
     return None
 
 
-def review_peer_calls(host: Host, guard: Guard, cluster: str) -> Iterator[bool]:
-    """Run one `Review` round over the calls that other nodes have sent here, including those for clients."""
+def review_peer_calls(host: Host, guard: Guard) -> Iterator[bool]:
+    """Look at the calls that other nodes have sent to this node's actors, including those for clients."""
     for cell in host.walk():
-        for envelope in _envelopes(cell):
+        for envelope in cell.calls():
             message, sink = envelope.message, envelope.sink
             for asker, number in sink.waiting() if isinstance(sink, Remembered) else [(sink, envelope.number)]:
-                caller = None if asker is None else _caller(asker, cluster)
+                caller = None if asker is None else _caller(guard, asker)
                 if asker is None or caller is None:
                     yield False
                     continue
-                error = refusal(guard, caller, cell.kind.name, cell.key, message.name)
-                if error is not None and cell.holds(envelope):
-                    asker.fail(number, error)
-                    withdraw(cell, asker, number)
+                if (error := refusal(guard, caller, cell.kind.name, cell.key, message.name)) is not None:
+                    asker.fail(number, error)  # a caller that has been answered meanwhile ignores this
+                    withdraw(cell, asker, number, envelope)
                 yield True
         yield False
 
 
-def _envelopes(cell: Cell) -> list[Envelope]:
-    """Return an activation's running and queued messages."""
-    if cell.task is None and not cell.queue and not cell.side:
-        return []  # most activations are idle
-    running = [] if cell.current is None else [cell.current]
-    return [*running, *(envelope for envelope, *_ in cell.side_turns), *(cell.queue or ())]
+def _caller(guard: Guard, asker: Sink) -> Identity | None:
+    """Return the caller behind a sink, or None if it is this node, or someone for whom this node calls."""
+    if isinstance(asker, SealedReplies):
+        return asker.caller if isinstance(asker.inner, Link) else None
+    return guard.identity_of(asker) if isinstance(asker, Link) else None
 
 
-def _caller(asker: Sink, cluster: str) -> Identity | None:
-    """Return the caller behind a sink, or None if it is this node or one of its own clients."""
-    link: object = asker.inner if isinstance(asker, SealedReplies) else asker
-    if not isinstance(link, Link):
-        return None
-    return (
-        asker.caller if isinstance(asker, SealedReplies) else link.identity or Identity(NODE, cluster, link.peer, b"")
-    )
+def withdraw(cell: Cell, asker: Sink, number: int, known: Envelope | None = None) -> None:
+    """Remove a queued call from an activation, or cancel a running one where possible. `known` saves the search.
 
-
-def withdraw(cell: Cell, asker: Sink, number: int) -> None:
-    """Remove a queued call from an activation, or cancel a running one where possible.
-
-    A running call with an idempotency key completes, because its reply is cached. A queued one stays as long as other
-    callers wait for it.
+    A run goes on. A running call with an idempotency key completes, because its reply is cached. A queued one stays as
+    long as other callers wait for it.
     """
-    for envelope in _envelopes(cell):
+    if cell.cancel_call(asker, number, expired=False):
+        return
+    for envelope in cell.calls() if known is None else [known]:
         sink = envelope.sink
         if isinstance(sink, Remembered) and (asker, number) in sink.waiting():
             sink.dismiss(asker, number)
-            if not sink.waiting() and any(envelope is one for one in cell.queue or ()):
+            if not sink.waiting() and (cell.is_queued(key := key_of(envelope)) or key in (cell.parked or ())):
                 sink.forget()
                 cell.cancel_call(sink, envelope.number, expired=False)
             return
-    cell.cancel_call(asker, number, expired=False)

@@ -13,7 +13,7 @@ from ringcast.errors import ConfigError
 from ...actors.actor import Actor, ActorType
 from ...actors.ref import ActorRef
 from ...discovery.lease_gate import Gate
-from ...discovery.member import CALLER, ENDS, HOST, INDEXES, ROLE, provider_feature
+from ...discovery.member import CALLER, ENDS, HOST, INDEXES, ROLE, WITH_CALLERS, provider_feature
 from ...discovery.partitions.groups import SHARED, WITH_STORE, Groups
 from ...security.variables import variable
 from ..activation.carry import Carry
@@ -23,6 +23,7 @@ from ..activation.lease import LeaseWatch
 from ..activation.middleware import Middleware, around
 from ..activation.ownership import Ownership
 from ..clients.gateway import Gateway
+from ..clients.query_service import Queries
 from ..codec.codec import Codec
 from ..config import NodeConfig
 from ..durable.durable_cell import DurableCell
@@ -31,6 +32,7 @@ from ..durable.stored_refs import StoredRefs
 from ..flow.dead_letters import DeadLetters
 from ..links.authorization import Guard
 from ..links.peers import Peers
+from ..links.revocation import Review, review_peer_calls
 from ..links.sealed_calls import Seals
 from ..routing.forwarded_tells import ForwardedTells
 from ..routing.incoming import Incoming
@@ -132,7 +134,6 @@ class Parts:
         )
         self.store.call, self.store.index_patience = system.call, config.ask_timeout
         system.serve(verbs.INDEXES, lambda name: self.store.indexes.standing(name))
-        system.serve(verbs.QUERY, self.store.answer_query)
         system.serve(verbs.ERASE, self.store.answer_erase)
         self.store.post.connect(system, lifecycle.spawner.locate, is_limited=self.trust.is_limited)
         host.durable_cell, host.forward = partial(DurableCell, self.store), routes.forward
@@ -143,7 +144,10 @@ class Parts:
             host, system, partial(self._make_codec, False), config, self.trust, options.data_dir
         )
         exposed = ExposedTasks(self.tasks.submitter, system, guard, seals, config)
-        self.gateway = Gateway(self.trust, config, plain, router, host, incoming, guard, seals, exposed)
+        queries = Queries(host, self.store, system, guard, seals)
+        self.gateway = Gateway(self.trust, config, plain, router, host, incoming, guard, seals, exposed, queries)
+        if guard.has_hook:
+            guard.review = Review(host, self.gateway.review_calls, partial(review_peer_calls, host, guard))
         self.services = services(self.tasks, self.gateway, shared)
         self.features = self._features()
         lease_watch.refused += [ownership, routes, self.peers]
@@ -157,7 +161,7 @@ class Parts:
             features[SHARED] = WITH_STORE if options.has_store else "yes"
         features |= self.tasks.features | ({} if is_limited else {BATCHES: ""})
         features[ROLE] = CALLER if options.hosts == () and self.config.task_slots == 0 else HOST
-        features[INDEXES] = features[ENDS] = ""
+        features[INDEXES], features[ENDS] = WITH_CALLERS, ""
         if self._tracer is not None:
             features[TRACED_SENDS] = ""
         if options.http is not None:

@@ -140,10 +140,10 @@ class Incoming:
         return self.router.sink
 
     def asker(self, link: Link, frame: list[Any]) -> ErrorSink:
-        """Return the sink for errors about an undecodable request, which may have been forwarded."""
-        if frame[0] != wire.REQUEST_X:
+        """Return the sink for errors about a request that is not delivered, which may have been forwarded."""
+        if frame[0] not in (wire.REQUEST_X, wire.FOR_CLIENT):
             return link
-        number, (_, _, _, trace, origin, hops, once) = frame[1], frame[6]
+        number, (_, _, _, trace, origin, hops, once) = frame[1], frame[6 if frame[0] == wire.REQUEST_X else 7]
         self._check(number, None, trace, origin, hops, once)
         return self._sink(link, origin, number)
 
@@ -210,6 +210,8 @@ class Incoming:
 
     def _place_early(self, early: EarlyMessage) -> None:
         link, kind, key, envelope, hops, once, _ = early
+        if self.guard.review is not None:  # no round has seen the message here
+            self.guard.review.begin()
         self._place(link, kind, key, envelope, HAS_WAITED, hops, once)
 
     def place(

@@ -404,6 +404,10 @@ class IndexStore(ItemStore, Protocol):
 
     These methods are used only if the class that defines `write` has them too, not if it inherits them or passes them
     on by ``__getattr__``. Each raises `StoreError` if the store is unavailable. Keys compare as for `items`.
+
+    A store may also have ``entry_sizes``. It takes the arguments of `entries` and ``enough=``, and returns the length
+    of each payload; it may stop once their sum exceeds ``enough``. With it, a page for a client is limited in bytes
+    before it is read, and otherwise by a guess.
     """
 
     async def read_rows(self, ids: Sequence[str], item: str) -> list[Row]:

@@ -149,6 +149,10 @@ class MemoryStore:
         found = ((key, row.decode(), self._rows.get(row.decode())) for key, row in page)
         return [(key, name, row.schema, row.payload) for key, name, row in found if row is not None]
 
+    async def entry_sizes(self, id: str, low: str, high: str, limit: int, *, reverse: bool, enough: int) -> list[int]:
+        """See `IndexStore`."""
+        return [len(payload or b"") for *_, payload in await self.entries(id, low, high, limit, reverse=reverse)]
+
     async def count_entries(self, id: str, low: str, high: str) -> int:
         """See `IndexStore`."""
         await asyncio.sleep(0)

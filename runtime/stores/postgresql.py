@@ -374,6 +374,12 @@ class PostgreSQLStore:
         await self._require_items()
         return list(map(tuple, await self._fetch(sql.ENTRIES.format("DESC" if reverse else ""), id, low, high, limit)))
 
+    async def entry_sizes(self, id: str, low: str, high: str, limit: int, *, reverse: bool, enough: int) -> list[int]:
+        """See `IndexStore`."""
+        await self._require_items()
+        rows = await self._fetch(sql.ENTRY_SIZES.format("DESC" if reverse else ""), id, low, high, limit)
+        return [row["size"] for row in rows]
+
     async def count_entries(self, id: str, low: str, high: str) -> int:
         """See `IndexStore`."""
         await self._require_items()

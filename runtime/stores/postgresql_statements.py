@@ -89,6 +89,7 @@ ENTRIES = """SELECT i.key, s.* FROM (
         SELECT key, value FROM ringcast_item WHERE id = $1 AND key >= $2 AND key < $3 ORDER BY key {0} LIMIT $4) AS i,
     LATERAL (SELECT id, schema, payload FROM ringcast_state
         WHERE id = convert_from(i.value, 'UTF8') COLLATE "default" LIMIT 1) AS s ORDER BY i.key {0}"""
+ENTRY_SIZES = ENTRIES.replace("id, schema, payload", "coalesce(octet_length(payload), 0) AS size")
 COUNT_ENTRIES = "SELECT count(*) FROM ringcast_item WHERE id = $1 AND key >= $2 AND key < $3"
 # The lock comes before any row's, as in a claim. A row that somebody else has locked is about to change.
 REMOVE_ROWS = f"""WITH removed AS (

@@ -372,6 +372,14 @@ class RedisStore:
             start = f"({page[-1][0]}"
         return found
 
+    async def entry_sizes(self, id: str, low: str, high: str, limit: int, *, reverse: bool, enough: int) -> list[int]:
+        """See `IndexStore`."""
+        start, end, order = (f"({high}", f"[{low}", ["REV"]) if reverse else (f"[{low}", f"({high}", [])
+        asked = self._script(scripts.LIST_ENTRIES, scripts.ID, scripts.ITEMS + id, scripts.ITEM_KEYS + id)
+        listed = await self._repeatable(*asked, start, end, *order, "LIMIT", "0", str(limit))
+        names = (scripts.STATE + row.decode() for _, row in listed)
+        return cast("list[int]", await self._repeatable(*self._script(scripts.SIZES, scripts.ID, *names)))
+
     async def count_entries(self, id: str, low: str, high: str) -> int:
         """See `IndexStore`."""
         asked = self._script(scripts.COUNT_ENTRIES, scripts.ID, scripts.ITEM_KEYS + id)

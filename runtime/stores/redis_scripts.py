@@ -267,6 +267,13 @@ return found
 """
 """Read the rows whose entries still exist. `KEYS`: id, items, the rows. `ARGV`: store id, count, the entries' keys."""
 
+SIZES = f"""{_SAME}
+local found = {{}}
+for at = 2, #KEYS do found[at - 1] = redis.call('HSTRLEN', KEYS[at], 'payload') end
+return found
+"""
+"""Read the lengths of payloads. `KEYS`: id, and the rows. `ARGV`: store id."""
+
 COUNT_ENTRIES = f"""{_SAME}
 return redis.call('ZLEXCOUNT', KEYS[2], ARGV[3], ARGV[4])
 """

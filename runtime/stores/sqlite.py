@@ -37,6 +37,7 @@ from .sqlite_jobs import (
     count_entries,
     due,
     entries,
+    entry_sizes,
     find_items,
     heads,
     ids,
@@ -170,6 +171,10 @@ class SQLiteStore:
     async def entries(self, id: str, low: str, high: str, limit: int, *, reverse: bool) -> list[Entry]:
         """See `IndexStore`."""
         return await self._do(partial(entries, id, low, high, limit, reverse))
+
+    async def entry_sizes(self, id: str, low: str, high: str, limit: int, *, reverse: bool, enough: int) -> list[int]:
+        """See `IndexStore`."""
+        return await self._do(partial(entry_sizes, (id, low, high, limit), reverse, enough))
 
     async def count_entries(self, id: str, low: str, high: str) -> int:
         """See `IndexStore`."""

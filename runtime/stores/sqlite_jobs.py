@@ -5,6 +5,7 @@ The statements must work on SQLite 3.24. In particular they cannot use `RETURNIN
 
 from __future__ import annotations
 
+import contextlib
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
@@ -125,9 +126,10 @@ _READ_ROWS = """SELECT s.id, s.ver, s.owner, s.op_id, s.schema, s.payload, s.due
     LEFT JOIN ringcast_item AS i ON i.id = s.id AND i.key = asked.column2"""
 _HEADS = """SELECT id, ver, owner, op_id, coalesce(length(payload), 0) FROM ringcast_state WHERE id >= ? AND id < ?
     ORDER BY id LIMIT ?"""
-_ENTRIES = """SELECT i.key, s.id, s.schema, s.payload
-    FROM ringcast_item AS i CROSS JOIN ringcast_state AS s ON s.id = CAST(i.value AS TEXT)
+_OF_ENTRIES = """FROM ringcast_item AS i CROSS JOIN ringcast_state AS s ON s.id = CAST(i.value AS TEXT)
     WHERE i.id = ? AND i.key >= ? AND i.key < ? ORDER BY i.key {} LIMIT ?"""
+_ENTRIES = f"SELECT i.key, s.id, s.schema, s.payload {_OF_ENTRIES}"
+_ENTRY_SIZES = f"SELECT coalesce(length(s.payload), 0) {_OF_ENTRIES}"
 
 _ROWS = """INSERT INTO ringcast_state AS old (id, ver, op_id, schema, payload, due, lineage, view, owner) VALUES {}
     ON CONFLICT (id) DO UPDATE SET ver = ver + 1, op_id = excluded.op_id, schema = excluded.schema,
@@ -244,6 +246,19 @@ def heads(prefix: str, after: str, limit: int, connection: sqlite3.Connection) -
 def entries(id: str, low: str, high: str, limit: int, reverse: bool, connection: sqlite3.Connection) -> list[Entry]:
     """Return a page of an index's entries, with their rows."""
     return connection.execute(_ENTRIES.format("DESC" if reverse else ""), (id, low, high, limit)).fetchall()
+
+
+def entry_sizes(
+    asked: tuple[str, str, str, int], reverse: bool, enough: int, connection: sqlite3.Connection
+) -> list[int]:
+    """Return the lengths of the payloads of `entries`. It stops early, because SQLite reads a row to find it."""
+    sizes: list[int] = []
+    with contextlib.closing(connection.execute(_ENTRY_SIZES.format("DESC" if reverse else ""), asked)) as rows:
+        for (size,) in rows:
+            sizes.append(size)
+            if (enough := enough - size) < 0:
+                break
+    return sizes
 
 
 def count_entries(id: str, low: str, high: str, connection: sqlite3.Connection) -> int:

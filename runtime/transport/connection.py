@@ -96,6 +96,7 @@ class Connection(asyncio.Protocol):
         """Total bytes of large messages that the peer accepts at once. A larger message is sent alone."""
         self.is_paused = False
         self._drained = Signal()
+        self._has_written = Signal()
         self._buffer: bytearray | None = None
         self._need = 4
         self._piece = 0
@@ -141,12 +142,18 @@ class Connection(asyncio.Protocol):
             self._is_holding = False
             self.link.hold_back("line", False)
         self._drained()
+        self._has_written()
         self.send_pieces()
 
     async def drained(self) -> None:
         """Wait until the write buffer has room."""
         if self.is_paused:
             await self._drained.wait()
+
+    async def replies_sent(self, but_bytes: int) -> None:
+        """Wait until the write buffer has room, and the large replies that are not in it take at most `but_bytes`."""
+        while self.transport is not None and (self.is_paused or self._sender.reply_bytes > but_bytes):
+            await self._has_written.wait()
 
     def data_received(self, data: bytes | memoryview) -> None:
         """Deliver complete batches and collect pieces. Malformed data aborts the connection."""
@@ -451,6 +458,7 @@ class Connection(asyncio.Protocol):
         out = self._sender.next_write(monotonic(), self.room, is_held=is_held, is_paused=self.is_paused)
         if out:
             self.transport.writelines(out)
+            self._has_written()
 
     def close(self) -> None:
         """Close after flushing the write buffer."""

@@ -171,6 +171,9 @@ IndexStanding: TypeAlias = tuple[str, int, list[str], str]
 
 INDEXES: Verb[[str], IndexStanding] = Verb("indexes")
 QUERY: Verb[[str, str, Key, list[Any], bool], Any] = Verb("query")
+"""A client's query as release 0.3.0 passes it on: without the caller."""
+QUERY_FOR: Verb[[bytes, str, str, Key, bytes], bytes] = Verb("query_for")
+"""A client's query behind its packed identity, with sealed arguments and result. See `WITH_CALLERS`."""
 
 # ---- `tasks.service` and `tasks.exposed` ---------------------------------------------------------------------------
 

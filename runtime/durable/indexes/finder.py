@@ -10,7 +10,7 @@ from ....actors.actor import ActorType, actor_type
 from ....actors.indexes import Found, Index
 from ....actors.ref import is_spawned, require_ref
 from ..class_names import stored_name
-from .keys import Bounds, behind, bounds, cursor_of, key_of_cursor
+from .keys import Bounds, behind, bounds, brief, cursor_of, key_of_cursor
 
 if TYPE_CHECKING:
     from .saved_states import SavedStates
@@ -57,11 +57,11 @@ class Finder:
         """See `IndexAccess.find`. Wrong arguments raise at once."""
         actor, within = _query("find", index, equal, start, stop)
         if limit is not None and (not isinstance(limit, int) or limit < 0):
-            raise ValueError(f"find({index!r}, limit={limit!r:.100}): it takes a whole number, at least 0, or None")
+            raise ValueError(f"find({index!r}, limit={brief(limit)}): it takes a whole number, at least 0, or None")
         salt = zlib.crc32(f"{stored_name(actor)} {index.name} {index.version}".encode())
         if after is not None:
             if (key := key_of_cursor(after, salt)) is None:
-                raise ValueError(f"find({index!r}, after={after!r:.100}): that is not a cursor of this index")
+                raise ValueError(f"find({index!r}, after={brief(after)}): that is not a cursor of this index")
             within = behind(within, key, reverse=reverse)
         return self._found(actor, index, within, bool(reverse), limit, salt)
 

@@ -55,10 +55,13 @@ def value_of(text: str) -> object:
         return found
 
     try:
-        found = json.loads(text)
-    except ValueError:
-        return text
-    return typed(found)
+        try:
+            found = json.loads(text)
+        except ValueError:
+            return text
+        return typed(found)
+    except RecursionError:
+        raise ValueError("a value is nested too deeply") from None
 
 
 async def answer(indexes: NodeIndexes, kind: Kind, request: dict[str, Any]) -> dict[str, Any]:
@@ -73,7 +76,7 @@ async def answer(indexes: NodeIndexes, kind: Kind, request: dict[str, Any]) -> d
         raise ConfigError(f"{kind.name} has no index {request['index']!r}; it has {', '.join(declared) or 'none'}")
     equal = ... if request["equal"] is None else value_of(request["equal"])
     start, stop = (None if request[name] is None else value_of(request[name]) for name in ("start", "stop"))
-    finder = Finder(indexes.within(PATIENCE))
+    finder = Finder(indexes.for_others(PATIENCE))
     if request["count"]:
         return {"count": await finder.count(index, equal, start, stop)}
     lines: list[str] = []

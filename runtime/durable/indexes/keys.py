@@ -17,6 +17,8 @@ from __future__ import annotations
 import base64
 import binascii
 import hashlib
+import math
+import reprlib
 import zlib
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -43,7 +45,13 @@ _EXACT_DIGITS = 120
 _HEX = str.maketrans("0123456789abcdef", "fedcba9876543210")
 _DIGITS = str.maketrans("0123456789", "9876543210")
 _URL_SAFE = bytes.maketrans(b"+/", b"-_")
+_NUMERALS = bytes.maketrans(bytes(range(10)), b"0123456789")
 _MICROSECOND = timedelta(microseconds=1)
+
+_TOO_LONG = f"the value takes more than {VALUE_BYTES_MAX} bytes, which is the most: use a part or a digest"
+
+_BRIEF = reprlib.Repr()
+_BRIEF.maxlevel, _BRIEF.maxstring, _BRIEF.maxother = 3, 100, 100
 
 
 class Bounds(NamedTuple):
@@ -65,7 +73,7 @@ def entry_key(name: str, value: object, actor_key: str) -> str:
 
 def key_part(key: object) -> str:
     """Return the end of the keys of one actor's entries."""
-    whole = _part(key).encode(errors="surrogatepass")
+    whole = _part(key, math.inf).encode(errors="surrogatepass")
     text = whole.decode(errors="replace")
     if len(whole) <= _KEY_BYTES_MAX and text.encode() == whole:
         return text
@@ -101,26 +109,39 @@ def key_of_cursor(cursor: object, salt: int) -> str | None:
     return key if END in key and "\x00" not in key and cursor_of(key, salt) == cursor else None
 
 
+def brief(value: object) -> str:
+    """Show the beginning of a value, however long or deep it is."""
+    return _BRIEF.repr(value[:100] if isinstance(value, bytes) else value)[:100]
+
+
 def _parts(value: object) -> str:
-    text = "".join(map(_part, cast("tuple[object, ...]", value))) if isinstance(value, tuple) else _part(value)
-    if (size := len(text.encode())) > VALUE_BYTES_MAX:
-        raise ValueError(f"the value takes {size} bytes, and {VALUE_BYTES_MAX} is the most: use a part or a digest")
+    text = _part(cast("object", value) if isinstance(value, tuple) else (value,), VALUE_BYTES_MAX + 2)[1:-1]
+    if len(text.encode()) > VALUE_BYTES_MAX:
+        raise ValueError(_TOO_LONG)
     return text
 
 
-def _part(value: object) -> str:
+def _part(value: object, room: float) -> str:
+    """Encode a value, but give up as soon as it cannot fit in `room` characters. That also bounds the depth."""
     match value:
-        case str():  # `END` is the lowest character, so that a text sorts before those that it begins
+        case str() if len(value) < room:  # `END` is the lowest character, so a text sorts before those that it begins
             text = str.replace(value, "\x02", "\x02c").replace("\x01", "\x02b").replace("\x00", "\x02a")
             return "s" + text + END
         case int() | float() | Decimal():
             return _number(value)
         case tuple():
-            return f"t{''.join(map(_part, cast('tuple[object, ...]', value)))}{END}"
+            text = "t"
+            for one in cast("tuple[object, ...]", value):
+                if len(text) >= room:
+                    raise ValueError(_TOO_LONG)
+                text += _part(one, room - len(text) - 1)
+            return text + END
         case Enum():
-            return _part(value.value)
-        case bytes():
+            return _part(value.value, room)
+        case bytes() if len(value) < room:
             return f"b{value.hex()}{END}"
+        case str() | bytes():
+            raise ValueError(_TOO_LONG)
         case UUID():
             return f"u{value.hex}"
         case _:
@@ -142,9 +163,8 @@ def _moment(value: object) -> str:
         case timedelta():
             return "c" + _whole(value // _MICROSECOND)
         case _:
-            raise TypeError(
-                f"{value!r:.100} has no order: use str, bytes, number, bool, UUID, enum, date, time or a tuple of these"
-            )
+            kinds = "str, bytes, number, bool, UUID, enum, date, time or a tuple of these"
+            raise TypeError(f"{brief(value)} has no order: use {kinds}")
 
 
 def _number(value: Any) -> str:
@@ -163,7 +183,7 @@ def _number(value: Any) -> str:
         return "n"
     if isinstance(value, float) and abs(value) < 1 and len(number.as_tuple().digits) > _EXACT_DIGITS:
         number = Decimal(float.__repr__(value))
-    return _signed(number < 0, number.adjusted(), "".join(map(str, number.as_tuple().digits)))
+    return _signed(number < 0, number.adjusted(), bytes(number.as_tuple().digits).translate(_NUMERALS).decode())
 
 
 def _signed(is_negative: bool, exponent: int, digits: str) -> str:

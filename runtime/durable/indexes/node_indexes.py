@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import copy
+from bisect import bisect_right
+from itertools import accumulate
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, NodeStopped
 
 from ....actors.index_tokens import tokens_of
+from ....actors.indexes import open_indexes
 from ...transport import verbs
 from ..class_names import stored_name
 from .class_indexes import ClassIndexes
@@ -20,7 +23,11 @@ if TYPE_CHECKING:
     from ....actors.actor import ActorType
     from ....actors.indexes import Index
     from ...activation.host import Host
+    from ...stores import IndexStore
     from ..node_store import NodeStore
+
+PAGE_BYTES = 512 << 10
+"""The most bytes of states in a page for a client or an operator, unless it has only one."""
 
 
 class NodeIndexes:
@@ -32,10 +39,14 @@ class NodeIndexes:
         self._classes: dict[str, ClassIndexes] = {}
         """The classes in use that have indexes, by their names in rows."""
         self._states: dict[ActorType, SavedStates] = {}
+        self._is_for_others = False
+        self._largest: dict[str, int] = {}
+        """The bytes of the largest state in each class's last page."""
 
-    def within(self, patience: float) -> NodeIndexes:
-        """Return the same source for a caller that can wait only `patience` seconds."""
+    def for_others(self, patience: float) -> NodeIndexes:
+        """Return the same source with pages of `PAGE_BYTES`, for a caller that can wait only `patience` seconds."""
         hasty = copy.copy(self)
+        hasty._is_for_others = True
         hasty.patience = patience if patience < self.patience else self.patience  # not `min`: a client may send NaN
         return hasty
 
@@ -45,7 +56,17 @@ class NodeIndexes:
         if found is None or (found.actor is not actor and tokens_of(found.actor) != tokens_of(actor)):
             self.forget(actor)
             found = self._classes[stored_name(actor)] = ClassIndexes(self.host, self.store, actor)
+            self._warn_of_unsaid(actor)
         return found
+
+    def _warn_of_unsaid(self, actor: ActorType) -> None:
+        if unsaid := [one.name for one in open_indexes(actor) if one.expose is None]:
+            self.host.log.warning(
+                "an index lets clients read the whole states of an exposed class",
+                actor_class=actor.name,
+                indexes=", ".join(unsaid),
+                advice="say index(…, expose=False) to keep clients out, or expose=True if they may",
+            )
 
     def forget(self, actor: ActorType) -> None:
         """Forget what is known of a class, because another version of it is in use."""
@@ -83,11 +104,14 @@ class NodeIndexes:
         indexes, end = self.of(actor), monotonic() + self.patience
         while True:
             await indexes.whole(index.name, end)
-            page = await store.entries(
-                indexes.entries.id, name + within.low, name + within.high, limit, reverse=reverse
-            )
+            span = indexes.entries.id, name + within.low, name + within.high
+            if self._is_for_others and limit > 1:
+                limit = await self._fitting(store, span, limit, reverse=reverse)
+            page = await store.entries(*span, limit, reverse=reverse)
             if indexes.is_whole(index.name):
                 break
+        if page and self._is_for_others:
+            self._largest[indexes.entries.id] = max(len(payload or b"") for *_, payload in page)
         keys = await self.store.keys_in(actor, [row for _, row, _, _ in page])
         hits = [
             (position[len(name) :], key, schema, state)
@@ -95,6 +119,14 @@ class NodeIndexes:
             if (state := bare(payload)) is not None
         ]
         return hits, page[-1][0][len(name) :] if len(page) == limit else None
+
+    async def _fitting(self, store: IndexStore, span: tuple[str, str, str], limit: int, *, reverse: bool) -> int:
+        """Return how many entries a page may have. A store that cannot tell sizes is judged by the page before."""
+        if (entry_sizes := getattr(store, "entry_sizes", None)) is None:
+            return max(min(limit, PAGE_BYTES // (self._largest.get(span[0]) or PAGE_BYTES)), 1)
+        sizes: list[int] = await entry_sizes(*span, limit, reverse=reverse, enough=PAGE_BYTES)
+        fit = bisect_right(list(accumulate(sizes)), PAGE_BYTES)
+        return max(fit, 1) if fit < len(sizes) else min(limit, fit + 1)  # a page that is not full is the last
 
     async def count(self, actor: ActorType, index: Index[Any, Any], within: Bounds) -> int:
         """See `Source`."""

@@ -55,6 +55,11 @@ class Access:
             raise Problem(401, "The request has no valid credentials.", headers={"WWW-Authenticate": "Bearer"})
         return who, _name_of(who)
 
+    @property
+    def has_hook(self) -> bool:
+        """Whether there is an `authorize` hook."""
+        return self._authorize is not None
+
     async def authorize(self, who: Any, actor: ActorName, method: str) -> None:
         """Raise a 403 `Problem` unless the hook returns True."""
         if self._authorize is not None and (verdict := await _result(self._authorize(who, actor, method))) is not True:

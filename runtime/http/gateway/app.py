@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import functools
 from collections.abc import Mapping
@@ -19,11 +20,11 @@ from ringcast.logger import get_logger
 from ....actors.ref import display
 from ...links.authorization import ActorName
 from ..mounts import own_path
+from . import events
 from .access import Access
 from .bodies import as_utf8
 from .docs_page import docs_page
 from .endpoints import Endpoint
-from .events import send_events
 from .invocation import Backend, Invocation
 from .openapi import describe
 from .problems import INTERNAL, Errors, Problem, check_errors, problem_of, problem_of_status
@@ -121,9 +122,11 @@ class _Exchange:
         if endpoint.message.streams:
             items, recheck = app.backend.stream(invocation), partial(self._recheck, who, actor, invocation)
             app.backend.count(200)
-            await send_events(items, self._receive, self._send, encode=encode, recheck=recheck, explain=self._explain)
+            await events.send_events(
+                items, self._receive, self._send, encode=encode, recheck=recheck, explain=self._explain
+            )
             return None
-        result = await app.backend.call(invocation)
+        result = await (self._call(who, actor, invocation) if app.access.has_hook else app.backend.call(invocation))
         if invocation.is_told:
             return Response(None, 202, {"Preference-Applied": "respond-async"})
         return Response(None, 204) if result is None else Response(encode(result), media_type="application/json")
@@ -140,16 +143,33 @@ class _Exchange:
             raise Problem(422, "A POST takes its arguments as a JSON object in the body, not in the query.")
         return await self._request.body()
 
+    async def _call(self, who: Any, actor: ActorName, invocation: Invocation) -> Any:
+        """Make an ask or a tell, and give it up if the gateway's hook refuses it while it waits."""
+        call = asyncio.create_task(self._app.backend.call(invocation))
+        try:
+            while not (await asyncio.wait([call], timeout=events.RECHECK))[0]:
+                await self._reauthorize(who, actor, invocation)
+            return call.result()
+        finally:
+            call.cancel()  # of one that has ended, this silences the unused exception
+
     async def _recheck(self, who: Any, actor: ActorName, invocation: Invocation) -> None:
         """Raise if an open stream must end."""
         if self._app.is_closing or self._is_server_stopping():
             raise Problem(503, "The gateway is shutting down. Open the stream again.", MAYBE_EXECUTED)
+        await self._reauthorize(who, actor, invocation)
+
+    async def _reauthorize(self, who: Any, actor: ActorName, invocation: Invocation) -> None:
+        """Ask the gateway's hook about a call that is under way. The nodes' own hooks have their `Review`."""
         try:
             await self._app.access.authorize(who, actor, invocation.message.name)
-            self._app.backend.check(invocation)
         except (Problem, NotAllowed) as refusal:
             refusal.certainty = MAYBE_EXECUTED
             raise
+        except HTTPException as refusal:
+            raise problem_of_status(refusal, MAYBE_EXECUTED) from refusal
+        except Exception as error:
+            raise Problem(500, INTERNAL, MAYBE_EXECUTED) from error
 
     def _explain(self, error: Exception) -> Problem:
         """Return the problem for an error. Audit it if it is a refusal, and log it if its cause is withheld."""

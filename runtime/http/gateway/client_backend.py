@@ -40,9 +40,6 @@ class ClientBackend:
         """See `Backend.count`."""
         self.responses[status] += 1
 
-    def check(self, invocation: Invocation) -> None:
-        """Do nothing: the connected node checks each call."""
-
     async def call(self, invocation: Invocation) -> Any:
         """See `Backend.call`."""
         method, args, kwargs = self._method(invocation), invocation.args, invocation.kwargs

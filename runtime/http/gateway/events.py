@@ -15,7 +15,7 @@ from ...routing.streams import StreamReader
 from .problems import Problem
 
 RECHECK = 1.0
-"""Seconds between two checks that the reader is still authorized."""
+"""Seconds between two checks that a waiting user is still authorized."""
 KEEP_ALIVE = 15.0
 """Seconds between the comments that keep proxies from closing a quiet stream."""
 CLEAN_UP = 5.0

@@ -80,9 +80,6 @@ class Backend(Protocol):
     def count(self, status: int) -> None:
         """Count a response for the metrics."""
 
-    def check(self, invocation: Invocation) -> None:
-        """Raise `NotAllowed` if the node's own rules forbid the call."""
-
     async def call(self, invocation: Invocation) -> Any:
         """Return the reply to an ask, or None once a tell has been accepted."""
 

@@ -62,10 +62,6 @@ class NodeBackend:
         """See `Backend.count`."""
         self._responses()[status] += 1
 
-    def check(self, invocation: Invocation) -> None:
-        """See `Backend.check`."""
-        self._authorized(self._parts(), invocation)
-
     async def call(self, invocation: Invocation) -> Any:
         """See `Backend.call`."""
         parts = self._parts()
@@ -96,7 +92,8 @@ class NodeBackend:
     ) -> tuple[UserCall, float]:
         """Send a call, and return it with its time limit."""
         router, message, is_told = parts.router, invocation.message, invocation.is_told
-        caller = self._authorized(parts, invocation)
+        caller = Identity(CLIENT, parts.trust.cluster, invocation.user, b"", None, HTTP_SIGNER)
+        parts.guard.check(caller, message.class_name, invocation.key, message.name)
         if self._calls >= parts.config.client_calls or self._bytes >= parts.config.in_flight_bytes:
             raise MailboxFull("the HTTP gateway has too many calls in progress", certainty=NOT_SENT)
         route = router.aim(ref, message)
@@ -110,6 +107,8 @@ class NodeBackend:
         router.calls[call.number] = call
         self._count(1, len(sealed))
         call.add_done_callback(partial(self._count, -1, -len(sealed)))
+        if parts.guard.review is not None:
+            parts.guard.review.watch(call, partial(parts.reauthorize, caller, call))
         trace = None if router.tracer is None else _start_span(router.tracer, call, invocation)
         if router.carry is not None and carried is not None:
             trace = carried if trace is None else router.carry.added_to(trace)
@@ -127,11 +126,6 @@ class NodeBackend:
             router.routes.send(route, parcel)
         router.deadlines.watch()
         return call, limit
-
-    def _authorized(self, parts: Gateway, invocation: Invocation) -> Identity:
-        caller = Identity(CLIENT, parts.trust.cluster, invocation.user, b"", None, HTTP_SIGNER)
-        parts.guard.check(caller, invocation.message.class_name, invocation.key, invocation.message.name)
-        return caller
 
     def _count(self, calls: int, size: int, _: object = None) -> None:
         self._calls += calls

@@ -44,6 +44,10 @@ async def test_find_and_export(monkeypatch: pytest.MonkeyPatch) -> None:
         assert await lines(*find, "--count") == [5]
         assert await lines("find", "Visit", "by_day", exit_code=1) == []
         assert await lines(*find, '{"day": 1}', exit_code=1) == []
+        assert (
+            "nested too deeply"
+            in (await invoke("state", *find, "[" * 20_000 + "]" * 20_000, "--node", node.address)).error
+        )
 
         # The collector may have removed the deleted row by now. A new row then starts above version 1.
         claimed = await store.claim(Claim('["find.Visit","broken"]', "", 0, ""))

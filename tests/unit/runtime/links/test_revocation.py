@@ -13,6 +13,7 @@ import pytest
 
 from ringcast import (
     MAYBE_EXECUTED,
+    NOT_SENT,
     Actor,
     ActorName,
     Identity,
@@ -27,8 +28,9 @@ from ringcast import (
 )
 from ringcast.runtime.links import revocation
 from ringcast.security.credential import issue
+from ringcast.testing import cluster, simulated
 from tests.unit.runtime.outside import outside
-from tests.unit.runtime.places import eventually, gates, raised
+from tests.unit.runtime.places import Place, eventually, gates, raised
 
 
 class Desk(Actor, expose=True):
@@ -38,6 +40,9 @@ class Desk(Actor, expose=True):
     async def wait(self, gate: str) -> str:
         await gates.passing(gate)
         return gate
+
+    async def nap(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
 
     async def do(self, what: str) -> str:
         self._done.append(what)
@@ -151,6 +156,41 @@ async def test_the_owners_hook_alone_revokes_a_clients_calls(tmp_path: Path) -> 
                     assert await owner.ref(Desk, key).done() == []
                     return
         raise AssertionError("the other node owns nothing")
+
+
+@pytest.mark.parametrize("is_client", [False, True])
+@simulated(tls=True)
+async def test_a_forwarded_ask_is_judged_by_its_caller_who_gets_the_refusal(is_client: bool) -> None:
+    hook = Hook()
+    async with cluster(1) as c:
+        front = await c.add(hosts=[])
+        caller = await c.client(front) if is_client else front
+        running = asyncio.ensure_future(caller.ref(Desk, "one").nap(1.5))
+        await asyncio.sleep(0.1)
+        queued = asyncio.ensure_future(caller.ref(Desk, "one").do("asked"))
+        await asyncio.sleep(0.1)
+        hook.refused = {"local" if is_client else front.id}
+        await c.add(authorize=hook)
+        await c.leave(0)
+        await running
+        error = await raised(queued)
+        assert isinstance(error, NotAllowed)
+        assert error.certainty is NOT_SENT
+
+
+async def test_a_call_that_arrives_during_a_round_gets_another(here: Place) -> None:
+    rounds = list[None]()
+
+    def look() -> Any:
+        rounds.append(None)
+        if len(rounds) == 1:
+            review.begin()
+        yield False
+
+    review = revocation.Review(here.node._host, look)
+    review.begin()
+    await eventually(lambda: review._task is None)
+    assert len(rounds) == 2
 
 
 async def test_a_round_takes_a_small_share_of_the_loop(tmp_path: Path) -> None:

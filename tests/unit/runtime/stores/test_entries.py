@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Any
 
 from ringcast.stores import Claim, Head, Outcome, Row, Store, Write, with_indexes
 
@@ -25,6 +26,14 @@ async def test_entries_change_only_with_a_write_that_commits(store: Store) -> No
     assert await indexed.entries("index", "ka", "ké", 2, reverse=True) == [every[2], every[1]]
     assert await indexed.entries("index", "l", "k", 9, reverse=False) == []
     assert [await indexed.count_entries("index", *bounds) for bounds in (("ka", "kd"), ("l", "k"))] == [2, 0]
+
+
+async def test_the_sizes_of_entries_are_those_of_their_payloads(store: Any) -> None:
+    await asyncio.gather(*(written(store, row, (f"k{row}", True)) for row in ("a", "bbb", "cc")))
+    assert await store.entry_sizes("index", "k", "l", 9, reverse=False, enough=6) == [1, 3, 2]
+    assert await store.entry_sizes("index", "k", "l", 9, reverse=False, enough=1) in ([1, 3], [1, 3, 2])
+    assert await store.entry_sizes("index", "k", "l", 2, reverse=True, enough=6) == [2, 3]
+    assert await store.entry_sizes("index", "l", "m", 9, reverse=False, enough=6) == []
 
 
 async def test_rows_are_read_and_walked_without_a_claim(store: Store) -> None:

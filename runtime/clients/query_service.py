@@ -1,0 +1,162 @@
+"""`Queries`: takes clients' `find`, `count` and `read` to a host of the class, and has them judged there.
+
+A query is a call of one of these three names to the class, with the key ``(QUERY, key)``. So the guard judges it like a
+message: at the client's node, and again at a host to which it is passed on, with the client as the caller.
+
+A query is small, and its answer is a page. So it begins only when it has a place in its client's `Budget`, and its
+connection has sent the earlier answers. From then on it is not cancelled: neither a store nor another node would stop
+at once, and a client that cancels must not get more places.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from ringcast.clock import monotonic
+from ringcast.errors import NOT_SENT, CodecError, NotAllowed, Unreachable
+
+from ...discovery.member import INDEXES, WITH_CALLERS, Member
+from ..links.authorization import QUERY
+from ..links.calls import SCALARS
+from ..links.revocation import refusal
+from ..links.sealed_calls import packed_caller
+from ..transport import verbs
+
+if TYPE_CHECKING:
+    from ...security.identity import Identity
+    from ..activation.host import Host
+    from ..durable.node_store import NodeStore
+    from ..links.authorization import Guard
+    from ..links.calls import Call
+    from ..links.sealed_calls import Seals
+    from ..routing.node_calls import NodeCalls
+    from .call_frame import CallFrame
+    from .client_link import ClientLink
+
+ARGUMENTS_MAX, ARGUMENT_BYTES_MAX = 16, 4096
+"""More than the arguments of any query take: an index's name, and two bounds that are keys of a store."""
+
+PAGE_WEIGHT = 1 << 20
+"""What a query at work is taken to hold: its page as it was read, and as it is sent."""
+
+
+class Queries:
+    """The queries that one node makes for its clients, and answers for those of other nodes."""
+
+    def __init__(self, host: Host, store: NodeStore, calls: NodeCalls, guard: Guard, seals: Seals) -> None:
+        """Serve the verbs by which other nodes pass queries on."""
+        self._host, self._store, self._calls, self._guard, self._seals = host, store, calls, guard, seals
+        calls.serve(verbs.QUERY_FOR, self._on_query)
+        calls.serve(verbs.QUERY, self._on_unnamed_query)
+
+    # ---- at the client's node ----------------------------------------------------------------------
+
+    def run_for_client(self, link: ClientLink, call: Call, frame: CallFrame) -> None:
+        """Answer a call that the guard has allowed, in its turn."""
+        places = max(link.gateway.config.client_in_flight_bytes // PAGE_WEIGHT, 2)
+        share, turn, arrived, has_begun = places // 2, link.budget.turn, monotonic(), False
+
+        async def run() -> None:
+            nonlocal has_begun
+            try:
+                args = self._arguments(frame.method, frame.sealed)
+                # Queries for an index that is being built hold their places, so one index gets only half of them.
+                subject = frame.class_name, *args[1:2]
+                async with turn((link, subject), share):
+                    await link.replies_sent(PAGE_WEIGHT)
+                    async with turn(subject, share), turn(None, places):
+                        has_begun = True
+                        if args and isinstance(args[0], float):  # the seconds for which it may wait for its index
+                            args[0] -= monotonic() - arrived
+                        call.set_result(await self._pass_on(link.client, frame, args))
+            except Exception as error:
+                call.fail(error)
+
+        task = self._host.background(run())
+        call.add_done_callback(lambda _: has_begun or task.cancel())
+
+    async def _pass_on(self, caller: Identity, frame: CallFrame, args: list[Any]) -> bytes:
+        """Return the sealed answer of a host."""
+        class_name, method, key = frame.class_name, frame.method, frame.key[1]
+        host = self._host_of(class_name)
+        if host is None:
+            return await self._answer(caller, class_name, method, key, args)
+        if host.features[INDEXES] != WITH_CALLERS:
+            request = verbs.QUERY(class_name, method, key, args, caller.may(class_name, "*"))
+            return self._seals.seal(await self._calls.call(host.id, request))
+        sealed = self._seals.seal([args, dict[str, Any]()])
+        return await self._calls.call(host.id, verbs.QUERY_FOR(packed_caller(caller), class_name, method, key, sealed))
+
+    def _host_of(self, class_name: str) -> Member | None:
+        """Return the member that answers for a class, or None if this node does.
+
+        Raises:
+            Unreachable: If nobody hosts it. This node may know the class and the store, but not the hosts' hook.
+        """
+        kinds, me = self._host.kinds, self._host.node_id
+        hosts = [one for one in kinds.members.values() if class_name in one.hosts]
+        if not kinds.is_known(class_name) or any(one.id == me for one in hosts):
+            return None
+        if hosts := [one for one in hosts if INDEXES in one.features]:
+            return min(hosts, key=lambda one: (one.features[INDEXES] != WITH_CALLERS, one.leaving))
+        if (kind := kinds.named(class_name)).is_here and kind.actor.by_value:
+            return None
+        why = f"{class_name} cannot be queried: no member of the cluster hosts the class and answers queries"
+        raise Unreachable(why, certainty=NOT_SENT, node=me)
+
+    # ---- at a host ---------------------------------------------------------------------------------
+
+    async def _on_query(self, packed: bytes, class_name: str, method: str, key: Any, sealed: bytes) -> bytes:
+        """Judge and answer a query that another node passes on. It ends if its caller is refused meanwhile."""
+        guard, caller, asked = self._guard, self._seals.caller(packed), (class_name, (QUERY, key), method)
+        try:
+            guard.check(caller, *asked)
+        except NotAllowed as error:
+            guard.note_refusal(caller, error)
+            raise
+        answer = partial(self._answer, caller, class_name, method, key, self._arguments(method, sealed))
+        if guard.review is None:
+            return await answer()
+        task, refusals = asyncio.create_task(answer()), list[NotAllowed]()
+
+        def check() -> None:
+            if (error := refusal(guard, caller, *asked)) is not None:
+                refusals.append(error)
+                task.cancel()
+
+        guard.review.watch(task, check)
+        try:
+            return await task
+        finally:
+            if refusals:
+                raise refusals[0] from None
+
+    async def _on_unnamed_query(self, class_name: str, method: str, key: Any, args: list[Any], may_all: bool) -> Any:
+        """Answer a query that a node of release 0.3.0 passes on, unless a hook would have to know its caller."""
+        if self._guard.has_hook:
+            error = NotAllowed(
+                f"{class_name}.{method}: node {self._host.node_id} has an authorize hook, and the client's node runs "
+                f"ringcast 0.3.0, which does not say who asks: upgrade that node, or connect to a host of the class"
+            )
+            self._guard.note_refusal(None, error)
+            raise error
+        return await self._store.answer_query(class_name, method, key, args, may_all)
+
+    async def _answer(self, caller: Identity, class_name: str, method: str, key: Any, args: list[Any]) -> bytes:
+        try:
+            found = await self._store.answer_query(class_name, method, key, args, caller.may(class_name, "*"))
+        except NotAllowed as error:
+            self._guard.note_refusal(caller, error)
+            raise
+        return self._seals.seal(found)
+
+    def _arguments(self, method: str, sealed: bytes) -> list[Any]:
+        """Decode a query's arguments. They are held while it waits, so they must not outgrow what is charged."""
+        if len(sealed) > ARGUMENT_BYTES_MAX:
+            raise CodecError(f"a malformed {method:.20}: its arguments take {len(sealed)} bytes")
+        args, _ = self._seals.arguments(sealed)
+        if len(args) > ARGUMENTS_MAX or not SCALARS.issuperset(map(type, args)):
+            raise CodecError(f"a malformed {method:.20}: its arguments are not a few texts and numbers")
+        return args
