@@ -27,6 +27,7 @@ from tests.hostile import gossip as hostile_gossip
 from tests.hostile import membership as hostile_membership
 from tests.hostile import parsers as hostile_bytes
 from tests.hostile import rotation as hostile_rotation
+from tests.hostile import stored as hostile_stored
 from tests.hostile import tls as hostile_tls
 from tests.hostile.lan import measured as lan
 from tests.namespaces import why_not
@@ -140,6 +141,8 @@ CHECKS: dict[str, Callable[[int], Coroutine[Any, Any, list[Figure]]]] = {
     "gossip": gossip,
     "storm": storm,
     "client": client,
+    "queries": lambda inputs: hostile_stored.queries(),
+    "runs": lambda inputs: hostile_stored.runs(),
     "rotation": rotation,
     "cost": cost,
 }
