@@ -28,7 +28,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := check
 .PHONY: setup demo test costly properties smoke test-all check lint style types source-types mypy pyright coverage coverage-bounds format
-.PHONY: bench peers hostile chaos simulate swarm fuzz wheel docs
+.PHONY: bench peers hostile chaos simulate workflows swarm fuzz wheel docs
 
 setup: $(VENV)/dev
 
@@ -108,6 +108,9 @@ simulate: $(VENV)/dev
 	$(BIN)/python -m tests.simulation.run --first $(SEED) --count $(SEEDS) --story locks
 	$(BIN)/python -m tests.simulation.run --first $(SEED) --count $(SEEDS) --story limiters
 	SEED=$(SEED) SEEDS=$(SEEDS) $(BIN)/python -m pytest -q tests/simulation/test_seeds.py
+
+workflows: $(VENV)/test
+	$(BIN)/python -m tests.simulation.workflows.trial --first $(SEED) --count $(SEEDS)
 
 swarm: $(VENV)/test
 	$(BIN)/python -m tests.swarm --first $(SEED) --count $(SEEDS) $(ARGS)

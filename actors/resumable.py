@@ -1,12 +1,36 @@
-"""Checks the resumable handlers of a class, and keeps their code between steps from reading the state."""
+"""Checks the resumable handlers of a class, keeps their code between steps from the state, and finds the run."""
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Any
 
 from .messages import HOOKS
 from .methods import method_of
 from .turn import BetweenSteps, running_turn
+
+
+@dataclass(frozen=True, slots=True)
+class CurrentRun:
+    """The run of a resumable handler that the calling code belongs to; see `current_run`.
+
+    Attributes:
+        id: The same in each resumption.
+        step_id: Inside a step, an id that is the same in each try, and so serves as an idempotency key. Else None.
+        try_number: Inside a step, the number of its try, from 1. Else None.
+    """
+
+    id: str
+    step_id: str | None
+    try_number: int | None
+
+
+def current_run() -> CurrentRun | None:
+    """Return the run that the calling code belongs to, or None outside a run. It is for code that has no ``self``."""
+    sink = None if (turn := running_turn()) is None else turn.envelope.sink
+    if sink is None or getattr(sink, "run_id", None) is None:
+        return None
+    return CurrentRun(sink.run_id, None if sink.try_number is None else sink.message_id, sink.try_number)
 
 
 class GuardedState:

@@ -13,6 +13,9 @@ from typing import Any
 ChainEntry = tuple[str, Any, int, int]
 """(class name, key, epoch, turn number): one waiting turn of a chain of asks."""
 
+STEP_ASK = "ringcast:step"
+"""Stands for the class in the only entry of the chain of a step's ask. That entry describes the step."""
+
 IN_A_METHOD = 'do it in a method, and call that as a step: await step("name", self._method)'
 
 
@@ -51,6 +54,11 @@ class BetweenSteps(Turn):
             f"{self.cell.name}.{self.envelope.message.name} is resumable, and uses {what} outside a step. After a "
             f"crash or a move that line would run again, and see other values or act twice: {remedy}"
         )
+
+
+@dataclass(slots=True, eq=False)
+class AskingStep(Turn):
+    """A step that asks a durable actor. It holds no turn, and its envelope has the whole chain of that ask."""
 
 
 def refuse_between_steps(

@@ -1,12 +1,14 @@
 """Measures resumable handlers on PostgreSQL: runs that wait, runs whose process is killed, and a long run.
 
-    python -m benchmarks.runs [--waiting 100000] [--running 1000] [--steps 10000]
+    python -m benchmarks.runs [--waiting 100000] [--running 1000] [--steps 10000] [--gathered 10000]
 
 * One run is started and left waiting for three days, and its row is copied in bulk. A node on that store and one on an
   empty store then run side by side, and the calls to both stores are counted by method. The default time includes
   the hourly search for rows of deleted actors, which begins within a node's first minute.
 * A child process runs a step of each run, and is killed. The time counts from the view that no longer has it.
 * The last steps of the long run take turns with the first steps of another. The ratio is the median of these pairs.
+* A run has all its steps in one `gather`, goes idle, and is resumed. Its processor time is held against that of a run
+  with a tenth of the steps.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ from collections import Counter
 from collections.abc import Callable
 from datetime import timedelta
 from statistics import median
-from time import perf_counter
+from time import perf_counter, process_time
 from typing import Any, cast
 
 import asyncpg
@@ -40,6 +42,8 @@ began: dict[Any, float] = {}
 """By key: when this process began the step of a `Job`."""
 turns: dict[Any, asyncio.Queue[asyncio.Future[float]]] = {}
 """By key: the requests for one timed step of a `Job`."""
+gathered: asyncio.Queue[float] = asyncio.Queue()
+"""The processor time at which a pass of `Order.send_all` has got all outcomes."""
 
 
 class Order(DurableActor[bool], name="bench.Order", idle_after=0.1):
@@ -50,6 +54,13 @@ class Order(DurableActor[bool], name="bench.Order", idle_after=0.1):
         """Return whether the order was approved in time."""
         await self.context.step("reserve", int)
         return bool(await self.context.until(lambda: self.state, timedelta(days=3), name="approval"))
+
+    @handler(resumable=True)
+    async def send_all(self, count: int) -> None:
+        """Take many steps side by side, and report each pass that has got their outcomes."""
+        await asyncio.gather(*(self.context.step(f"mail {number}", int, number) for number in range(count)))
+        gathered.put_nowait(process_time())
+        await self.context.until(lambda: self.state, name="approval")
 
     async def approve(self) -> None:
         """Signal the run."""
@@ -191,6 +202,24 @@ async def long_run(address: str, steps: int) -> str:
     return f"{median(b / a for a, b in times):.2f} x an early one ({late:.2f} ms against {early:.2f} ms)"
 
 
+async def side_by_side(address: str, steps: int) -> str:
+    """Compare the processor time of a step among many in one `gather` with that among a tenth as many."""
+    async with Node(discovery=[], store=address, config=CONFIG) as node:
+
+        async def seconds(count: int) -> tuple[float, float]:
+            order, start = node.ref(Order, count), process_time()
+            await tell(order.send_all, count)
+            first = await gathered.get() - start
+            while node.stats()["actors"]:  # noqa: ASYNC110
+                await asyncio.sleep(0.1)
+            start = process_time()
+            await order.approve()
+            return first / count, (await gathered.get() - start) / count
+
+        few, many = await seconds(steps // 10), await seconds(steps)
+    return f"{many[0] / few[0]:.2f} x one among {steps // 10:,}, and {many[1] / few[1]:.2f} x in a resumption"
+
+
 async def measure(options: argparse.Namespace, address: str) -> None:
     """Print the figures. Each has a database of its own."""
     connection = await _asyncpg.connect(address)
@@ -208,6 +237,9 @@ async def measure(options: argparse.Namespace, address: str) -> None:
     if options.steps:
         text = await long_run(await database("steps"), options.steps)
         print(f"a step late in a run of {options.steps:,}: {text}", flush=True)
+    if options.gathered:
+        text = await side_by_side(await database("gathered"), options.gathered)
+        print(f"a step among {options.gathered:,} in one gather: {text}", flush=True)
     await connection.close()
 
 
@@ -218,6 +250,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=70, help="how long they are watched")
     parser.add_argument("--running", type=int, default=1000, help="runs whose process is killed; 0 leaves this out")
     parser.add_argument("--steps", type=int, default=10_000, help="steps of the long run; 0 leaves this out")
+    parser.add_argument("--gathered", type=int, default=10_000, help="steps in one gather; 0 leaves this out")
     parser.add_argument("--member", nargs=2, help=argparse.SUPPRESS)
     options = parser.parse_args()
     os.environ.setdefault("RINGCAST_LOG", "error")

@@ -63,6 +63,9 @@ INDEXES = "indexes"
 WITH_CALLERS = "callers"
 """Its value if the member takes a query together with its caller. In release 0.3.0 the value is empty."""
 
+PARENTS = "parents"
+"""The feature of members whose runs wake the runs that wait for them."""
+
 ENDS = "ends"
 """The feature of members that stay correct when empty rows and receipts are removed from the store."""
 

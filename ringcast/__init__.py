@@ -22,6 +22,7 @@ from .actors.provided import provided
 from .actors.queues import FailedItem, Queue, QueueWriter
 from .actors.ref import Ref, is_ref
 from .actors.reminders import After, At, Cron, Every
+from .actors.resumable import current_run
 from .actors.retries import Retry, retry
 from .actors.stored import StoredDict, StoredList, stored_dict, stored_list
 from .actors.supervision import (
@@ -205,6 +206,7 @@ __all__ = [
     "Zeroconf",
     "broadcast",
     "connect",
+    "current_run",
     "handler",
     "index",
     "is_ref",

@@ -13,6 +13,7 @@ from .actors.placement import Placement
 from .actors.queues import QueueOptions
 from .actors.ref import ActorRef
 from .actors.reminders import Misfire, Schedule
+from .actors.resumable import CurrentRun
 from .actors.stored import Migrate, Stored
 from .actors.supervision import Strategy
 from .actors.topics import WhenFull
@@ -37,6 +38,7 @@ __all__ = [
     "Announcement",
     "CacheOptions",
     "ClassKeywords",
+    "CurrentRun",
     "DeadLetters",
     "DeclaredIndex",
     "Index",

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from ringcast.errors import NOT_SENT, CallCycle
 
 from ...actors.ref import display
+from ...actors.turn import STEP_ASK
 from .envelope import Envelope
 
 if TYPE_CHECKING:
@@ -32,7 +33,7 @@ def enter(cell: Cell, envelope: Envelope) -> bool:
         if sink is not None:
             sink.fail(number, cell.host.lease_watch.refusal(cell.name, message.name))
     elif sink is not None:
-        way = " -> ".join([*(display(name, key) for name, key, _, _ in chain), cell.name])
+        way = " -> ".join([*(display(name, key) for name, key, _, _ in chain if name != STEP_ASK), cell.name])
         instead = "use context.send()" if cell.kind.is_durable else "mark the handler @handler(reentrant=True)"
         what = (
             f"{cell.name}.{message.name} was called by a chain of asks that waits for {cell.name} itself: {way}; "

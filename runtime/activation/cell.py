@@ -311,6 +311,8 @@ class Cell(Mailbox):
                 await self.host.lifecycle.declare(self, self.actor)
             elif self.children is not None:
                 self.host.lifecycle.adopt_children(self)
+            if self.kind.is_durable:
+                await self._resume()
         except asyncio.CancelledError:
             if self.life.is_ending and not self.host.runners.is_closed and self.task is not None:
                 self.task.uncancel()  # the start took too long; the normal shutdown still runs
@@ -346,6 +348,13 @@ class Cell(Mailbox):
 
     async def _run_on_start(self, actor: Actor) -> None:
         await actor.on_start()
+
+    async def _resume(self) -> None:
+        """Take up the work that an earlier activation has left, before any message. Only durable actors have any."""
+
+    def finishing_seconds(self) -> float:
+        """Return for how long an end that is not graceful waits for work that would otherwise be repeated."""
+        return 0.0
 
     async def run_on_stop(self, actor: Actor, reason: str) -> None:
         """Run the actor's `on_stop`. The caller has set the current turn."""
@@ -759,7 +768,7 @@ class Cell(Mailbox):
 
     def _must_wait(self, side: SideTurns, message: Message) -> bool:
         """Return whether a message must wait for the readers, or for room among the background calls."""
-        if message.options.background and side.background >= self.kind.bound:
+        if message.options.background and side.background - side.steps >= self.kind.bound:
             return True
         return side.blocking > 0 and message.waits_for_readers
 

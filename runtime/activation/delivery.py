@@ -22,11 +22,15 @@ class Unanswered:
         peer: This node.
         message_id: The same each time that the code runs.
         caller: The client that has started the run.
+        run_id: The id of the run.
+        try_number: In a step, the number of its try, from 1.
     """
 
     peer: str
     message_id: str
     caller: Identity | None
+    run_id: str | None = None
+    try_number: int | None = None
 
     def reply(self, number: int, value: Any = None) -> None:
         """Do nothing."""

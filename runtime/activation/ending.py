@@ -76,6 +76,8 @@ def is_final(cell: Cell, reason: str) -> bool:
 
 async def _end_background(cell: Cell) -> None:
     """Cancel and await the background calls. They end before `on_stop`, because they may still take turns."""
+    if cell.has_background() and (seconds := cell.finishing_seconds()):
+        await _outlast(cell, lambda: bool(cell.finishing_seconds()), seconds)
     if cell.has_background():
         await run_to_end(_cancel_side_turns(cell, is_all=False))
         await _outlast(cell, cell.has_background)
@@ -144,9 +146,9 @@ def _cancel_side_turns(cell: Cell, *, is_all: bool) -> Job:
         yield TASK
 
 
-async def _outlast(cell: Cell, is_running: Callable[[], bool]) -> None:
-    """Wait for cancelled code, at most `ENDING` seconds, and give it the turns that it asks for."""
-    end = monotonic() + ENDING
+async def _outlast(cell: Cell, is_running: Callable[[], bool], seconds: float = ENDING) -> None:
+    """Wait for code that is about to end, at most `seconds`, and give it the turns that it asks for."""
+    end = monotonic() + seconds
     while (cell.requests or is_running()) and (left := end - monotonic()) > 0:
         try:
             await (cell.lend() if cell.requests else cell.sleep(left))

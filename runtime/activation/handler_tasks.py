@@ -19,9 +19,9 @@ import weakref
 from collections.abc import Callable, Coroutine, Generator
 from functools import partial
 from types import CoroutineType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
-from ...actors.turn import current_turn, running_turn
+from ...actors.turn import BetweenSteps, current_turn, running_turn
 from ..flow.slices import CHECK, SHORT, Job, consume, run_slice
 from .thread_starts import start_threads_outside_turns
 
@@ -199,7 +199,8 @@ def _tracking(inner: Any) -> Callable[..., Any]:
         if turn is None and inner is None and not options and not eager_start:
             return asyncio.Task(coro, loop=loop, context=context)
         if turn is not None and type(coro) is CoroutineType:
-            coro = GuardedCoroutine(coro, turn.cell, is_writing=not turn.envelope.message.options.read_only)
+            own = cast("Any", turn.steps.branch(coro) if type(turn) is BetweenSteps else coro)
+            coro = GuardedCoroutine(own, turn.cell, is_writing=not turn.envelope.message.options.read_only)
         if context is not None:
             options["context"] = context
         if eager_start is not _ABSENT:
@@ -268,7 +269,9 @@ class GuardedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
 
     def _ended_by(self, error: Exception) -> None:
         if not isinstance(error, StopIteration) and (task := asyncio.current_task()) is not None:
-            task.get_loop().call_later(UNAWAITED, _log_unawaited, self._cell, weakref.ref(task))
+            task.get_loop().call_later(
+                UNAWAITED, _log_unawaited, self._cell, weakref.ref(task), context=contextvars.Context()
+            )
 
     def close(self) -> None:
         """Close the coroutine."""

@@ -18,6 +18,7 @@ from weakref import WeakKeyDictionary, ref
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, CodecError, WrongArguments
 
+from ...actors.turn import STEP_ASK
 from .envelope import ClientSink, Envelope, Sealer, Sink
 from .retried_arguments import is_retry
 
@@ -137,7 +138,8 @@ class Remembered:
         """Answer a duplicate from memory, or have it wait for the first."""
         method, sink, number = envelope.message.name, envelope.sink, envelope.number
         assert sink is not None, "only an ask has a key"
-        if _arguments_digest(arguments, sink) != self.arguments and not is_retry(self.arguments, envelope, codec):
+        is_same = _arguments_digest(arguments, sink) == self.arguments or is_step_ask(envelope)
+        if not is_same and not is_retry(self.arguments, envelope, codec):
             what = f"{actor}.{method}: {OTHER_ARGUMENTS}"
             sink.fail(number, WrongArguments(what, certainty=NOT_SENT, actor=actor, method=method))
         elif self.is_done:
@@ -199,6 +201,11 @@ class Remembered:
     def end(self, number: int) -> None:
         """Raise `AssertionError`: streams cannot have idempotency keys."""
         raise AssertionError("a stream takes no idempotency key")
+
+
+def is_step_ask(envelope: Envelope) -> bool:
+    """Return whether an ask is a step of a run. Its key alone finds its call, whatever the arguments are now."""
+    return len(envelope.chain) == 1 and envelope.chain[0][0] == STEP_ASK
 
 
 def make_room(remembered: OrderedDict[tuple[str, str], Remembered]) -> None:

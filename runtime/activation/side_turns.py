@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 from contextvars import Context
 
+from .delivery import Unanswered
 from .envelope import Envelope, Sink, key_of
 
 SideTurn = tuple[Envelope, "asyncio.Task[None]", float, bool]
@@ -25,9 +26,10 @@ class SideTurns(dict[int, SideTurn]):
     Attributes:
         blocking: The number of turns that an exclusive turn must wait for: all but streams and background calls.
         background: The number of background calls.
+        steps: How many of those are steps of runs, which take no room from the others.
     """
 
-    blocking = background = 0
+    blocking = background = steps = 0
     _watched: tuple[int, Callable[[], None]] | None = None
     _cancelled: dict[int, bool] | None = None
     _in_block: set[int] | None = None
@@ -42,6 +44,7 @@ class SideTurns(dict[int, SideTurn]):
         self[turn] = side_turn
         self.blocking += side_turn[3]
         self.background += side_turn[0].message.options.background
+        self.steps += type(side_turn[0].sink) is Unanswered
         if self._by_call is not None:
             self._by_call[key_of(side_turn[0])] = turn
         elif len(self) == INDEX_AT:
@@ -60,6 +63,7 @@ class SideTurns(dict[int, SideTurn]):
         if self._in_block:
             self._in_block.discard(turn)
         self.background -= envelope.message.options.background
+        self.steps -= type(envelope.sink) is Unanswered
         if not self.blocking:
             self.wake()
         if self._watched is not None and self._watched[0] == turn:

@@ -12,7 +12,7 @@ import json
 import math
 import os
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
+from collections.abc import AsyncGenerator, Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.clock import monotonic
@@ -29,7 +29,7 @@ from .reminder_pages import ReminderPages
 from .reminder_table import Reminder
 from .row_format import pages_of, split_head
 from .row_items import AT_ONCE, OUTBOX, RESERVED, RUNS, Extent, Item, RowItems
-from .runs.records import describe
+from .runs.description import describe
 from .runs.table import stored_runs
 
 if TYPE_CHECKING:
@@ -149,7 +149,7 @@ class StoredActor:
 
         return await without_entries(self._store.index_store(), stored_name(self._kind.actor), write)
 
-    async def _delete(self, write: Write, head: bytes | None, reserved: Iterable[str], seconds: float) -> Write:
+    async def _delete(self, write: Write, head: bytes | None, reserved: Collection[str], seconds: float) -> Write:
         """Delete a row's state, its collections and some `reserved` extents, and return the last write.
 
         An activation finishes what outlasts `seconds`.
@@ -158,6 +158,9 @@ class StoredActor:
             await self._store.write(write)
             return write
         items, end = RowItems(self._store, write.id, head), monotonic() + seconds
+        self._store.post.runs.pop((self._kind, self._key), None)
+        for run in await stored_runs(items) if RUNS in reserved else ():
+            self._store.parents.wake_soon(run.records, self.name)  # its ask waits for the row
         items.remove_collections()
         for name in sorted(reserved):
             items.remove(name)

@@ -7,6 +7,9 @@ import sys
 from collections.abc import Coroutine, Sequence
 from typing import Any
 
+LOOKED_AT = 16
+"""The latest calls among which a dropped one is looked for. `lack_await` finds the others in the end."""
+
 
 class AwaitedCalls:
     """The calls of one turn that may not have begun."""
@@ -39,7 +42,8 @@ class AwaitedCalls:
         if self._forgotten is not None or not (calls := self._trimmed()):
             return self._forgotten is not None
         unused = _references([object()], 0)
-        return any(_references(calls, index) <= unused and not _has_begun(calls[index]) for index in range(len(calls)))
+        latest = range(max(len(calls) - LOOKED_AT, 0), len(calls))
+        return any(_references(calls, index) <= unused and not _has_begun(calls[index]) for index in latest)
 
     def refuse(self) -> str:
         """Close the calls that have not begun, and return the first one's name. It stays, as a handler may go on."""

@@ -20,6 +20,7 @@ from ringcast.errors import NOT_SENT, Certainty, CodecError, ConfigError, Ringca
 from ...actors.actor import Actor
 from ...actors.durable import DurableActor
 from ...actors.messages import Message
+from ...actors.resumable import GuardedState
 from ...actors.stored import Stored
 from ...actors.turn import IN_A_METHOD, Turn, current_turn, refuse_between_steps
 from ...discovery.partitions.groups import BUILT_IN
@@ -39,6 +40,7 @@ from .recorded_turns import run_keyed, run_sent, run_tick
 from .reminders import KEEP_RUNNING, Reminders
 from .row_claim import RowClaim
 from .row_items import RowItems
+from .runs.askers import withdraw_early
 from .runs.runs import Runs
 from .shared_commit import SharedCommit
 from .stored_collections import open_collection
@@ -108,6 +110,7 @@ class DurableCell(Cell):
         """Claim the row; return False if the actor cannot start now."""
         self.reminders.forget_ticks()
         self.row.is_stale = self._is_renewed = False
+        self.store.post.runs.pop((self.kind, self.key), None)
         self.state, self.items, self.outbox, self.runs = KeptState(self), None, None, None
         if self.host.is_leaving and self.spawn_state is None and not self.queue:
             self.retire("leaving")  # only a reminder woke the actor; it stays in the store for the next owner
@@ -177,8 +180,10 @@ class DurableCell(Cell):
         assert turn is not None
         await transact(self, actor.on_start(), turn.envelope)
         self.state.started()
+
+    async def _resume(self) -> None:
         if self.runs is not None:
-            self.runs.resume()
+            await self.runs.resume()
 
     # ---- turns -----------------------------------------------------------------------------------
 
@@ -249,16 +254,19 @@ class DurableCell(Cell):
 
     def cancel_call(self, sink: Sink, number: int, expired: bool) -> bool:
         """Cancel a call like `Cell.cancel_call`. An ask that waits for a run only stops waiting."""
-        if super().cancel_call(sink, number, expired):
+        if self.runs is not None and self.runs.askers.withdraw(sink, number, expired=expired):
             return True
-        return self.runs is not None and self.runs.withdraw(sink, number, expired=expired)
+        if not expired and isinstance(getattr(self.kind.actor.cls, "state", None), GuardedState):
+            withdraw_early(self, sink, number)
+        return super().cancel_call(sink, number, expired)
 
     def cancel_calls(self, message: Message, own: Envelope | None) -> int:
         """Cancel the running calls of a handler like `Cell.cancel_calls`, or its runs with the open transaction."""
         if not message.options.resumable:
             return super().cancel_calls(message, own)
         self.require_change(f"context.cancel(self.{message.name})")
-        return 0 if self.runs is None else self.runs.cancel(message, self.create_context().message_id)
+        count = 0 if self.runs is None else self.runs.cancel(message, self.create_context().message_id)
+        return count if self.outbox is None else count + self.outbox.cancel(message)
 
     def note_task_step(self) -> None:
         """Record that a task which a writing turn started is about to run."""
@@ -387,6 +395,13 @@ class DurableCell(Cell):
         if self.row.is_claiming:
             self.store.claims.withdraw(self)
 
+    def finishing_seconds(self) -> float:
+        """Return for how long steps may finish after the actor has failed, or has lost track of its row."""
+        life = self.life
+        if self.runs is None or life.is_fenced or life.reason in STOPPED_REASONS:
+            return 0.0
+        return self.runs.finishing_seconds() if life.fault is not None or self.row.is_stale else 0.0
+
     def renew(self) -> None:
         """Have the actor made anew, without a further save, unless it is only starting."""
         if self.current is not None and self.current.message is self.kind.hooks["on_start"]:
@@ -474,9 +489,11 @@ class DurableCell(Cell):
             self.outbox.close()
         if self.runs is not None:
             self.runs.close()
-            due = min(math.inf if due is None else due, max(self.runs.due, time.time() + RETRY))
         if self.items is not None and (self.items.has_work or self.row.is_stale):
             due = time.time() + RETRY
+        if self.runs is not None:
+            other = math.inf if due is None else due
+            due = min(other, max(self.runs.leave(other), time.time() + RETRY))
         if due is not None and self.spawn_state is None and not self.host.is_leaving:
             self.store.expect(self.kind, self.key, due)
         if self.row.version and not self.row.is_stored and self.store.collector is not None:

@@ -56,8 +56,10 @@ from .former_rows import AS_MEMBER, AS_TEXT, FormerKeys, RowMarks, as_released
 from .indexes.stamps import stamped_owner
 from .post import Post
 from .row_format import RowFormat
-from .row_items import AT_ONCE
+from .row_items import AFTER_PARKED, AT_ONCE, PARKED
 from .row_names import actor_of_row, row_id, row_prefix, tuple_key
+from .runs.parents import Parents
+from .runs.unsaved_steps import UnsavedSteps
 from .save_line import SaveLine
 from .state_format import StateForm
 from .store_failures import StoreFailures
@@ -146,6 +148,8 @@ class NodeStore:
         self.claims = ClaimLine()
         self.saves = SaveLine(host)
         self.post = Post(host, self)
+        self.parents = Parents(host, self)
+        self.unsaved_steps = UnsavedSteps()
         self.held_rows: dict[str, asyncio.Event] = {}
         """Rows that no activation may claim until their event is set; see `admin`."""
         self.call: Callable[[str, Request[Any]], Awaitable[Any]]
@@ -677,6 +681,8 @@ class NodeStore:
     def view_changed(self) -> None:
         """Poll for the reminders of newly owned actors, and check the store against the new view."""
         self._date_mark.view_changed()
+        self.parents.view_changed()
+        self.post.forget_idle_runs()
         self._look_again.set()
         self._check()
         if self._indexes is not None:
@@ -734,11 +740,12 @@ class NodeStore:
 
     async def _look_for_due(self, store: Store) -> None:
         class_of = functools.cache(self._actor)
-        last: tuple[float, str] | None = None
+        last, is_first = None if self.parents.must_poll() else AFTER_PARKED, True
         before = max(time.time() + LOOKAHEAD, self._suspect_until)
         while True:
             page = await store.due(before, last, PAGE)
-            if last is None:
+            if is_first and (len(page) < PAGE or page[-1][0] != PARKED):
+                is_first = False
                 self._suspect(self._date_mark.read(page))
             doubtful: list[tuple[float, str, Any]] = []
             await run_to_end(self._expect_each(page, class_of, doubtful))
@@ -766,7 +773,7 @@ class NodeStore:
     def _expect_if_idle(self, due: float, name: str, key: Any, class_of: _ClassOf) -> None:
         if (actor := class_of(name)) is None:
             if due < time.time():
-                self._orphans.report_overdue(name, key, is_reminder=due != AT_ONCE)
+                self._orphans.report_overdue(name, key, is_reminder=due > AT_ONCE)
             return
         kinds = self._host.kinds
         kind = kinds.of(actor)
@@ -774,6 +781,8 @@ class NodeStore:
         is_active = cell is not None and cell.actor is not None and not cell.life.is_ending
         if is_active and due != AT_ONCE and self.span_of(actor) is not None:  # an actor may expire while it is read
             is_active = bool(cast("DurableCell", cell).reminders.known)
+        if cell is None and (aside := self.post.runs.get((kind, key))) is not None and aside.due is not None:
+            due = aside.due
         if not is_active and kinds.owner_or_none(kind, key) == self._host.node_id:
             self.expect(kind, key, min(due, time.time()) if due <= self._suspect_until else due)
 

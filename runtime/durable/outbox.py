@@ -39,6 +39,7 @@ from ...actors.ref import POOL, ActorRef, display
 from ...actors.signatures import why_not_bound
 from ...actors.verbs import message_parts
 from ..activation.context import ActivationContext
+from ..activation.delivery import Delivery
 from .post import RECENT, Outcome, Report, Target, Try
 from .row_items import OUTBOX, Extent, RowItems, decode, encode
 from .row_names import row_id
@@ -73,6 +74,9 @@ _COUNT_BITS = 17
 """The low bits of a number, which count the messages of one write. They must hold `MESSAGES_MAX` with `HEADROOM`."""
 
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.05, 5.0
+
+_CANCELLED = "-cancelled"
+"""Ends the stored id of a message to the sender itself whose run was cancelled before it began."""
 
 Name = tuple[str, Any]
 """The class name and the key of a target. Refs to one spawned actor may differ in their node."""
@@ -308,6 +312,24 @@ class Outbox:
         trace = None if cell.host.tracer is None else cell.host.tracer.field()
         self._add(f"{self._last_id:032x}", target, message.name, packed, trace)
 
+    def cancel(self, message: Message) -> int:
+        """Have the runs begin cancelled that the actor has ordered from its own handler. Return their number."""
+        cell, count = self._cell, 0
+        me, messages = (self._post.stored_name(cell.me), plain_key(cell.key)), cell.kind.actor.messages
+        handled = self._items.last_received(line_name(self.row, me))
+        for sent in [*(self._stored[number] for number in self._lines.get(me, ())), *self._staged.values()]:
+            if sent is not None and sent.target[:2] == me and sent.number > handled:
+                known, id = messages.get(sent.method), sent.id.removesuffix(_CANCELLED)
+                if known and known.function is message.function and self._staged.get(sent.number, sent) is sent:
+                    self._staged[sent.number] = sent._replace(id=id + _CANCELLED)
+                    count += 1
+        return count
+
+    def is_cancelled(self, delivery: Delivery) -> bool:
+        """Return whether a message comes from this outbox, and `cancel` has reached it."""
+        sent = self._stored.get(delivery.number)
+        return sent is not None and sent.id == delivery.message_id.removesuffix(_CANCELLED) + _CANCELLED
+
     def _why_full(self, target: Name, size: int) -> str | None:
         room = 1 if ActivationContext(self._cell).message_id is None else HEADROOM  # only sent messages, not ticks
         if (count := len(self._lines.get(target, ())) + self._added.get(target, 0)) >= LINE_MAX * room:
@@ -391,6 +413,9 @@ class Outbox:
         if not planned:
             return
         for number, sent in planned.items():
+            if sent is not None and sent.error is None and number in self._stored:  # cancelled; it keeps its place
+                self._stored[number] = sent
+                continue
             if (old := self._stored.pop(number, None)) is not None:
                 self._bytes -= len(old.packed)
                 self.aside.pop(number, None)
@@ -440,7 +465,7 @@ class Outbox:
 
     def subtract(self, draft: Any) -> None:
         """Forget the messages of a `draft`, which were written."""
-        self._staged = {number: sent for number, sent in self._staged.items() if number not in draft[0]}
+        self._staged = {number: sent for number, sent in self._staged.items() if draft[0].get(number, 0) is not sent}
         self._planned, self._planned_marks = {}, {}
         if not self._staged:
             self.restore(None)

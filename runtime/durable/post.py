@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from .durable_cell import DurableCell
     from .node_store import NodeStore
     from .outbox import Outbox, Sent
-    from .runs.runs import Runs
+    from .runs.aside import RunsAside
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -145,7 +145,7 @@ class Post:
 
     Attributes:
         outboxes: The outboxes of active senders that hold a message. Every such sender is active somewhere.
-        runs: The runs of the active actors that have one which is put aside.
+        runs: The failed and the blocked runs of this node's actors.
         delivered: The number of messages that this node's senders have delivered.
         survived: The lost tries of messages and runs, by id, whose actors have ended here while the process lived on.
     """
@@ -153,7 +153,7 @@ class Post:
     def __init__(self, host: Host, store: NodeStore) -> None:
         """Start without messages. `connect` must be called before use."""
         self.outboxes: dict[Outbox, None] = {}
-        self.runs: dict[Runs, None] = {}
+        self.runs: dict[tuple[Kind, Any], RunsAside] = {}
         self.delivered = 0
         self.survived: OrderedDict[str, int] = OrderedDict()
         self._host, self._store = host, store
@@ -198,8 +198,13 @@ class Post:
     # ---- for operators -----------------------------------------------------------------------------
 
     @property
-    def _holders(self) -> list[Outbox | Runs]:
-        return [*self.outboxes, *self.runs]
+    def _holders(self) -> list[Outbox | RunsAside]:
+        return [*self.outboxes, *self.runs.values()]
+
+    def forget_idle_runs(self) -> None:
+        """Stop listing the runs of inactive actors, which another node may change. A poll finds their rows again."""
+        for aside in [aside for aside in self.runs.values() if aside.due is not None]:
+            aside.close(None)
 
     def stats(self) -> dict[str, int]:
         """Return counts, by name."""
@@ -224,11 +229,11 @@ class Post:
             stats, listed = self.stats(), stranded.described()
             for message in listed:
                 stats["messages_put_aside" if message["is_put_aside"] else "messages_unsent"] += 1
-            stats["runs_put_aside"] = sum(len(runs.aside) for runs in self.runs)
+            stats["runs_put_aside"] = sum(len(runs.aside) for runs in self.runs.values())
             return {"messages": (self.troubles(LISTED) + listed)[:LISTED], "errors": stranded.errors, **stats}
         wanted = None if ids is None else frozenset(ids)
         outboxes = [holder for holder in self._holders if holder.holds(wanted)]
-        is_retry, run_ids = what == "retry sent", {run.id for runs in self.runs for run in runs.aside}
+        is_retry, run_ids = what == "retry sent", {id for runs in self.runs.values() for id in runs.aside}
         results = await asyncio.gather(*(outbox.resolve(wanted, is_retry=is_retry) for outbox in outboxes))
         done = [id for found, _ in results for id in found] + await stranded.resolve(wanted, is_retry=is_retry)
         errors = [why for _, why in results if why] + stranded.errors
@@ -431,7 +436,7 @@ class Post:
             args, kwargs, as_written = codec.unpack_stored(packed, spare=lambda parts: parts)
             # A class may have been renamed. So may a field, whose value would be lost with the delivered message.
             args, kwargs = codec.decoded_for(message.function, (args, kwargs), is_strict=True)
-            cell = self._cell(kind, as_written if as_written == key else key)  # an enum member, or a named tuple
+            cell = self.cell_of(kind, as_written if as_written == key else key)  # an enum member, or a named tuple
         except Exception as error:
             delivery.end_with((_text(error), not isinstance(error, CallError)))
             return delivery
@@ -461,12 +466,12 @@ class Post:
         delivery.is_giving_up = True
         message = replace(kind.hooks["on_start"], name="ringcast:give up")
         try:
-            host.admit(self._cell(kind, key), Envelope(message, sink=delivery))
+            host.admit(self.cell_of(kind, key), Envelope(message, sink=delivery))
         except CallError:
             return Outcome.WAITS
         return (await self._outcome(delivery, end))[0]
 
-    def _cell(self, kind: Kind, key: Any) -> Cell:
+    def cell_of(self, kind: Kind, key: Any) -> Cell:
         """Return the cell of a target, or raise `CallError` if this node is not the one to run it."""
         host, cell = self._host, kind.cells.get(key)
         if cell is None and not (host.is_leaving or host.router.stopped or is_spawned(key)):

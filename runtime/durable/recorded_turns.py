@@ -10,11 +10,12 @@ from ringcast.errors import CodecError, WrongArguments
 from ...actors.blame import Blame, blame
 from ..activation.delivery import Delivery
 from ..activation.envelope import Envelope
-from ..activation.idempotency import KEEP, OTHER_ARGUMENTS, Remembered
+from ..activation.idempotency import KEEP, OTHER_ARGUMENTS, Remembered, is_step_ask
 from ..activation.retried_arguments import is_retry
 from ..stores import Reply
 from .row_names import reply_key
-from .runs.failures import raised_again
+from .runs.failures import mark_final, raised_again
+from .runs.step_asks import StepAsk, lift_deadline, reply_in_receipt, stage_receipt
 from .transaction import transact
 
 if TYPE_CHECKING:
@@ -24,19 +25,30 @@ if TYPE_CHECKING:
 async def run_keyed(cell: DurableCell, sink: Remembered, envelope: Envelope) -> Any:
     """Answer a call with an idempotency key from what is stored, or run it and store its reply."""
     method = envelope.message.name
-    key = reply_key(method, sink.key)
+    key, step = reply_key(method, sink.key), StepAsk.of(envelope)
 
     def reply_of(value: Any) -> Reply:
         try:
-            return _reply(cell, key, [sink.arguments, value])
+            reply = _reply(cell, key, [sink.arguments, value])
         except CodecError as error:
             assert cell.transaction is not None
             why = f"its reply cannot be stored with its key: {error}"
             raise CodecError(f"{cell.name}.{method} was {cell.transaction.undone} because {why}") from error
+        if step is not None:
+            stage_receipt(cell, step, sink.key, reply.reply)
+        return reply
 
-    if cell.row.may_have_reply(key) and (found := await stored_reply(cell, sink, envelope)) is not None:
+    async def run_once(step: StepAsk) -> Any:
+        assert cell.transaction is not None
+        stage_receipt(cell, step, sink.key, None)
+        await cell.transaction.save_early()
+        return await cell.invoke(envelope)
+
+    if (step or cell.row.may_have_reply(key)) and (found := await stored_reply(cell, sink, envelope)) is not None:
         return found[0]
-    return await transact(cell, cell.invoke(envelope), envelope, reply_of)
+    if step is not None:
+        lift_deadline(envelope, step)
+    return await transact(cell, run_once(step) if step and step.once else cell.invoke(envelope), envelope, reply_of)
 
 
 def stored_result(cell: DurableCell, method: str, key: str, arguments: bytes | None, *outcome: object) -> Reply:
@@ -56,22 +68,23 @@ def stored_failure(cell: DurableCell, method: str, key: str, arguments: bytes | 
 async def stored_reply(cell: DurableCell, sink: Remembered, envelope: Envelope) -> tuple[Any] | None:
     """Return the stored result of a call with an idempotency key, if there is one, or raise its stored failure."""
     key = reply_key(envelope.message.name, sink.key)
-    if cell.shared is not None and key in cell.shared.stored_replies:
+    found = None if StepAsk.of(envelope) is None else await reply_in_receipt(cell, envelope, sink.key)
+    if found is None and cell.shared is not None and key in cell.shared.stored_replies:
         found = cell.shared.stored_replies[key]
-    else:
+    elif found is None and cell.row.may_have_reply(key):
         found = await cell.store.reply(cell.row.name, key)
     if found is None:
         return None
     arguments, value, *failure = cell.store.codec.unpack_stored(found, value_at=1)
     require_retry(cell, arguments, sink, envelope)
     if failure:
-        raise raised_again(failure[0], cell.store.codec)
+        raise mark_final(raised_again(failure[0], cell.store.codec))
     return (value,)
 
 
 def require_retry(cell: DurableCell, arguments: Any, sink: Remembered, envelope: Envelope) -> None:
     """Raise `WrongArguments` unless a call has the arguments with whose digest its key was first used."""
-    if arguments != sink.arguments and not is_retry(arguments, envelope, cell.host.codec):
+    if arguments != sink.arguments and not is_step_ask(envelope) and not is_retry(arguments, envelope, cell.host.codec):
         raise cell.error(WrongArguments, envelope.message, f"{cell.name}.{envelope.message.name}: {OTHER_ARGUMENTS}")
 
 

@@ -9,7 +9,6 @@ The version at the claim becomes the actor's epoch. After a failed write:
 
 from __future__ import annotations
 
-import math
 import os
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING
@@ -217,8 +216,8 @@ class RowClaim:
                 cell.outbox.plan()
             stored, items = row_items.payload(stored), (*items, *row_items.changes.items())
             due = AT_ONCE if row_items.has_work else due
-            if cell.runs is not None and (of_runs := cell.runs.due_in_row()) < (math.inf if due is None else due):
-                due = of_runs if cell.spawn_state is None else due
+            if cell.runs is not None and cell.spawn_state is None:
+                due = cell.runs.settling.due_in_row(due, cell.host.dates.now)
         if due is None and (span := store.span_of(cell.kind.actor)) is not None and self._may_expire(stored):
             due = cell.host.dates.latest() + span
             items = items if self.has_span else (*items, (SPAN, repr(span).encode()))
@@ -233,7 +232,7 @@ class RowClaim:
         if self._payload is None or items is None or not items.changes or items.has_new_head:
             return None
         has_plans = self._entries is not None or cell.outbox is not None or cell.reminders.known is not NO_REMINDERS
-        if has_plans or runs is None or runs.due_in_row() != AT_ONCE:
+        if has_plans or runs is None or runs.table.settled_at is not None or not runs.table.will_have_runs:
             return None
         return self._write(self._payload, AT_ONCE, (), None, tuple(items.changes.items()))
 

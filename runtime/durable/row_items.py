@@ -43,6 +43,12 @@ RESERVED = frozenset({OUTBOX, RUNS})
 AT_ONCE = 1.0
 """The `due` of a row that has work left. It is long past, so whoever owns the actor activates it."""
 
+PARKED = -1e13
+"""The `due` of a row whose runs wait only for their children. Release 0.3 activates it at once; see `runs.parents`."""
+
+AFTER_PARKED = PARKED / 10, ""
+"""Where a search for due rows begins that is to skip those."""
+
 RECEIPTS_CACHED = 256
 
 TURN_BYTES, TURN_STATES = 1 << 30, 128
@@ -333,6 +339,10 @@ class RowItems:
         for sender in senders:
             stored = found.get(f"~{sender}")
             self.cache_receipt(sender, known.get(sender) or ((0, False) if stored is None else tuple(decode(stored))))
+
+    def last_received(self, sender: str) -> int:
+        """Return the number of a sender's last message here, as far as the cache knows."""
+        return self._receipts.get(sender, (0, False))[0]
 
     def has_looked_for(self, sender: str) -> bool:
         """Return whether a sender's receipt, or its absence, is in the cache."""

@@ -17,7 +17,7 @@ import contextlib
 from collections.abc import Generator
 from contextvars import Context, copy_context
 from itertools import islice, takewhile
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from ringcast.clock import monotonic
 from ringcast.errors import CodecError, StoreError
@@ -32,6 +32,7 @@ from ..activation.outcomes import classify_error
 from .intake import SHARED_MAX
 from .reminder_table import NO_REMINDERS
 from .row_names import reply_key
+from .runs.step_asks import STEP_RECEIPT, StepAsk
 from .savepoint import NO_CHANGES, Savepoint
 from .transaction import Transaction
 
@@ -202,6 +203,8 @@ class SharedCommit:
         with contextlib.suppress(StoreError):
             if keys := list(filter(cell.row.may_have_reply, keys)):
                 self.stored_replies = await cell.store.replies(cell.row.name, keys)
+            if steps := [STEP_RECEIPT + cast("Remembered", one.sink).key for one in envelopes if StepAsk.of(one)]:
+                self.stored_replies |= dict.fromkeys(steps) | await cell.store.find_items(cell.row.name, steps)
             if senders:
                 await cell.open_items().load_receipts(senders)
                 await cell.store.post.look_ahead(cell, (one.sink for one in envelopes), cell.open_items().lacks_receipt)

@@ -21,7 +21,7 @@ from .outbox import Sent, mark_key
 from .reminder_pages import ReminderPages
 from .reminder_table import Reminder
 from .row_format import pages_of, split_head
-from .row_items import AT_ONCE, OUTBOX, RUNS, RowItems
+from .row_items import AFTER_PARKED, AT_ONCE, OUTBOX, RUNS, RowItems
 from .row_names import actor_of_row
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ class Stranded:
             self.errors.append(f"the search of the store for messages of inactive senders is incomplete: {why}")
 
     async def _search(self) -> None:
-        store, last = await self._store.opened(), None
+        store, last = await self._store.opened(), AFTER_PARKED
         while page := await store.due(AT_ONCE + 1, last, ROWS):
             last = page[-1]
             rows = [row for _, row in page if (actor := actor_of_row(row)) and not actor[0].startswith(BUILT_IN)]

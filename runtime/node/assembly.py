@@ -13,7 +13,7 @@ from ringcast.errors import ConfigError
 from ...actors.actor import Actor, ActorType
 from ...actors.ref import ActorRef
 from ...discovery.lease_gate import Gate
-from ...discovery.member import CALLER, ENDS, HOST, INDEXES, ROLE, WITH_CALLERS, provider_feature
+from ...discovery.member import CALLER, ENDS, HOST, INDEXES, PARENTS, ROLE, WITH_CALLERS, provider_feature
 from ...discovery.partitions.groups import SHARED, WITH_STORE, Groups
 from ...security.variables import variable
 from ..activation.carry import Carry
@@ -135,6 +135,7 @@ class Parts:
         self.store.call, self.store.index_patience = system.call, config.ask_timeout
         system.serve(verbs.INDEXES, lambda name: self.store.indexes.standing(name))
         system.serve(verbs.ERASE, self.store.answer_erase)
+        system.serve(verbs.WAKE_PARENT, self.store.parents.answer)
         self.store.post.connect(system, lifecycle.spawner.locate, is_limited=self.trust.is_limited)
         host.durable_cell, host.forward = partial(DurableCell, self.store), routes.forward
         self.peers.on_up, self.peers.on_expired = registry.linked, registry.shut_out
@@ -159,7 +160,7 @@ class Parts:
         features = decider_feature(options, self.profile)
         if not is_limited:
             features[SHARED] = WITH_STORE if options.has_store else "yes"
-        features |= self.tasks.features | ({} if is_limited else {BATCHES: ""})
+        features |= self.tasks.features | ({} if is_limited else {BATCHES: "", PARENTS: ""})
         features[ROLE] = CALLER if options.hosts == () and self.config.task_slots == 0 else HOST
         features[INDEXES], features[ENDS] = WITH_CALLERS, ""
         if self._tracer is not None:

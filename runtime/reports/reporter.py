@@ -167,7 +167,7 @@ class Reporter:
             "delivered": int(stats.get("messages_sent", 0)),
             "waiting": waiting,
             "put_aside": put_aside,
-            "runs_put_aside": sum(len(runs.aside) for runs in self._parts.store.post.runs),
+            "runs_put_aside": sum(len(runs.aside) for runs in self._parts.store.post.runs.values()),
             "undelivered": [
                 {
                     "id": row["id"],

@@ -16,7 +16,7 @@ _LAST_DATE = 253_402_300_799.0
 
 
 def run_row(described: dict[str, Any]) -> RunRow:
-    """Return what `durable.runs.records.describe` says of a run, with bounded texts and dates."""
+    """Return what `durable.runs.description.describe` says of a run, with bounded texts and dates."""
     return {
         "id": described["id"],
         "method": clipped(described["method"]),
@@ -55,6 +55,10 @@ def step_text(step: StepRow) -> str:
             how = f"sleeps{until}"
         case "waiting", "until":
             how = f"waits for its condition{until}"
+        case "waiting", "child":
+            how = "waits for its child"
+        case "waiting", _ if step["error"] is None:
+            how = "has begun" if step["due"] is None else f"waits for an actor or the store{until}"
         case "waiting", _:
             how = f"has failed {tries}, and waits for the next{until}"
         case "begun", _:

@@ -31,7 +31,7 @@ from ringcast.errors import (
 
 from ...actors.messages import TIMEOUT_MAX, Message
 from ...actors.ref import ActorRef, display
-from ...actors.turn import ChainEntry, Turn, new_chain, running_turn
+from ...actors.turn import AskingStep, ChainEntry, Turn, new_chain, running_turn
 from ..activation.cell import NOT_NOW, SUSPENDED
 from ..activation.context import open_transaction
 from ..activation.envelope import Envelope
@@ -138,6 +138,7 @@ class Router:
                 cell: Cell = turn.cell
                 if cell.life.reason is not None or type(turn) is not Turn:  # saves a call in the usual case
                     check_not_fenced(cell)
+                    chain = turn.envelope.chain if type(turn) is AskingStep else ()
                 trace = trace or self.trace_of(turn)
                 if (options is None or not options.detached) and cell.is_running(turn.number):  # tasks may outlive it
                     chain = (*turn.envelope.chain, (cell.kind.name, cell.key, cell.epoch, turn.number))

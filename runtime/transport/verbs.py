@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeAlias, TypeVar
 
-from ...discovery.member import ENDS
+from ...discovery.member import ENDS, PARENTS
 from ...discovery.partitions import groups
 from ...discovery.partitions.versions import HOSTING
 
@@ -163,6 +163,10 @@ SENDERS: Verb[[list[str]], list[str]] = Verb("senders")
 # ---- to an actor's owner: `durable.ends.erasure` -------------------------------------------------------------------
 
 ERASE: Verb[[str, Key, bytes | None], tuple[bool, str]] = Verb("erase", feature=ENDS)
+
+# ---- to the owner of a run that waits for a child: `durable.runs.parents` ------------------------------------------
+
+WAKE_PARENT: Verb[[str, str], None] = Verb("wake_parent", feature=PARENTS)
 
 # ---- to a host of a class with indexes: `durable.indexes` -----------------------------------------------------------
 

@@ -326,7 +326,7 @@ async def test_a_cancelled_run_compensates(kill_after: float | None) -> None:
         with pytest.raises(ValueError):  # noqa: PT011
             await job.abort(True)
         await asyncio.sleep(1)
-        assert (calls["undo"], await job.abort(), await job.abort()) == (0, 1, 0)
+        assert (calls["undo"], await job.abort()) == (0, 1)
         if kill_after is not None:
             await asyncio.sleep(kill_after)
             await c.kill(owner)

@@ -41,6 +41,8 @@ OWNERS: dict[str, Callable[[], object]] = {
     "_waiters": asyncio.Lock,
     "_log_traceback": lambda: asyncio.Task,
     "_fut_waiter": lambda: asyncio.Task,
+    "_run": lambda: asyncio.Handle,
+    "_set_result_unless_cancelled": module("asyncio.futures"),
     "_inline_cache_entries": module("opcode"),
     "_dataclass_getstate": module("dataclasses"),
     "_str": lambda: traceback.TracebackException(ValueError, ValueError(), None),

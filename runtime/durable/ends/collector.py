@@ -25,7 +25,9 @@ from ....actors.ref import is_spawned
 from ....discovery.member import ENDS
 from ...stores import Claim, RemovingStore, Row
 from ..row_names import actor_of_row
-from .receipts import COLLECTED, OWN_ROWS, PAGE, Receipt, Senders, receipts_of
+from ..runs import step_asks
+from ..runs.step_asks import STEP_RECEIPT
+from .receipts import COLLECTED, OWN_ROWS, PAGE, Receipt, Senders, items_of, receipts_of
 from .rules import SPAN, may_remove_row
 
 if TYPE_CHECKING:
@@ -158,7 +160,8 @@ class Collector:
 
     async def remove_receipts(self, receipts: list[Receipt]) -> list[Receipt]:
         """Remove those of some receipts that nobody needs, and return them."""
-        unneeded = await self.senders.unneeded(receipts)
+        of_steps = [(row, key) for row, key, _ in receipts if key.startswith(STEP_RECEIPT)]
+        unneeded = await self.senders.unneeded([one for one in receipts if not one[1].startswith(STEP_RECEIPT)])
         if unneeded and not self._has_marked:
             if not await self.store.read_rows([COLLECTED], SPAN):
                 await self.store.claim(Claim(COLLECTED, uuid.uuid4().hex, 0, self._host.node_id))
@@ -166,6 +169,11 @@ class Collector:
         for batch in _batches(unneeded):
             self._require_members()
             await self.store.remove_items(batch)
+        for names in _batches(of_steps):  # their values are read only now, because they hold replies
+            over = await step_asks.unneeded(self.store, names)
+            if stored := [one for one in over if one[2]]:
+                await self.store.remove_items(stored)
+            unneeded += [(row, key, b"") for row, key, _ in over]
         return unneeded
 
     def _require_members(self) -> None:
@@ -226,6 +234,10 @@ class Collector:
                 if self._owns(kind, key):
                     async for receipt in receipts_of(self.store, row):
                         self.note_receipt(*receipt)
+                        await self._wait_for_room()
+                if self._owns(kind, key) and not row.startswith(OWN_ROWS):
+                    async for item, _ in items_of(self.store, row, STEP_RECEIPT):
+                        self.note_receipt(row, item, b"")
                         await self._wait_for_room()
                 self.note_row(row, kind, key)
                 await self._wait_for_room()

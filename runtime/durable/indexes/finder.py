@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import zlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Generator
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, cast
+
+from ringcast.errors import StoreError
 
 from ....actors.actor import ActorType, actor_type
 from ....actors.indexes import Found, Index
@@ -70,7 +73,8 @@ class Finder:
     ) -> AsyncIterator[Found[Any, Any]]:
         load, function = self._source.states(actor).load, index.function
         while left != 0:
-            hits, last = await self._source.page(actor, index, within, min(left or PAGE, PAGE), reverse=reverse)
+            with _transient():
+                hits, last = await self._source.page(actor, index, within, min(left or PAGE, PAGE), reverse=reverse)
             for position, key, schema, payload in hits:
                 state = load(key, schema, payload)
                 yield Found(key, function(state), state, cursor_of(position, salt))
@@ -81,7 +85,8 @@ class Finder:
     async def count(self, index: Any, equal: object, start: object, stop: object) -> int:
         """See `IndexAccess.count`."""
         actor, within = _query("count", index, equal, start, stop)
-        return await self._source.count(actor, index, within)
+        with _transient():
+            return await self._source.count(actor, index, within)
 
     async def read(self, ref: object) -> Any:
         """See `IndexAccess.read`."""
@@ -89,8 +94,19 @@ class Finder:
         actor, key = target._actor_type, target._key
         if actor is None or not actor.cls.__is_durable__ or is_spawned(key):
             raise TypeError(f"read({ref!r}): it takes the ref of a keyed DurableActor whose class is imported here")
-        saved = await self._source.read(actor, key)
+        with _transient():
+            saved = await self._source.read(actor, key)
         return None if saved is None else self._source.states(actor).load(key, *saved)
+
+
+@contextlib.contextmanager
+def _transient() -> Generator[None]:
+    """Mark the store's errors as worth another try, as those of a turn are."""
+    try:
+        yield
+    except StoreError as error:
+        error.is_transient = True
+        raise
 
 
 def _query(verb: str, index: Any, equal: object, start: object, stop: object) -> tuple[ActorType, Bounds]:

@@ -1,6 +1,11 @@
-"""Resumable handlers: calls that are saved, and that go on by themselves after a crash, a move or a restart.
+"""Resumable handlers: calls that are saved, and that go on exactly where they were after a crash, a move or a restart.
 
-`runs` starts and ends the runs of one actor, `steps` takes one run through its handler, and `calls` makes the tries of
-one step. `records` is the stored form, `table` has the runs with their unsaved changes, `journal` writes those with the
-actor's row, and `settling` keeps that row's due time.
+* **What is stored.** `records` is the stored form, `status` the rules of a run's status, `table` has the runs with
+  their unsaved changes, `journal` writes those with the actor's row, and `settling` keeps that row's due time.
+* **One actor's runs.** `runs` starts them and `endings` ends them. `askers` has the asks that wait for them, and
+  `aside` shows operators those that do not go on.
+* **One run.** `steps` takes it through its handler. `calls`, `waits` and `locks` are the kinds of steps.
+* **The order of outcomes.** `order` has the rule and `gate` applies it. `reactions` tells when the run's tasks have
+  gone as far as they can, and `branches` follows those tasks.
+* **Steps at other actors.** `step_asks` makes them take effect once, and `parents` wakes a run whose child ends.
 """

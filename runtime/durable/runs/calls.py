@@ -1,8 +1,11 @@
 """`StepCall`: makes the tries of one step, in the way that suits what it calls.
 
-* A method of the actor runs as a turn, and is saved with the step's record.
-* A handler of another durable actor is asked with the step's id as the idempotency key.
-* Anything else is called outside any turn. With ``once``, its beginning is saved first.
+* A method of the actor runs as a turn, with copies of its arguments, and is saved with the step's record.
+* A handler of a durable actor is asked so that it takes effect once; see `step_asks`.
+* Anything else is called outside any turn.
+
+The options hold for all three. With ``once``, the beginning is saved first: here, or by the actor that is asked. And a
+try that ends because an actor or the store is away does not count.
 """
 
 from __future__ import annotations
@@ -15,10 +18,12 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import (
     MAYBE_EXECUTED,
+    NOT_SENT,
     CallTimeout,
     CodecError,
     MailboxFull,
     NodeStopped,
+    RunCancelled,
     StepInterrupted,
     StoreError,
     Unreachable,
@@ -27,83 +32,120 @@ from ringcast.errors import (
 from ....actors.messages import Message
 from ....actors.method_names import own_message
 from ....actors.ref import ActorRef, display
-from ....actors.turn import Turn, running_turn, set_turn
+from ....actors.supervision import Fatal
+from ....actors.turn import AskingStep, Turn, running_turn, set_turn
 from ....actors.verbs import using
 from ...activation.delivery import Unanswered
 from ...activation.envelope import Envelope
 from ...activation.explicit_turn import ExplicitTurn
-from .records import Record, Status, step_id
+from .failures import is_final
+from .records import Record, Status, call_key, step_id
+from .step import Step, Wait
+from .step_asks import StepAsk, is_parking
 
 if TYPE_CHECKING:
     from .steps import Pass
 
-LONGEST_PAUSE = 2.0
-"""Seconds at most before a try is repeated that its actor's node or the store has cut short."""
+LONGEST_PAUSE, LONGEST_PAUSE_OF_FUNCTION = 2.0, 30.0
+"""Seconds at most before a try is repeated that an outage has cut short. A function may do much else before that."""
+
+_AWAY = (CallTimeout, MailboxFull, NodeStopped, StoreError, Unreachable)
+_NEVER_TRIED_AGAIN = (Fatal, RunCancelled, StepInterrupted)
 
 
 class StepCall:
     """One step of one pass."""
 
-    __slots__ = ("_call", "_cell", "_once", "_pass", "_tries")
+    __slots__ = ("_call", "_cell", "_once", "_outages", "_pass", "_tries")
 
     def __init__(self, of: Pass, call: Callable[[], Any], tries: int, once: bool) -> None:
         """See `Context.step`. `call` has its arguments."""
         self._pass, self._cell, self._call, self._tries, self._once = of, of.cell, call, tries, once
+        self._outages = 0
 
-    async def perform(self, record: Record) -> Record:
-        """Take the step from its last record to its end, and return the saved record of that."""
-        cell, name = self._cell, record.name
-        if record.status == Status.BEGUN or (self._once and record.status == Status.ABANDONED):
-            what = (
-                f"{self._pass.name}: its step {name!r} was cut off by a crash or a move, and may have taken effect. "
-                f"It has once=True, so it does not run again: find out what happened, in a further step"
-            )
-            return await self._pass.finish(
-                self._pass.failed(record, cell.error(StepInterrupted, self._pass.message, what, MAYBE_EXECUTED))
-            )
-        if record.due is not None:
-            await self._pass.rest(record, None, is_new=False)
+    async def perform(self, step: Step) -> None:
+        """Take the step from its last record until its outcome is saved."""
+        of, cell, record = self._pass, self._cell, step.record
+        id, function = step_id(of.run.id, record.name), _unwrapped(self._call)
+        owner = getattr(function, "__self__", None)
+        is_turn = owner is cell.actor and not _holds_no_turn(own_message(cell.kind.actor, cell.actor, function))
+        is_keyed = isinstance(owner, ActorRef) and self._takes_key(owner, function)
+        if (unsaved := cell.store.unsaved_steps.take(id)) is not None:
+            await of.finish(step, unsaved)
+            return
+        was_begun = record.status == Status.BEGUN or (self._once and record.status == Status.ABANDONED and record.tries)
+        if was_begun and (record.status == Status.BEGUN or not is_keyed):
+            await of.finish(step, of.failed(record, self._interrupted("a crash or a move", record.name)))
+            return
+        step.record = record if record.is_open else record._replace(status=Status.WAITING)
         while True:
+            if step.record.due is not None:
+                await of.waits.until_due(step, None)
             try:
-                record = await self._try(record.tried())
+                if await self._try(step, id, is_turn, is_keyed):
+                    return
             except _Ending:  # the try has let go of the actor, or the end would wait for it
-                await self._pass.stay()
-            if not record.is_open:
-                return record
-            await self._pass.rest(record, None, is_new=False)
+                await of.stay()
 
-    async def _try(self, record: Record) -> Record:
-        """Make one try, and save its outcome. The record stays open if another try is to follow."""
-        cell, call, id = self._cell, self._call, step_id(self._pass.run.id, record.name)
+    def _takes_key(self, ref: ActorRef, method: object) -> bool:
+        """Return whether a message is saved with its reply, or changes nothing, so that it may be asked again."""
+        message: Message | None = getattr(method, "__ringcast_message__", None)
+        if message is None or not message.is_transaction or message.streams:
+            return False
+        has_own_key = bool(ref._options and ref._options.idempotency_key)
+        return not (self._once and (message.options.read_only or (has_own_key and not message.options.resumable)))
+
+    def _interrupted(self, by: str, name: str) -> Exception:
+        what = (
+            f"{self._pass.name}: its step {name!r} was cut off by {by}, and may have taken effect. "
+            f"It has once=True, so it does not run again: find out what happened, in a further step"
+        )
+        return self._cell.error(StepInterrupted, self._pass.message, what, MAYBE_EXECUTED)
+
+    async def _try(self, step: Step, id: str, is_turn: bool, is_keyed: bool) -> bool:
+        """Make one try, and save what came of it. Return whether the step has ended."""
+        of, cell = self._pass, self._cell
         if not (cell.life.is_serving and cell.is_sound and cell.host.gate.is_open):
             await self._may_call()
-        self._pass.check_open(record.name)
-        owner = getattr(function := _unwrapped(call), "__self__", None)
-        is_turn = owner is cell.actor and not _holds_no_turn(own_message(cell.kind.actor, cell.actor, function))
-        is_keyed = isinstance(owner, ActorRef) and _takes_key(getattr(function, "__ringcast_message__", None))
-        with _Calling(self._pass, record, id, holds_actor=not is_keyed):
-            if self._once and not (is_turn or is_keyed):
-                await self._pass.save(record._replace(status=Status.BEGUN))
+        of.check_open(step)
+        before, store_failures = step.record, cell.store.failures.count
+        record = before.tried()
+        with _Calling(of, step, record.tries, id, is_keyed=is_keyed):
+            if self._once and not is_keyed:
+                await of.save(step, record._replace(status=Status.BEGUN))
+                of.check_open(step)
+            step.is_outside = not (is_turn or is_keyed)
             try:
                 if is_turn:
-                    return await self._call_as_turn(record)
-                value = await (self._ask(id) if is_keyed else self._called())
+                    await self._call_as_turn(step, record)
+                    return True
+                value = await (self._ask(step, id) if is_keyed else self._called(self._call))
             except _Unstorable as unstorable:
-                ended = self._pass.failed(record, unstorable.args[0])
+                ended = of.failed(record, unstorable.args[0])
             except Exception as error:
-                ended = self._pass.failed(record, error)
-                if record.tries < self._tries:
-                    return await self._plan_try(ended)
+                if not is_keyed and self._is_outage(
+                    error, has_store_failed=cell.store.failures.count != store_failures
+                ):
+                    if not self._once or self._has_done_nothing(error):
+                        await self._plan_repetition(step, before, error)
+                        return False
+                    if is_turn:
+                        error = self._interrupted(f"an outage ({error})", record.name)
+                ended = of.failed(self._spent(step, error) if is_keyed else record, error)
+                if record.tries < self._tries and not isinstance(error, _NEVER_TRIED_AGAIN):
+                    await self._plan_try(step, ended)
+                    return False
             else:
                 try:
-                    ended = record.done(self._pass.packed(record, value))
+                    ended = record.done(of.packed(record, value))
                 except CodecError as error:
-                    ended = self._pass.failed(record, error)
-            return await self._pass.finish(ended)
+                    ended = of.failed(record, error)
+            await of.finish(step, ended)
+            return True
 
-    async def _called(self) -> Any:
+    async def _called(self, call: Callable[[], Any]) -> Any:
         try:
-            value = self._call()
+            value = call()
             return await value if inspect.isawaitable(value) else value
         except asyncio.CancelledError as cancelled:
             if self._pass.is_cut_off or (task := asyncio.current_task()) is None or task.cancelling():
@@ -113,78 +155,143 @@ class StepCall:
             raise RuntimeError(what) from cancelled
 
     async def _may_call(self) -> None:
-        """Wait for the lease. Raise `_Ending` if the activation ends, unless an ask would not find the run again."""
+        """Wait for the lease. Raise `_Ending` if the run may not go on in this activation."""
         cell = self._cell
         if not cell.host.gate.is_open:
             try:
                 await cell.host.lease_watch.permit()
             except Unreachable:
                 cell.retire("moved")
-        is_finishing = cell.life.is_graceful and self._pass.run.head.key is None and self._pass.run.is_awaited
-        if not (cell.is_sound and cell.host.gate.is_open and (cell.life.is_serving or is_finishing)):
+        if not (cell.is_sound and cell.host.gate.is_open and self._pass.may_go_on):
             raise _Ending
 
-    async def _plan_try(self, failed: Record) -> Record:
+    # ---- another try -----------------------------------------------------------------------------
+
+    def _is_outage(self, error: Exception, *, has_store_failed: bool) -> bool:
+        """Return whether an error says that an actor or the store is away, and nothing about the step itself."""
+        if not isinstance(error, _AWAY) or is_final(error):
+            return False
+        if isinstance(error, StoreError):
+            return error.is_transient or has_store_failed
+        if isinstance(error, CallTimeout):  # a slow handler, or a limit that the step has set itself
+            return False
+        return error.actor is not None or error.node is not None
+
+    def _has_done_nothing(self, error: Exception) -> bool:
+        """Return whether the step is one call of ringcast's own, which has certainly not begun."""
+        owner = getattr(_unwrapped(self._call), "__self__", None)
+        is_ours = isinstance(owner, ActorRef) or type(owner).__module__.startswith("ringcast.")
+        return is_ours and getattr(error, "certainty", None) is NOT_SENT
+
+    async def _plan_repetition(self, step: Step, before: Record, error: Exception) -> None:
+        """Have a try made again without counting it. Saving that waits for this actor's store, if that is away."""
         cell = self._cell
-        self._pass.check_open(failed.name)
-        pause = cell.kind.actor.options.supervision.backoff.delay(failed.tries, cell.host.rng)
+        self._outages += 1
+        what = "a step has met an actor or a store that is away, and is called again"
+        cell.host.log.warning(what, actor=cell.name, step=before.name, error=str(error))
+        is_function = step.is_outside and not self._has_done_nothing(error)
+        pause = _pause_after(self._outages, LONGEST_PAUSE_OF_FUNCTION if is_function else LONGEST_PAUSE)
+        await self._save_pause(step, before, pause)
+
+    async def _plan_try(self, step: Step, failed: Record) -> None:
+        cell = self._cell
         fields = {"method": self._pass.message.name, "step": failed.name, "tries": failed.tries, "error": failed.error}
+        self._pass.check_open(step)
         cell.host.log.warning("a step has failed, and is tried again", actor=cell.name, **fields)
-        record = failed._replace(status=Status.WAITING, due=cell.host.dates.now() + pause)
-        await self._pass.save(record)
-        return record
+        await self._save_pause(
+            step, failed, cell.kind.actor.options.supervision.backoff.delay(failed.tries, cell.host.rng)
+        )
 
-    async def _call_as_turn(self, record: Record) -> Record:
-        """Run a method of the actor in one transaction with its record. A store that is away is waited for."""
-        cell, name, repeats = self._cell, record.name, 0
-        while True:
-            failures = cell.store.failures.count
+    async def _save_pause(self, step: Step, record: Record, seconds: float) -> None:
+        self._pass.check_open(step)
+        step.is_outside = False
+        self._cell.wake()
+        await self._pass.save(step, record._replace(status=Status.WAITING, due=self._cell.host.dates.now() + seconds))
+
+    # ---- a method --------------------------------------------------------------------------------
+
+    async def _call_as_turn(self, step: Step, record: Record) -> None:
+        """Run a method of the actor in one transaction with its record."""
+        of, cell = self._pass, self._cell
+        try:
+            async with ExplicitTurn(cell):
+                of.check_open(step)
+                if cell.life.fault is not None:
+                    raise _Ending
+                value = await self._called(self._with_copies(self._call))
+                try:
+                    of.stage_finish(step, record.done(of.packed(record, value)))
+                except CodecError as error:
+                    raise _Unstorable(error) from None
+        except Exception:
+            if not cell.is_sound:  # the next activation knows whether it was saved
+                raise _Ending from None
+            raise
+
+    def _with_copies(self, call: Callable[[], Any]) -> Callable[[], Any]:
+        """Return a call whose arguments the state and the run cannot share, as far as they can be stored."""
+
+        def copied(value: object) -> object:
             try:
-                with self._pass.finishing(name):
-                    async with ExplicitTurn(cell):
-                        self._pass.check_open(name)
-                        value = await self._called()
-                        try:
-                            done = record.done(self._pass.packed(record, value))
-                        except CodecError as error:
-                            raise _Unstorable(error) from None
-                        self._pass.stage_finish(done)
-                return done
-            except Exception as error:
-                if not cell.is_sound:  # the next activation knows whether it was saved
-                    self._pass.put_away()
-                    raise asyncio.CancelledError from None
-                if not isinstance(error, StoreError) or cell.store.failures.count == failures:
-                    raise
-            await self._pause(repeats := repeats + 1)
+                return self._cell.store.codec.copy(value)
+            except CodecError:
+                return value
 
-    async def _ask(self, id: str) -> Any:
-        """Ask a durable actor with the step's id as the key, again and again until its handler has answered."""
-        call = self._call
+        if not isinstance(call, partial):
+            return call
+        function: Callable[..., Any] = call.func
+        return partial(function, *map(copied, call.args), **{name: copied(one) for name, one in call.keywords.items()})
+
+    # ---- a handler of a durable actor ------------------------------------------------------------
+
+    def _spent(self, step: Step, error: Exception) -> Record:
+        """Return the record of a try whose ask has raised. The other actor may remember that under the key."""
+        message: Message = _unwrapped(self._call).__ringcast_message__
+        record = step.record.tried()
+        return record.with_next_attempt() if (message.options.resumable or self._once) and is_final(error) else record
+
+    async def _ask(self, step: Step, id: str) -> Any:
+        """Ask a durable actor under one key, again and again until its handler has answered."""
+        of, cell, call, turn = self._pass, self._cell, self._call, running_turn()
         assert isinstance(call, partial)
+        assert turn is not None
         method: Any = call.func
         ref: ActorRef = method.__self__
         message: Message = method.__ringcast_message__
-        options, target, repeats = ref._options, display(ref._type_name, ref._key), 0
-        keyed = getattr(ref if options and options.idempotency_key else using(ref, idempotency_key=id), message.name)
-        is_limited = bool(options and options.timeout) or bool(
-            message.options.timeout and not message.options.resumable
-        )
+        options, target, is_child = ref._options, display(ref._type_name, ref._key), message.options.resumable
+        has_own_key = bool(options and options.idempotency_key)
+        keyed = ref if has_own_key else using(ref, idempotency_key=call_key(id, step.record.attempt))
+        is_limited = bool(options and options.timeout) or bool(message.options.timeout and not is_child)
+        item, parents, repeats = of.runs.table.item_of(of.run, step.record.name), cell.store.parents, 0
+        may_park = is_child and not is_limited and parents.can_wake(cell)
         while True:
-            try:
-                return await keyed(*call.args, **call.keywords)
-            except (CallTimeout, MailboxFull, NodeStopped, StoreError, Unreachable) as error:
-                if error.actor not in (None, target) or (isinstance(error, CallTimeout) and is_limited):
-                    raise
-                if isinstance(error, StoreError) and error.actor and not error.is_transient:  # its turn is refused
-                    raise
-                if not (isinstance(error, CallTimeout) and message.options.resumable):
-                    what = "a step has no answer from its actor, and asks again"
-                    self._cell.host.log.warning(what, actor=self._cell.name, target=target, error=str(error))
-            await self._pause(repeats := repeats + 1)
+            ask = StepAsk(cell.row.name, item, may_park, step.record.is_parked, self._once, is_limited)
+            turn.envelope.chain = () if has_own_key else ask.as_chain()
+            with parents.listening(item) as woken:  # before the ask, whose answer the wake may overtake
+                try:
+                    if not is_child:
+                        return await getattr(keyed, message.name)(*call.args, **call.keywords)
+                    with of.waits.waiting(step, Wait(is_child=True, outlasts_activation=False)):
+                        return await getattr(keyed, message.name)(*call.args, **call.keywords)
+                except _AWAY as error:
+                    if is_parking(error):
+                        await self._wait_for_child(step, woken)
+                        continue
+                    if not _is_worth_asking_again(error, target, is_limited=is_limited):
+                        raise
+                    if not (isinstance(error, CallTimeout) and is_child):
+                        what = "a step has no answer from its actor, and asks again"
+                        cell.host.log.warning(what, actor=cell.name, target=target, error=str(error))
+            await asyncio.sleep(_pause_after(repeats := repeats + 1, LONGEST_PAUSE))
+            await self._may_call()
 
-    async def _pause(self, repeats: int) -> None:
-        await asyncio.sleep(min(0.05 * 2 ** min(repeats, 8), LONGEST_PAUSE))
+    async def _wait_for_child(self, step: Step, woken: asyncio.Future[None]) -> None:
+        of = self._pass
+        of.check_open(step)
+        if not step.record.is_parked:
+            await of.save(step, step.record.parked()._replace(due=None))
+        with of.waits.waiting(step, Wait(is_child=True), woken):
+            await woken
         await self._may_call()
 
 
@@ -196,17 +303,24 @@ class _Unstorable(Exception):
     """Rolls back the turn of a step whose result cannot be stored. Its argument is the error."""
 
 
+def _pause_after(repeats: int, longest: float) -> float:
+    return min(0.05 * 2.0 ** min(repeats, 10), longest)
+
+
+def _is_worth_asking_again(error: Exception, target: str, *, is_limited: bool) -> bool:
+    """Return whether an ask has failed to reach the handler of `target`, or to bring back its answer."""
+    actor = getattr(error, "actor", None)
+    if is_final(error) or (isinstance(error, CallTimeout) and (is_limited or actor not in (None, target))):
+        return False
+    return not isinstance(error, StoreError) or actor is None or error.is_transient  # or else its turn is refused
+
+
 def _unwrapped(call: Callable[[], Any]) -> Any:
     return call.func if isinstance(call, partial) else call
 
 
 def _holds_no_turn(message: Message | None) -> bool:
     return message is not None and (message.options.background or message.options.resumable)
-
-
-def _takes_key(message: Message | None) -> bool:
-    """Return whether a message is saved with its reply, or changes nothing, so that it may be asked again."""
-    return message is not None and message.is_transaction and not message.streams
 
 
 class AsTurn:
@@ -229,23 +343,24 @@ class AsTurn:
 
 
 class _Calling(AsTurn):
-    """Runs a block as the code of a step. A move waits for one that `holds_actor`."""
+    """Runs a block as the code of a step. A move waits for it, unless it is an ask that can be made again."""
 
-    __slots__ = ("_holds_actor", "_name", "_pass")
+    __slots__ = ("_step",)
 
-    def __init__(self, of: Pass, record: Record, id: str, *, holds_actor: bool) -> None:
+    def __init__(self, of: Pass, step: Step, tries: int, id: str, *, is_keyed: bool) -> None:
         cell, run = of.cell, of.envelope
         assert isinstance(run.sink, Unanswered)
-        envelope = Envelope(of.message, sink=Unanswered(run.sink.peer, id, run.sink.caller), trace=run.trace)
+        sink = Unanswered(run.sink.peer, id, run.sink.caller, of.run.id, tries)
+        envelope = Envelope(of.message, sink=sink, trace=run.trace)
         cell.number += 1
-        self._turn, self._outer = Turn(cell, cell.number, envelope), running_turn()
-        self._pass, self._name, self._holds_actor = of, record.name, holds_actor
-        of.calling[record.name] = record.tries
-        if holds_actor:
-            cell.add_side_turn(cell.number, envelope, of.tasks[record.name])
+        self._turn, self._outer = (AskingStep if is_keyed else Turn)(cell, cell.number, envelope), running_turn()
+        self._step, step.calling = step, tries
+        if not is_keyed:
+            cell.add_side_turn(cell.number, envelope, step.task)
 
     def __exit__(self, *_: object) -> None:
         AsTurn.__exit__(self)
-        del self._pass.calling[self._name]
-        if self._holds_actor:
-            self._pass.cell.end_side_turn(self._turn.number)
+        self._step.calling = 0
+        self._step.is_outside &= not self._step.record.is_open
+        if type(self._turn) is Turn:
+            self._turn.cell.end_side_turn(self._turn.number)

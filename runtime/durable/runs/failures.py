@@ -1,7 +1,8 @@
 """Stores the exception of a step, and raises it again as the class that the handler catches.
 
 A class that was made in a function, as botocore makes its errors, has no name by which it could be imported. Such an
-exception is stored as its nearest base class that has one, and gets its own class back if this process has that.
+exception is stored as its nearest base class that has one, and gets its own class back if this process has that. One
+that is too large is stored in the same way, with the beginning of its message.
 """
 
 from __future__ import annotations
@@ -9,11 +10,12 @@ from __future__ import annotations
 import contextlib
 import weakref
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
-from ringcast.errors import RemoteError
+from ringcast.errors import RemoteError, RingcastError
 
 from ...codec.exceptions import error_from_wire, error_to_wire
+from .records import printable
 
 if TYPE_CHECKING:
     from ...codec.codec import Codec
@@ -22,22 +24,78 @@ _raised: weakref.WeakValueDictionary[str, type[BaseException]] = weakref.WeakVal
 """The last class of each name that was stored as a base class. Several may have one name."""
 
 
-def stored_error(error: BaseException, node: str, codec: Codec) -> list[Any]:
-    """Return an exception's wire form."""
-    wire: list[Any] = error_to_wire(error, node, codec)
-    if isinstance(error, RemoteError) or type(error_from_wire(wire, codec)) is not RemoteError:
+TEXT_MAX = 16_384
+"""The characters that are kept of an exception's message, and of its traceback."""
+
+_FINAL = "is_final"
+
+
+def stored_error(error: BaseException, node: str, codec: Codec, most: int) -> list[Any]:
+    """Return an exception's wire form. Its arguments and attributes are kept if they take at most `most` bytes."""
+    name, text, traceback, body = cast("list[Any]", error_to_wire(error, node, codec))
+    wire = [printable(name), printable(text[:TEXT_MAX]), printable(traceback[-TEXT_MAX:]), body]
+    is_large = (size := len(body or b"")) > most
+    if not is_large and (isinstance(error, RemoteError) or type(error_from_wire(wire, codec)) is not RemoteError):
         return wire
-    for base in type(error).__mro__[1:]:
+    args, attributes = error.args, vars(error)
+    if is_large:
+        args = (f"{wire[1][:1000]}… (cut off: the exception takes {size} bytes, and a run stores {most})",)
+        attributes = {name: value for name, value in attributes.items() if _is_small(value, codec, most // 64)}
+    for base in type(error).__mro__[0 if is_large else 1 :]:
         with contextlib.suppress(Exception):  # a mixin, or a class whose `__new__` needs arguments
             if issubclass(base, Exception):
                 plain = base.__new__(base)
-                plain.args = error.args
-                vars(plain).update(vars(error))
+                plain.args = args
+                vars(plain).update(attributes)
                 body = error_to_wire(plain, node, codec, has_traceback=False)[3]
-                if type(error_from_wire([*wire[:3], body], codec)) is base:
+                if type(error_from_wire([*wire[:3], body], codec)) is base and len(cast("bytes", body)) <= 2 * most:
                     _raised[wire[0]] = type(error)
                     return [*wire[:3], body]
-    return wire
+    return [*wire[:3], None]
+
+
+def _is_small(value: object, codec: Codec, most: int) -> bool:
+    with contextlib.suppress(Exception):
+        return len(codec.pack(value)) <= most
+    return False
+
+
+def has_lost_its_class(wire: list[Any], error: BaseException) -> bool:
+    """Return whether an exception came back from `raised_again` as a stand-in, although it had a class when stored."""
+    return type(error) is RemoteError and wire[3] is not None and wire[0] != _name(RemoteError)
+
+
+def mark_final(error: BaseException) -> BaseException:
+    """Mark an error as the end of a call, so that no step takes it for a failure to reach the actor."""
+    if isinstance(error, RingcastError):
+        vars(error)[_FINAL] = True
+    return error
+
+
+def is_final(error: BaseException) -> bool:
+    """Return whether an error is known to be the end of a call, which asking again would only repeat."""
+    return not isinstance(error, RingcastError) or isinstance(error, RemoteError) or _FINAL in vars(error)
+
+
+def leaves(error: BaseException) -> Iterator[BaseException]:
+    """Yield the exceptions in a group, or else the one."""
+    if isinstance(error, BaseExceptionGroup):
+        for part in cast("BaseExceptionGroup[BaseException]", error).exceptions:
+            yield from leaves(part)
+    else:
+        yield error
+
+
+def causes(error: BaseException) -> list[BaseException]:
+    """Return an exception with all that have led to it."""
+    found, waiting = {id(error): error}, [error]
+    while waiting:
+        last = waiting.pop()
+        for one in (*leaves(last), last.__cause__, last.__context__):
+            if one is not None and id(one) not in found:
+                found[id(one)] = one
+                waiting.append(one)
+    return list(found.values())
 
 
 def raised_again(wire: list[Any], codec: Codec) -> BaseException:

@@ -17,6 +17,7 @@ from ..item_turn import save_items_now
 
 if TYPE_CHECKING:
     from ..durable_cell import DurableCell
+    from .table import Run
 
 Change = Callable[[], object]
 """Adds something to the open transaction. After a failed write it is called again."""
@@ -39,32 +40,38 @@ class Journal:
 
     task = None
 
-    def __init__(self, cell: DurableCell) -> None:
-        """Start with nothing to write."""
+    def __init__(self, cell: DurableCell, on_unwritable: Callable[[Run, Exception], None]) -> None:
+        """Start with nothing to write. `on_unwritable` hears of a change that has raised, and was dropped."""
+        self._on_unwritable = on_unwritable
         self._cell, self.peer = cell, cell.host.node_id
         self.envelope = Envelope(_message(cell.kind.name), (self,), sink=self)
-        self._waiting: list[tuple[Change, asyncio.Future[None]]] = []
+        self._waiting: list[tuple[Change, Run | None, asyncio.Future[None] | None]] = []
         self._staged = 0
         """How many of the waiting changes the running turn has taken."""
         self._is_requested = self._is_inline = self._is_ended = self._has_warned = False
         self._pauses: Iterator[float] | None = None
         self._pause = 0.0
 
-    def write(self, change: Change) -> asyncio.Future[None]:
-        """Save a change, in order, however long the store is away. The future is cancelled if the activation ends."""
-        saved: asyncio.Future[None] = self._cell.host.loop.create_future()
-        if self._is_ended:
-            saved.cancel()
-        else:
-            self._waiting.append((change, saved))
+    def add(self, change: Change, run: Run | None, saved: asyncio.Future[None] | None = None) -> None:
+        """Save a change of a run, or of all, in order, however long the store is away."""
+        if not self._is_ended:
+            self._waiting.append((change, run, saved))
             self._request()
+        elif saved is not None:
+            saved.cancel()
+
+    def write(self, change: Change, run: Run | None) -> asyncio.Future[None]:
+        """Do the same, and return a future for the save. It is cancelled if the activation ends first."""
+        saved: asyncio.Future[None] = self._cell.host.loop.create_future()
+        self.add(change, run, saved)
         return saved
 
     def stop(self) -> None:
         """Drop what is not saved, because the activation ends."""
         self._is_ended = True
-        for _, saved in self._waiting:
-            saved.cancel()
+        for _, _, saved in self._waiting:
+            if saved is not None:
+                saved.cancel()
 
     def _request(self) -> None:
         cell = self._cell
@@ -97,8 +104,18 @@ class Journal:
 
     def _stage(self) -> None:
         while self._staged < len(self._waiting):
-            self._staged += 1
-            self._waiting[self._staged - 1][0]()
+            change, run, saved = self._waiting[self._staged]
+            try:
+                change()
+            except Exception as error:  # it must not hold up the changes behind it
+                if run is None:
+                    raise
+                del self._waiting[self._staged]
+                self._on_unwritable(run, error)
+                if saved is not None:
+                    saved.cancel()
+            else:
+                self._staged += 1
 
     # ---- for the cell ----------------------------------------------------------------------------
 
@@ -115,8 +132,8 @@ class Journal:
         """Tell those whose changes the turn has saved."""
         done, self._waiting = self._waiting[: self._staged], self._waiting[self._staged :]
         self._pause = 0.0
-        for _, saved in done:
-            if not saved.done():
+        for _, _, saved in done:
+            if saved is not None and not saved.done():
                 saved.set_result(None)
         if self._is_inline:
             self.close()

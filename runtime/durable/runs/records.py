@@ -2,9 +2,13 @@
 
 The runs of an actor are items of its row, in the extent `RUNS`. Each has these, in the order of their keys:
 
-* ``<id>``, its `Head`: small, and written again when the run is cancelled, comes to rest or is put aside.
+* ``<id>``, its `Head`: small, and written again when its status changes.
 * ``<id>:``, its call: the arguments, the trace field and the caller, written once.
 * ``<id>:<step id>``, a `Record` for each step. The step's id is a digest of its name, so its position does not matter.
+
+Release 0.3 builds `Head` and `Record` from all stored fields, so neither may gain one. It ignores a record that no step
+asks for, and deletes it with the run. So whatever else a run must remember is a record whose name begins with `OWN`: a
+cancellation, a timer of asyncio that has fired, a lock, and the step of another run that waits for this one.
 """
 
 from __future__ import annotations
@@ -12,31 +16,37 @@ from __future__ import annotations
 import enum
 import functools
 import hashlib
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple, TypeVar, cast
 
 import msgpack
 
 _Packer = cast("Any", msgpack).Packer
-_decode: Callable[[bytes], Any] = cast("Any", msgpack).unpackb
+_decode: Callable[..., Any] = cast("Any", msgpack).unpackb
 _new: Callable[[type[Record], tuple[Any, ...]], Record] = cast("Any", tuple).__new__
 
 ID_LENGTH = 32
 
-SHOWN = 20
-"""The most steps of one run that an operator sees: the latest."""
+OWN = "\0"
+"""Begins the names of the records that are no steps of the handler."""
+
+CANCEL, TIMER, PARENT = "cancel", "timer", "parent"
+"""Kinds of such records."""
+
+REOPENED = -1.0
+"""The `Record.ran` of an abandoned step that an operator's retry takes up again."""
 
 
 class Head(NamedTuple):
-    """The condition of a run.
+    """The condition of a run. Only `status.after` changes it.
 
     Attributes:
         method: The name of its handler.
         began: The Unix time of its start.
         key: The idempotency key of the ask that started it, if that had one.
         arguments: With a key, the digest of the arguments, which tells a retry from a reused key.
-        is_cancelled: Whether `Context.cancel` has asked it to end.
+        is_cancelled: Whether `Context.cancel` has ever asked it to end.
         is_resting: Whether it only waited when it was last looked at, and has recorded nothing since.
         lost: How often in a row its process has ended before it recorded anything.
         error: Why it is put aside, if it is.
@@ -60,13 +70,13 @@ class Status(enum.IntEnum):
     BEGUN = 0
     """A step with ``once`` may be running."""
     WAITING = 1
-    """It waits for its condition, its deadline or its next try."""
+    """It has been reached, and runs or waits for its condition, its deadline, its child or its next try."""
     DONE = 2
     FAILED = 3
     CANCELLED = 4
     """It has raised `RunCancelled`."""
     ABANDONED = 5
-    """The handler has cancelled it, as a timeout around it does. It stays without an outcome."""
+    """The handler has cancelled it, as a timeout around it does."""
 
 
 _WAITING, _DONE = Status.WAITING, Status.DONE  # looking up a member of an enum is slow
@@ -77,13 +87,14 @@ class Record(NamedTuple):
 
     Attributes:
         name: Its name.
-        kind: ``step``, ``until`` or ``sleep``.
+        kind: ``step``, ``until``, ``sleep``, or what else a record of `OWN` stands for. A step that asks another actor
+            may instead have ``child`` for `is_parked`, and after a blank its `attempt`.
         status: How far it is.
         tries: The tries that have ended.
         due: While it waits, the Unix time at which that ends, if any.
         outcome: The encoded result, or the exception of its last try in its wire form.
-        order: Counts the records that the run has written.
-        ran: The seconds after which it was abandoned.
+        order: Its place among the run's records; see `order`.
+        ran: If the handler has cancelled its call, the seconds for which that had run. For a timer, its delay.
     """
 
     name: str
@@ -92,7 +103,7 @@ class Record(NamedTuple):
     tries: int = 0
     due: float | None = None
     outcome: Any = None
-    order: int = 0
+    order: float = 0
     ran: float = 0.0
 
     @property
@@ -104,41 +115,58 @@ class Record(NamedTuple):
 
     def tried(self) -> Record:
         """Return the record of the next try."""
-        name, kind, _, tries, due, outcome, order, ran = self
-        return _new(Record, (name, kind, _WAITING, tries + 1, due, outcome, order, ran))
+        name, kind, _, tries, due, outcome, order, _ = self
+        return _new(Record, (name, kind, _WAITING, tries + 1, due, outcome, order, 0.0))
 
     def done(self, result: bytes | None) -> Record:
         """Return the record of the step's success."""
         name, kind, _, tries, due, _, order, ran = self
         return _new(Record, (name, kind, _DONE, tries, due, result, order, ran))
 
-    def numbered(self, order: int) -> Record:
+    def numbered(self, order: float) -> Record:
         """Return the record with another `order`."""
         name, kind, status, tries, due, outcome, _, ran = self
         return _new(Record, (name, kind, status, tries, due, outcome, order, ran))
+
+    @property
+    def attempt(self) -> int:
+        """How many of the step's calls to another actor have failed for good. Each further one has another key."""
+        number = self.kind.partition(" ")[2]
+        return int(number) if number.isdecimal() else 0
+
+    @property
+    def is_parked(self) -> bool:
+        """Whether the step's child has said that it exists, and will wake the run."""
+        return self.kind.startswith("child")
+
+    def parked(self) -> Record:
+        """Return the record that `is_parked`."""
+        return self._replace(kind=f"child {self.attempt}")
+
+    def with_next_attempt(self) -> Record:
+        """Return the record after a call that has failed for good."""
+        return self._replace(kind=f"step {self.attempt + 1}")
 
     @property
     def error(self) -> str | None:
         """The exception of its last try, as text."""
         return None if self.status == Status.DONE or self.outcome is None else as_text(self.outcome)
 
-    def describe(self) -> dict[str, Any]:
-        """Return the fields that operators see."""
-        status = Status(self.status).name.lower()
-        return {"name": self.name, "kind": self.kind, "status": status, "tries": self.tries} | {
-            "due": self.due if self.is_open else None,
-            "error": self.error,
-        }
-
 
 @dataclass(slots=True)
 class StoredRun:
-    """A run as it was read from the store. `call` is still encoded."""
+    """A run as it was read from the store. `call` is still encoded, and `damage` says what could not be read."""
 
     id: str
     head: Head
     call: bytes = b""
     records: dict[str, Record] = field(default_factory=dict[str, Record])
+    damage: str | None = None
+
+
+def printable(text: str) -> str:
+    """Return a text without lone surrogates, which stores and terminals refuse."""
+    return text.encode("utf-8", "backslashreplace").decode()
 
 
 def as_text(failure: list[Any]) -> str:
@@ -152,10 +180,48 @@ def step_id(run: str, name: str) -> str:
     return hashlib.blake2b(f"{run}{name}".encode(), digest_size=16).hexdigest()
 
 
+def call_key(step: str, attempt: int) -> str:
+    """Return the idempotency key under which the step of this id asks another actor."""
+    return step_id(step, f" {attempt}") if attempt else step
+
+
 def to_value(stored: Head | Record) -> bytes:
     """Return the value of an item."""
-    value: bytes = _Packer(buf_size=256).pack(stored)
+    try:
+        value: bytes = _Packer(buf_size=256).pack(stored)
+    except UnicodeEncodeError:  # in an idempotency key, which must come back as it was
+        value = _Packer(unicode_errors="surrogatepass").pack(stored)
     return value
+
+
+_NUMBER, _NONE = (int, float), type(None)
+_TYPES: dict[type, tuple[Any, ...]] = {
+    Head: (str, _NUMBER, (str, _NONE), (bytes, _NONE), bool, bool, int, (str, _NONE), (list, _NONE)),
+    Record: (str, str, int, int, (*_NUMBER, _NONE), (bytes, list, _NONE), _NUMBER, _NUMBER),
+}
+_Item = TypeVar("_Item", Head, Record)
+
+
+def from_value(cls: type[_Item], value: bytes) -> _Item:
+    """Return what an item holds, or raise `ValueError`."""
+    try:
+        item = cls(*_decode(value, unicode_errors="surrogatepass"))
+    except (TypeError, ValueError) as error:
+        raise ValueError(f"{type(error).__name__} {error}".strip()) from None
+    if not all(map(isinstance, item, _TYPES[cls])) or not _is_plausible(item):
+        raise ValueError("a field has a value that it cannot have")
+    return item
+
+
+def _is_plausible(item: Head | Record) -> bool:
+    if isinstance(item, Head):
+        return 0 <= item.lost < 100 and (item.failure is None or len(item.failure) == 4)
+    outcome: Any = item.outcome
+    if item.status == _DONE:
+        return item.order >= 0 and not isinstance(outcome, list)
+    is_failure = isinstance(item.outcome, list) and len(outcome) == 4
+    is_sound = is_failure or (outcome is None and item.status != Status.FAILED)
+    return is_sound and item.order >= 0 and Status.BEGUN <= item.status <= Status.ABANDONED
 
 
 def read_runs(prefix: str, items: Iterable[tuple[str, bytes]]) -> list[StoredRun]:
@@ -163,52 +229,40 @@ def read_runs(prefix: str, items: Iterable[tuple[str, bytes]]) -> list[StoredRun
     runs: dict[str, StoredRun] = {}
     for key, value in items:
         id, rest = key[len(prefix) :][:ID_LENGTH], key[len(prefix) + ID_LENGTH :]
-        if not rest:
-            runs[id] = StoredRun(id, Head(*_decode(value)))
-        elif id in runs and rest == ":":
-            runs[id].call = value
-        elif id in runs:
-            record = Record(*_decode(value))
-            runs[id].records[record.name] = record
+        try:
+            if not rest:
+                runs[id] = StoredRun(id, Head("?", 0.0))
+                runs[id].head = from_value(Head, value)
+            elif id in runs and rest == ":":
+                runs[id].call = value
+            elif id in runs:
+                record = from_value(Record, value)
+                runs[id].records[record.name] = record
+        except ValueError as error:
+            runs[id].damage = f"its item {key} is damaged ({error}); restore the store, or drop the run"
     return sorted(runs.values(), key=lambda run: run.head.began)
 
 
-def for_retry(records: Iterable[Record], failed: Collection[str]) -> dict[str, Record | None]:
-    """Return the changes after which a retry repeats the `failed` steps, if no other has followed. None removes.
+def for_retry(records: Iterable[Record], built_on: float, blamed: Collection[str]) -> dict[str, Record | None]:
+    """Return the changes after which a retry repeats the steps that have failed last. None removes a record.
 
-    Steps that were given up since, as a task group does with the siblings of a failed one, do not count as following.
-    Their records stay, so that one with ``once`` does not run twice, but the retry does not wait for long at them.
+    Args:
+        records: Those of a run that has failed.
+        built_on: The order of the last outcome that the run had got when it last began a step. What came later has led
+            to no action, and so may turn out otherwise.
+        blamed: The steps whose exceptions have ended the run. No other step with ``once`` that was cut off is repeated.
     """
     changes: dict[str, Record | None] = {}
-    given_up: dict[str, Record | None] = {}
-    for record in sorted(records, key=lambda record: -record.order):
-        if record.name in failed:
-            changes |= given_up | {record.name: None}
-        elif record.status == Status.ABANDONED:
-            given_up[record.name] = record._replace(ran=0.0)
-        else:
-            break
+    for record in records:
+        if record.order <= built_on:
+            continue
+        if record.kind == TIMER:
+            changes[record.name] = None
+        elif record.status == Status.ABANDONED:  # its record stays, so that one with `once` does not run twice
+            changes[record.name] = record._replace(ran=REOPENED)
+        elif record.status == Status.FAILED and (record.name in blamed or record.outcome[0] != _INTERRUPTED):
+            changes[record.name] = None if record.kind.isalpha() else Record(record.name, record.kind)
     return changes
 
 
-def describe(
-    id: str, head: Head, records: Iterable[Record], calling: Mapping[str, int] | None = None
-) -> dict[str, Any]:
-    """Return what operators see of a run: its open steps, and the latest of the others.
-
-    `calling` has the steps that are making a try, with its number. Only the run's activation knows of those.
-    """
-    steps = {record.name: record for record in sorted(records, key=lambda record: (record.is_open, record.order))}
-    running = [
-        steps.pop(name, Record(name, "step")).describe() | {"status": "running", "tries": tries, "due": None}
-        for name, tries in (calling or {}).items()
-    ]
-    return {
-        "id": id,
-        "method": head.method,
-        "began": head.began,
-        "is_cancelled": head.is_cancelled,
-        "error": head.error,
-        "step_count": len(steps) + len(running),
-        "steps": [*(record.describe() for record in list(steps.values())[-SHOWN:]), *running][-SHOWN:],
-    }
+_INTERRUPTED = "ringcast.errors:StepInterrupted"

@@ -1,10 +1,7 @@
 """The runs of one activation: starts them, resumes them, and ends them.
 
 A message to a resumable handler is a turn that only saves the call. The commit starts a `Pass`. Each activation reads
-all runs of its row and gives each a pass.
-
-A run may end the process that runs it. So one that is resumed without having rested is first saved as *lost* once more,
-and its next record takes that back.
+all runs of its row and gives each a pass, and its messages wait until those are back at their conditions.
 """
 
 from __future__ import annotations
@@ -18,47 +15,47 @@ from contextvars import Context
 from dataclasses import astuple
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
-from ringcast.errors import (
-    MAYBE_EXECUTED,
-    CallError,
-    CodecError,
-    MailboxFull,
-    RunCancelled,
-    StoreError,
-    Unreachable,
-    WrongArguments,
-)
+from ringcast.clock import monotonic
+from ringcast.errors import MAYBE_EXECUTED, CodecError, MailboxFull, RunCancelled, StoreError, WrongArguments
 
 from ....actors.messages import Message
 from ....actors.signatures import why_not_bound
 from ....security.identity import Identity
 from ...activation.context import caller_of
-from ...activation.delivery import Unanswered
-from ...activation.envelope import ClientSink, Envelope, Sink
+from ...activation.delivery import Delivery, Unanswered
+from ...activation.envelope import ClientSink, Envelope
 from ...activation.idempotency import Remembered
-from ...activation.outcomes import timed_out
 from ...flow.slices import TASK, Job
 from ..post import RECENT
-from ..recorded_turns import require_retry, stored_failure, stored_reply, stored_result
+from ..recorded_turns import require_retry, stored_reply
 from ..row_items import AT_ONCE, RowItems
 from ..transaction import transact
-from .failures import raised_again, stored_error
+from .aside import RunsAside
+from .askers import Askers
+from .description import describe
+from .endings import Endings
+from .failures import mark_final, raised_again
+from .gate import REPLAY_PATIENCE
 from .journal import Journal
-from .records import Head, as_text, describe, for_retry
-from .settling import Settling
+from .parents import parent_in, parent_record
+from .records import CANCEL, Head, Status, printable
+from .settling import Settling, rest_of
+from .status import Event, RunStatus
+from .step import OPEN
+from .step_asks import StepAsk
 from .steps import Pass
 from .table import Run, RunTable
 
 if TYPE_CHECKING:
     from ..durable_cell import DurableCell
 
-RUNS_MAX = 10_000
-"""The most runs of one actor. While it is active, all are in memory."""
+RUNS_MAX, BYTES_MAX = 10_000, 64 << 20
+"""The most runs of one actor, and the most bytes of their arguments. While it is active, all are in memory."""
 
-LOST_TRIES = 5
-"""How often in a row a process may end during a run, without a record in between, before the run is put aside."""
+LIVED = 120.0
+"""Seconds after which a resumed run has shown that it was not the cause of earlier crashes."""
 
 
 class Runs:
@@ -69,15 +66,21 @@ class Runs:
         table: The runs, and their unsaved changes.
         journal: Saves what the runs do.
         settling: Keeps the row's due time.
+        askers: The asks that wait for the runs.
+        endings: Ends the runs.
     """
 
     def __init__(self, cell: DurableCell, items: RowItems) -> None:
         """Start with no run."""
-        self.cell, self.table, self.journal = cell, RunTable(items), Journal(cell)
+        self.cell, self.table, self.journal = cell, RunTable(items), Journal(cell, self._block_unwritable)
         self.settling = Settling(cell.host.loop, self.table, self.journal)
-        self._troubled: dict[Run, None] = {}
+        self.askers = Askers(cell)
+        self.endings = Endings(self)
+        self.is_closed = False
+        self._aside = RunsAside(cell.store, cell.kind, cell.key)
+        self._delayed: set[Run] = set()
+        self._lived: asyncio.TimerHandle | None = None
         self._saved_state = b""
-        self._is_closed = False
 
     def __len__(self) -> int:
         """Return the number of runs."""
@@ -90,112 +93,175 @@ class Runs:
         await self.table.load()
         for run in self.table:
             self._note_trouble(run)
-        if self.cell.is_dormant or not all(run.head.is_resting for run in self.table):
+            self.endings.note_loaded(run)
+            if run.misfit is not None:
+                self._log_blocked(run)
+        if self.cell.is_dormant or not all(run.status is RunStatus.WAITING for run in self.table):
             self.settling.saved_due = AT_ONCE  # the row's `due` has caused this activation
 
-    def resume(self) -> None:
-        """Give each loaded run a pass, after the actor's `on_start`."""
+    async def resume(self) -> None:
+        """Give each loaded run a pass, after the actor's `on_start`. Return when messages may change the state."""
+        cell, loaded = self.cell, [run for run in self.table if run.current is None and run.trouble is None]
 
-        def each(runs: list[Run]) -> Job:
-            for run in runs:
-                if run.head.error is None and not self._is_closed:
+        def each() -> Job:
+            for run in loaded:
+                if not self.is_closed:
                     self._resume(run)
                 yield TASK
 
-        self.cell.host.run_in_slices(each([run for run in self.table if run.current is None]))
+        cell.host.run_in_slices(each())
+        watching = [run for run in loaded if any(one.kind == "until" and one.is_open for one in run.records.values())]
+        end, progress = 0.0, None
+        while watching and cell.life.is_serving and cell.is_sound:
+            run, cell.current = watching[-1], None
+            if (reached := (run, run.current and run.current.gate.order.position)) != progress:
+                end, progress = max(end, monotonic() + REPLAY_PATIENCE * (not end or bool(reached[1]))), reached
+            if cell.requests:
+                await cell.lend()
+                if cell.conditions is not None:
+                    cell.conditions.check()
+            elif self._is_catching_up(run) and monotonic() < end:
+                await cell.sleep(0.01)
+            else:
+                watching.pop()
+
+    def _is_catching_up(self, run: Run) -> bool:
+        if run.current is not None:
+            return run.current.waits.is_catching_up
+        return run in self.table and run.trouble is None and run not in self._delayed
 
     def _resume(self, run: Run) -> None:
-        host = self.cell.host
-        if run.head.is_resting:
+        host, table = self.cell.host, self.table
+        if run.status is RunStatus.WAITING:
             self._start(run)
             return
-        lost = min(run.head.lost, self.cell.store.post.survived.pop(run.id, run.head.lost))
-        if lost >= LOST_TRIES:
-            self._put_aside(run, f"its node has ended during {lost} tries in a row: does it crash the process?")
-            return
+        has_survived = self.cell.store.post.survived.pop(run.id, run.head.lost) < run.head.lost
 
-        def mark() -> None:
-            saved = self.journal.write(partial(self.table.stage, run, lost=lost + 1))
-            saved.add_done_callback(lambda _: self._start(run), context=Context())
+        def stage() -> None:
+            if has_survived:
+                table.stage(run, Event.SURVIVED)
+            table.stage(run, Event.RESUMED)
+            kinds = {CANCEL if one.status == Status.CANCELLED else one.kind for one in table.records(run)}
+            if run.head.is_cancelled and CANCEL not in kinds:  # release 0.3 has cancelled it, and no step has raised
+                table.stage_cancellation(run)
 
-        # Runs that only shared a crash drift apart, and record something before the guilty one ends the node again.
-        host.loop.call_later(host.rng.uniform(0, 0.25 * 2**lost) if lost else 0, mark, context=Context())
+        def start(saved: asyncio.Future[None]) -> None:
+            if run.head.error is not None:
+                self.endings.log_put_aside(run, None)
+            elif not saved.cancelled():
+                self._start(run)
+
+        def count() -> None:
+            self.journal.write(stage, run).add_done_callback(start, context=Context())
+
+        if run.head.lost - has_survived > 1:
+            # Runs that only shared a crash drift apart, and record something before the guilty one ends the node again.
+            self._delayed.add(run)
+            host.loop.call_later(host.rng.uniform(0, 0.25 * 2**run.head.lost), count, context=Context())
+        else:
+            count()
+        self._lived = self._lived or host.loop.call_later(LIVED, self._forget_crashes, context=Context())
+
+    def _forget_crashes(self) -> None:
+        for run in self.table:
+            if run.head.lost:
+                self.journal.add(partial(self.table.stage, run, Event.LIVED), run)
 
     def _start(self, run: Run) -> None:
         cell, method = self.cell, run.head.method
-        if self._is_closed or run not in self.table:
+        if self.is_closed or run not in self.table:
             return
         message = cell.kind.actor.messages.get(method)
         if message is None or not message.options.resumable:
-            self.hold(run, f"its handler is gone or not resumable; if it was renamed, add `{method} = new_name`")
+            self.block(run, f"its handler is gone or not resumable; if it was renamed, add `{method} = new_name`")
             return
         try:
             args, kwargs, trace, caller = cell.store.codec.unpack_stored(run.call, spare=lambda parts: parts)
             args, kwargs = cell.store.codec.decoded_for(message.function, (args, kwargs), is_strict=True)
             if message.function is not None and (why := why_not_bound(message.function, len(args), *kwargs)):
                 raise TypeError(why)
-        except (CodecError, TypeError, ValueError) as error:
-            self.hold(run, f"its arguments do not fit its handler: {error}")
+            if not isinstance(trace, str | None):
+                raise TypeError("its stored call is damaged")
+            sink = Unanswered(cell.host.node_id, run.id, None if caller is None else Identity(*caller), run.id)
+        except Exception as error:  # a damaged call must cost no other run
+            self.block(run, f"its arguments do not fit its handler: {error}")
             return
-        sink = Unanswered(cell.host.node_id, run.id, caller and Identity(*caller))
         run.current = Pass(self, run, Envelope(message, args, kwargs, sink, trace=trace, cause=run.cause))
         run.current.start()
         run.cause = None
 
-    def hold(self, run: Run, why: str) -> None:
+    def block(self, run: Run, why: str) -> None:
         """Leave a run as it is stored, because this code does not fit it."""
-        run.held = why
+        run.misfit = printable(why)
         self._note_trouble(run)
         if run.current is not None:
             run.current.put_away()
-        self.journal.write(partial(self.table.stage, run, lost=0))
+        self.journal.add(partial(self.table.stage, run, Event.LIVED), None)
+        self._log_blocked(run)
+
+    def _block_unwritable(self, run: Run, error: Exception) -> None:
+        self.block(run, f"what it has to record cannot be stored: {error!r:.300}")
+
+    def _log_blocked(self, run: Run) -> None:
         advice = f"it goes on with code that fits it; `ringcast state drop {run.id}` removes it"
-        self.cell.host.log.error("a run cannot go on", **self._fields(run), advice=advice)
+        fields = {"actor": self.cell.name, "method": run.head.method, "id": run.id, "error": run.trouble}
+        self.cell.host.log.error("a run cannot go on", **fields, advice=advice)
 
     @property
     def is_idle(self) -> bool:
         """Whether the actor may leave memory."""
-        return self.settling.saved_due != AT_ONCE and all(run.is_resting and not run.is_awaited for run in self.table)
+        if self.settling.saved_due == AT_ONCE and not self._aside.aside:
+            return False
+        return self._may_leave and not any(map(self.askers.wait, self.table))
+
+    @property
+    def _may_leave(self) -> bool:
+        return all(run.trouble is not None or (run.head.is_resting and rest_of(run).may_leave) for run in self.table)
+
+    def finishing_seconds(self) -> float:
+        """Return for how long an activation that has failed should wait for the steps that run outside its turns."""
+        seconds = 0.0
+        for of in (run.current for run in self.table if run.current is not None and not run.current.is_put_away):
+            if any(step.is_outside and step.phase is OPEN for step in of.steps.values()):
+                seconds = max(seconds, self.cell.host.lifecycle.patience, of.message.options.timeout or 0.0)
+        return seconds
 
     def close(self) -> None:
-        """Put the runs away, because the activation ends. Asks with a key look for them at the next one."""
-        cell, post = self.cell, self.cell.store.post
-        if self._is_closed:
+        """Put the runs away, because the activation ends."""
+        survived = self.cell.store.post.survived
+        if self.is_closed:
             return
-        self._is_closed = True
+        self.is_closed = True
         self.journal.stop()
         self.settling.stop()
-        post.runs.pop(self, None)
-        has_next = not cell.host.is_leaving or cell.host.lifecycle.has_successors()
-        is_deleted = cell.life.reason == "stopped" and cell.row.name in cell.store.held_rows
+        if self._lived is not None:
+            self._lived.cancel()
         for run in self.table:
             if run.current is not None:
                 run.current.put_away()
             if run.head.lost:
-                post.survived[run.id] = run.head.lost - 1
-                if len(post.survived) > RECENT:
-                    post.survived.popitem(last=False)
-            for asker in run.askers if run.is_awaited else ():
-                if is_deleted and asker.sink is not None:  # at the next activation it would start the run anew
-                    what = f"{cell.name}.{run.head.method} was stopped, because its actor is being deleted"
-                    asker.sink.fail(asker.number, cell.error(RunCancelled, asker.message, what, MAYBE_EXECUTED))
-                elif isinstance(asker.sink, Remembered) and has_next:
-                    cell.put_back(asker)
-                elif asker.sink is not None:
-                    what = (
-                        f"{cell.name}.{run.head.method} goes on elsewhere or later, because its activation has ended. "
-                        f"Another ask would start a second run, unless both have one idempotency key"
-                    )
-                    asker.sink.fail(asker.number, cell.error(Unreachable, asker.message, what, MAYBE_EXECUTED))
-            run.askers = []
+                survived[run.id] = run.head.lost - 1
+                if len(survived) > RECENT:
+                    survived.popitem(last=False)
+        self.endings.close()
+
+    def leave(self, due: float) -> float:
+        """Return the Unix time at which a closed activation needs a successor, given that for its other work."""
+        cell, settling = self.cell, self.settling
+        is_idle = cell.life.reason == "idle" and cell.life.fault is None and not cell.row.is_stale
+        if self._aside.aside and is_idle and self._may_leave and not settling.has_true_condition():
+            due = min(due, *settling.deadlines(), math.inf)
+            self._aside.close(due)
+            return due
+        self._aside.close(None)
+        return min(due, settling.due)
 
     async def finish(self) -> None:
-        """Settle the row, and take back what counts as lost, as the last thing that an activation does."""
+        """Settle the row, and take back the crashes that were counted, as the last thing that an activation does."""
 
         async def stage() -> None:
             for run in self.table:
-                if run.head.lost and run.head.error is None:
-                    self.table.stage(run, lost=run.head.lost - 1)
+                self.table.stage(run, Event.SURVIVED)
             self.settling.stage()
 
         if self.table and self.cell.is_sound:
@@ -209,23 +275,12 @@ class Runs:
         """Whether the running turn has anything to write about runs."""
         return self.table.has_changes
 
-    @property
-    def due(self) -> float:
-        """See `Settling.due`."""
-        return self.settling.due
-
-    def due_in_row(self) -> float:
-        """See `Settling.due_in_row`."""
-        return self.settling.due_in_row()
-
     def commit(self) -> None:
         """Record that the running turn was written, and act on that."""
-        cell, settling = self.cell, self.settling
-        settling.saved_due = settling.due_in_row()
+        cell = self.cell
+        self.settling.commit()
         for run, before in self.table.commit():
             self._follow(run, before)
-        if settling.saved_due == AT_ONCE:
-            settling.look_soon()
         assert cell.transaction is not None
         if cell.conditions is not None and cell.transaction.runs_no_handler:
             cell.conditions.is_unchanged = cell.state.last_saved == self._saved_state
@@ -235,14 +290,13 @@ class Runs:
         """Act on a run's saved head."""
         if run not in self.table:
             if run.current is not None:
-                run.current.put_away()
+                run.current.put_away(has_ended=True)
             run.current = None  # it refers back
         elif before is None:
             self._start(run)
         elif before.error is not None and run.head.error is None:
+            run.current = None
             self.cell.host.background(self._start_again(run))
-        elif run.head.is_cancelled and not before.is_cancelled and run.current is not None:
-            run.current.interrupt()
         self._note_trouble(run)
 
     def roll_back(self) -> None:
@@ -261,29 +315,56 @@ class Runs:
 
     async def call(self, envelope: Envelope) -> Any:
         """Run the turn of an ask or a tell: start its run or find it, and let an ask wait for the end."""
-        cell, sink, method, run = self.cell, envelope.sink, envelope.message.name, None
+        cell, sink, step, run = self.cell, envelope.sink, StepAsk.of(envelope), None
         if isinstance(sink, Remembered):
-            if (run := self.table.with_key(method, sink.key)) is not None:
+            if (run := self.table.with_key(None if step else envelope.message.name, sink.key)) is not None:
                 require_retry(cell, run.head.arguments, sink, envelope)
             elif (found := await stored_reply(cell, sink, envelope)) is not None:
                 return found[0]
-        run = run or await transact(cell, self.begin(envelope), envelope)
+            elif step is not None and step.is_parked:
+                what = f"{cell.name}.{envelope.message.name} has no outcome: an operator has dropped or erased its run"
+                raise mark_final(cell.error(RunCancelled, envelope.message, what, MAYBE_EXECUTED))
+        if run is not None and step is not None and (known := parent_in(run.records)) != StepAsk(*step[:3]):
+            await transact(cell, self._adopt(run, step, known), envelope)
+        is_new, run = run is None, run or await transact(cell, self.begin(envelope), envelope)
         if sink is not None and envelope.deadline != math.inf and not (isinstance(sink, ClientSink) and sink.is_told):
             if isinstance(sink, Remembered):
                 sink.forget()  # each further ask comes here, with its own deadline
-            run.askers = [*(run.askers if run.is_awaited else ()), envelope.copy()]
+            self.askers.add(run, envelope.copy())
             envelope.sink = None
             if run.head.failure is not None:
-                self.returned(run, None, raised_again(run.head.failure, cell.store.codec))
+                self.endings.returned(run, None, raised_again(run.head.failure, cell.store.codec))
+            elif step is not None:
+                self.endings.note_parent(run, is_new=is_new)
         return None
+
+    async def _adopt(self, run: Run, step: StepAsk, known: StepAsk | None) -> None:
+        """Record the parent of a run that release 0.3 has begun, or whose step a release has changed."""
+        self.table.stage_record(
+            run, parent_record(step._replace(may_park=step.may_park or bool(known and known.may_park)))
+        )
 
     async def begin(self, envelope: Envelope) -> Run:
         """Add a new run to the open transaction."""
         cell, message, sink = self.cell, envelope.message, envelope.sink
-        args, kwargs, codec, what = (
+        call = self._packed_call(envelope)
+        key, arguments = (sink.key, sink.arguments) if isinstance(sink, Remembered) else (None, None)
+        run = Run(os.urandom(16).hex(), Head(message.name, cell.host.dates.now(), key, arguments), call)
+        run.cause = envelope.cause
+        self.table.stage_new(run)
+        if (step := StepAsk.of(envelope)) is not None:
+            self.table.stage_record(run, parent_record(step))
+        if isinstance(sink, Delivery) and cell.outbox is not None and cell.outbox.is_cancelled(sink):
+            self.table.stage_cancellation(run)
+        return run
+
+    def _packed_call(self, envelope: Envelope) -> bytes:
+        """Encode the call of a new run, or raise why it cannot begin."""
+        cell, message, codec = self.cell, envelope.message, self.cell.store.codec
+        args, kwargs, caller, what = (
             envelope.args,
             envelope.kwargs or {},
-            cell.store.codec,
+            caller_of(envelope),
             f"{cell.name}.{message.name}",
         )
         if message.function is not None and (why := why_not_bound(message.function, len(args), *kwargs)):
@@ -293,7 +374,6 @@ class Runs:
             raise cell.error(MailboxFull, message, full)
         if not (self.table or cell.store.is_readable(cell.row.name)):  # no node could wake the actor
             raise cell.error(WrongArguments, message, f"{what}: its key is too long for runs; use a digest of it")
-        caller = caller_of(envelope)
         try:
             call = codec.pack([list(args), kwargs, envelope.trace, caller and astuple(caller)])
         except CodecError:
@@ -302,184 +382,61 @@ class Runs:
         if len(call) > (most := cell.store.max_state_bytes):
             size = f"its arguments take {len(call)} bytes, and NodeConfig(max_state_bytes={most}) is the most"
             raise cell.error(WrongArguments, message, f"{what} was not begun: {size}; pass their location instead")
-        key, arguments = (sink.key, sink.arguments) if isinstance(sink, Remembered) else (None, None)
-        run = Run(os.urandom(16).hex(), Head(message.name, cell.host.dates.now(), key, arguments), call)
-        run.cause = envelope.cause
-        self.table.stage_new(run)
-        return run
+        if self.table and self.table.call_bytes + len(call) > max(BYTES_MAX, 8 * most):
+            size = f"the arguments of the actor's runs take {self.table.call_bytes:,} bytes, and there is no more room"
+            raise cell.error(MailboxFull, message, f"{what} was not begun: {size}; try later, or use more actors")
+        return call
 
     def waiting_asks(self) -> Iterator[Envelope]:
         """Yield the asks that wait for the end of a run."""
         for run in self.table:
-            yield from run.askers if run.is_awaited else ()
-
-    def withdraw(self, sink: Sink, number: int, *, expired: bool) -> bool:
-        """End the wait of an ask, but not its run. Return whether it was found."""
-        for run in self.table:
-            for asker in run.askers:
-                waiting = asker.sink.waiting() if isinstance(asker.sink, Remembered) else [(asker.sink, asker.number)]
-                if waiting == [(sink, number)]:
-                    run.askers.remove(asker)
-                    if expired:
-                        place = f"running on node {self.cell.host.node_id}, where its run goes on"
-                        sink.fail(number, timed_out(self.cell, asker.message, MAYBE_EXECUTED, place))
-                    return True
-        return False
+            yield from self.askers.waiting(run)
 
     def cancel(self, message: Message, own: str | None) -> int:
         """Cancel a handler's runs with the open transaction, except that of the step `own`; return their number."""
         messages, count = self.cell.kind.actor.messages, 0
         for run in self.table:
-            head, known = self.table.head(run), messages.get(run.head.method)
-            is_own = run.current is not None and run.current.has_step(own)
-            if (
-                head
-                and known
-                and known.function is message.function
-                and not (head.is_cancelled or head.error or is_own)
-            ):
-                self.table.stage(run, is_cancelled=True, is_resting=False)
+            known, is_own = messages.get(run.head.method), run.current is not None and run.current.has_step(own)
+            if known and known.function is message.function and self.table.head(run) and not is_own:
+                self.table.stage_cancellation(run)
                 count += 1
         return count
-
-    # ---- ending ----------------------------------------------------------------------------------
-
-    def returned(self, run: Run, value: Any, error: BaseException | None) -> None:
-        """End a run whose handler has returned or raised, or put it aside if nobody would learn of its failure."""
-        cell, head, reply = self.cell, run.head, None
-        if error is None and head.key is not None:
-            try:
-                reply = stored_result(cell, head.method, head.key, head.arguments, value)
-            except CodecError as unstorable:
-                error = CodecError(f"{cell.name}.{head.method}: its result cannot be stored with its key: {unstorable}")
-        if error is not None:
-            failure = head.failure or stored_error(error, cell.host.node_id, cell.store.codec)
-            if not (run.is_awaited or (head.is_cancelled and _is_cancellation(error))):
-                self._put_aside(run, as_text(failure), failure, error)
-                return
-            reply = None if head.key is None else stored_failure(cell, head.method, head.key, head.arguments, failure)
-
-        def stage() -> None:
-            assert cell.transaction is not None
-            if reply is not None and self.table.head(run) is not None:
-                cell.transaction.replies += (reply,)
-            self.table.stage_end(run)
-
-        self.journal.write(stage).add_done_callback(partial(self._answer, run, value, error), context=Context())
-
-    def _answer(self, run: Run, value: Any, error: BaseException | None, saved: object = None) -> None:
-        if run not in self.table:
-            askers, run.askers = run.askers, []
-            for asker in askers:
-                assert asker.sink is not None
-                asker.sink.reply(asker.number, value) if error is None else asker.sink.fail(asker.number, error)
-            self._fail_actor(error)
-
-    def _fail_actor(self, error: BaseException | None) -> None:
-        if error is not None and not self._is_closed and isinstance(error, self.cell.kind.actor.failures):
-            self.cell.fail(error)
-
-    def _put_aside(
-        self, run: Run, why: str, failure: list[Any] | None = None, error: BaseException | None = None
-    ) -> None:
-        """Keep a failed run for an operator. A retry repeats the steps that have ended it; see `for_retry`."""
-        raised = run.current.raised if run.current else {}
-        failed = {name for name, its in raised.items() if any(its is one for one in (error, *_leaves(error)))}
-
-        def stage() -> None:
-            for name, record in for_retry(self.table.records(run), failed).items():
-                self.table.stage_removal(run, name) if record is None else self.table.stage_record(run, record)
-            self.table.stage(run, error=why, failure=failure, lost=0)
-
-        def report(saved: asyncio.Future[None]) -> None:
-            if saved.cancelled():
-                return
-            if error is not None and run.is_awaited:  # an ask with its key has come meanwhile
-                self.returned(run, None, error)
-                return
-            advice = f"`ringcast state retry {run.id}` resumes it, and `ringcast state drop` removes it"
-            self.cell.host.log.error("a run is put aside", **self._fields(run), advice=advice, exc_info=error)
-            self._fail_actor(error)
-
-        self.journal.write(stage).add_done_callback(report, context=Context())
 
     # ---- for operators ---------------------------------------------------------------------------
 
     def _note_trouble(self, run: Run) -> None:
-        if run.trouble is not None and run in self.table:
-            self._troubled[run] = None
-        else:
-            self._troubled.pop(run, None)
-        if self._troubled and not self._is_closed:
-            self.cell.store.post.runs[self] = None
-        else:
-            self.cell.store.post.runs.pop(self, None)
-
-    def _fields(self, run: Run) -> dict[str, Any]:
-        return {"actor": self.cell.name, "method": run.head.method, "id": run.id, "error": run.trouble}
-
-    @property
-    def aside(self) -> Collection[Run]:
-        """The runs that do not go on by themselves."""
-        return self._troubled.keys()
-
-    def troubles(self) -> Iterator[dict[str, Any]]:
-        """Describe those runs as `Outbox.troubles` describes messages."""
-        for run in self._troubled:
-            shown = {"target": self.cell.name, "is_put_aside": True, "is_run": True, "tries": 1, "waiting": 0}
-            yield self._fields(run) | shown
+        if not self.is_closed:
+            self._aside.note(run, self.cell.name, is_stored=run in self.table)
 
     def describe(self, limit: int) -> list[dict[str, Any]]:
         """Describe the oldest runs, also with the steps that they are calling."""
-        return [
-            describe(run.id, run.head, run.records.values(), run.current.calling if run.current else None)
-            | {"error": run.trouble}
-            for run in islice(self.table, limit)
-        ]
 
-    def holds(self, ids: Collection[str] | None) -> bool:
-        """Return whether `resolve` may find anything."""
-        return any(ids is None or run.id in ids for run in self._troubled)
+        def described(run: Run) -> dict[str, Any]:
+            steps = {} if run.current is None else run.current.steps
+            calling = {name: step.calling for name, step in steps.items() if step.calling and not step.record.is_parked}
+            found = describe(run.id, run.head, run.records.values(), calling)
+            return found | {"status": run.status.value, "error": run.trouble}
 
-    async def resolve(self, ids: Collection[str] | None, *, is_retry: bool) -> tuple[list[str], str | None]:
-        """Resume or remove runs that are put aside, by default all. Return their ids, or why that was not saved."""
-        chosen: list[Run] = []
+        return list(map(described, islice(self.table, limit)))
 
-        async def stage() -> None:
-            if self._is_closed:
-                raise self.cell.failure("its activation has ended; try again")
-            chosen[:] = [
-                run for run in self._troubled if (ids is None or run.id in ids) and not (is_retry and run.held)
-            ]
-            for run in chosen:
-                self.table.stage(run, error=None, failure=None, is_resting=False) if is_retry else self.table.stage_end(
-                    run
-                )
-
-        if (error := await self.cell.upkeep.run(stage)) is not None:
-            return [], f"{self.cell.name}: {error}"
-        for run in () if is_retry else chosen:
-            what = f"{self.cell.name}.{run.head.method} was dropped by an operator"
-            self._answer(run, None, CallError(what, certainty=MAYBE_EXECUTED, actor=self.cell.name))
-        return [run.id for run in chosen], None
+    def stage_verdict(self, ids: Collection[str] | None, *, is_retry: bool) -> list[Run]:
+        """Have the open transaction resume failed runs, or remove those and blocked ones. Return the runs."""
+        if self.is_closed:
+            raise self.cell.failure("its activation has ended; try again")
+        troubled = [run for run in self.table if run.trouble is not None and (ids is None or run.id in ids)]
+        chosen = [run for run in troubled if not is_retry or run.misfit is None]
+        for run in chosen:
+            self.table.stage(run, Event.RETRIED) if is_retry else self.endings.stage_drop(run)
+        return chosen
 
     async def _start_again(self, run: Run) -> None:
         """Resume a run that was put aside. Its results have left memory, so they are read again."""
         try:
-            await self.table.reload(run)
+            order = None
+            while order != run.order:  # a cancellation may be saved meanwhile
+                order = run.order
+                await self.table.reload(run)
         except StoreError:
             self.cell.retire("moved")  # the next activation reads them
         else:
             self._start(run)
-
-
-def _leaves(error: BaseException | None) -> list[BaseException]:
-    """Return the exceptions in a group, or else the one."""
-    if isinstance(error, BaseExceptionGroup):
-        parts = cast("BaseExceptionGroup[BaseException]", error).exceptions
-        return [leaf for part in parts for leaf in _leaves(part)]
-    return [] if error is None else [error]
-
-
-def _is_cancellation(error: BaseException) -> bool:
-    return all(isinstance(leaf, RunCancelled) for leaf in _leaves(error))

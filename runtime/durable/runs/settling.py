@@ -1,24 +1,31 @@
 """The runs' share in their row's `due`, which alone says when an inactive actor is needed.
 
 * Every write of a row with runs makes it due at once, since a run may be under way, or a condition may have come true.
-* When all runs have rested for a while, one further write *settles* the row: it is due at their first deadline.
+* When all runs may leave memory, one further write *settles* the row: it is due at their first deadline.
+* A row whose runs wait for children and for nothing else is `PARKED`; see `parents`.
+* A row with a failed or a blocked run stays due, so that each new owner lists that run; see `aside`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextvars import Context
 
-from ...activation.conditions import Condition
-from ..row_items import AT_ONCE
+from ..row_items import AT_ONCE, PARKED
 from .journal import Journal
-from .steps import QUIET
-from .table import RunTable
+from .status import Event
+from .step import Wait
+from .table import Run, RunTable
+from .waits import QUIET, Rest
 
 SETTLE = 2 * QUIET
 """Seconds between two looks for runs that have come to rest."""
+
+PARKED_MAX = 12 * 3600.0
+"""Seconds after which a parent is activated whose row has another due time, and so cannot be `PARKED`. After a rollback
+to release 0.3 no child wakes it, and a child's result is kept for a day."""
 
 
 class Settling:
@@ -33,18 +40,36 @@ class Settling:
         self.saved_due = math.inf
         self._loop, self._table, self._journal = loop, table, journal
         self._timer: asyncio.TimerHandle | None = None
-        self._has_waited = self._is_stopped = False
+        self._has_waited = self._is_stopped = self._has_written = False
 
     @property
     def due(self) -> float:
         """The Unix time at which the runs need an activation, or infinity."""
         return min([self.saved_due, *self.deadlines()]) if self._table else math.inf
 
-    def due_in_row(self) -> float:
-        """Return the runs' share in the `due` of the next write."""
+    @property
+    def _staged_due(self) -> float:
         if not self._table.will_have_runs:
             return math.inf
         return AT_ONCE if self._table.settled_at is None else self._table.settled_at
+
+    def due_in_row(self, other: float | None, now: Callable[[], float]) -> float | None:
+        """Return the `due` of the next write, given that of the row's other work."""
+        due = min(self._staged_due, math.inf if other is None else other)
+        if due != AT_ONCE and self._table.will_have_runs and any(wait.is_child for wait in self._waits()):
+            return PARKED if due == math.inf else min(due, now() + PARKED_MAX)
+        return None if due == math.inf else due
+
+    def commit(self) -> None:
+        """Note that the open transaction was written. Call it before `RunTable.commit`."""
+        self.saved_due, self._has_written = self._staged_due, True
+        if self.saved_due == AT_ONCE:
+            self.look_soon()
+
+    def unsettle(self) -> None:
+        """Have the open transaction make the row due at once."""
+        if self._table and not (self._has_written and self.saved_due == AT_ONCE):
+            self._table.settled_at = AT_ONCE
 
     def note_wait(self) -> None:
         """Note that a run has begun to wait. Until one has, none can rest."""
@@ -64,32 +89,39 @@ class Settling:
 
     def _look(self) -> None:
         self._timer = None
-        resting = [run for run in self._table if run.is_resting]
-        is_settling = len(resting) == len(self._table) and self.saved_due == AT_ONCE
-        if resting and (is_settling or not all(run.head.is_resting for run in resting)):
-            self._journal.write(self.stage)
-        if any(run.current and run.current.waits and not run.trouble and not run.is_resting for run in self._table):
+        rests = {run: rest_of(run) for run in self._table}
+        is_settling = self.saved_due == AT_ONCE and bool(rests) and all(rest.may_leave for rest in rests.values())
+        if is_settling or any(rest.is_waiting and not run.head.is_resting for run, rest in rests.items()):
+            self._journal.add(self.stage, None)
+        if any(run.current and run.current.waits.all and not (run.trouble or rests[run].may_leave) for run in rests):
             self.look_soon()
 
     def stage(self) -> None:
-        """Have the open transaction mark the runs that rest, and settle the row if all do."""
-        table = self._table
-        resting = [run for run in table if run.is_resting]
-        for run in resting:
-            if not run.head.is_resting:
-                table.stage(run, is_resting=True, lost=0)
-        if len(resting) == len(table) and self.saved_due == AT_ONCE and not self._has_true_condition():
+        """Have the open transaction mark the runs that wait, and settle the row if all may leave memory."""
+        table, may_leave = self._table, True
+        for run in table:
+            rest = rest_of(run)
+            may_leave &= rest.may_leave
+            if rest.is_waiting and not run.head.is_resting:
+                table.stage(run, Event.RESTED)
+        if may_leave and self.saved_due == AT_ONCE and not self.has_true_condition():
             table.settled_at = min(self.deadlines(), default=math.inf)
 
-    def _waits(self) -> Iterator[tuple[float | None, Condition | None]]:
-        return (wait for run in self._table if run.current for wait in run.current.waits.values())
+    def _waits(self) -> Iterator[Wait]:
+        return (wait for run in self._table if run.current and not run.trouble for wait in run.current.waits.all)
 
     def deadlines(self) -> Iterator[float]:
         """Yield the Unix times for which runs wait."""
-        return (due for due, _ in self._waits() if due is not None)
+        return (wait.due for wait in self._waits() if wait.due is not None)
 
-    def _has_true_condition(self) -> bool:
+    def has_true_condition(self) -> bool:
+        """Return whether a run could go on."""
         try:
-            return any(condition is not None and condition() for _, condition in self._waits())
+            return any(wait.condition is not None and wait.condition() for wait in self._waits())
         except Exception:  # which ends its wait too
             return True
+
+
+def rest_of(run: Run) -> Rest:
+    """Return whether a run only waits."""
+    return Rest() if run.current is None or run.trouble is not None else run.current.waits.rest

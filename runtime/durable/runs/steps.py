@@ -4,60 +4,51 @@ A pass is a task of its own, and no call of its actor, so a run that waits keeps
 moving. Only while a step runs is it a background call, which a move waits for. An activation that ends begins no
 further step, and then *puts the pass away*: it cancels the task, and nothing that the handler still does is recorded.
 
-Each outcome is what its record decodes to, also the first time, so every pass sees the same values.
+Each outcome is what its record decodes to, also the first time, so every pass sees the same values. The handler gets it
+when the `gate` says so, and nothing else ends a step. One that the handler cancels raises that in its turn too.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import math
-from collections.abc import Awaitable, Callable, Coroutine, Generator
+from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import Context
 from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from ringcast.clock import monotonic
-from ringcast.errors import (
-    MAYBE_EXECUTED,
-    CodecError,
-    RunCancelled,
-)
+from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled
 
 from ....actors.messages import BackgroundOptions, Message
 from ....actors.turn import BetweenSteps, Turn, running_turn, set_turn
-from ...activation.conditions import Condition, conditions_of, tried
+from ...activation.conditions import Condition
 from ...activation.envelope import Envelope
 from ..awaited_calls import AwaitedCalls
 from .calls import AsTurn, StepCall
-from .failures import explain_lost_attribute, raised_again, stored_error
+from .failures import causes, explain_lost_attribute, has_lost_its_class, raised_again, stored_error
+from .gate import REPLAY_PATIENCE, STALL_MAX, Gate
 from .interruption import Interrupted, Interruptible
-from .plain_timeouts import has_plain_timeout
-from .records import Record, Status, step_id
+from .locks import RunLocks
+from .order import is_inserted
+from .records import CANCEL, OWN, REOPENED, Record, Status, printable, step_id
+from .step import ENDING, HELD, INTERRUPTED, OPEN, SAVED, Step
 from .table import SMALL, Run
+from .waits import Waits
 
 if TYPE_CHECKING:
     from .runs import Runs
 
 NAME_MAX = 1000
 
-QUIET = 1.0
-"""Seconds for which a run must have only waited to count as resting. Until then it may be between two steps."""
-
-REPLAY_PATIENCE = 5.0
-"""Seconds that a pass waits for its handler to do what it did before. A release may have removed that."""
-
-REPLAYED_AT_ONCE = 256
-"""The recorded steps that a pass goes through before it lets the event loop run."""
-
 RAISED_KEPT = 64
 """The most exceptions of steps that a pass remembers, to tell which steps have ended its run."""
 
 _PLAIN = frozenset({type(None), bool, int, float, str})
+_DONE = Status.DONE
 
-Work = Callable[[Record], Awaitable[Record]]
-"""Takes a step from its last record to its end, and returns the saved record of that."""
+Work = Callable[[Step], Awaitable[None]]
+"""Takes a step from its last record until its outcome is saved."""
 
 
 @lru_cache(256)
@@ -70,7 +61,7 @@ def _variants(message: Message) -> tuple[Message, Message]:
 
 @dataclass(slots=True, eq=False)
 class _AroundHandler(Turn):
-    """The middleware of a pass, which may call actors."""
+    """The middleware of a pass, which may call actors, and the runtime's own part of each step."""
 
     steps: Pass
 
@@ -84,46 +75,40 @@ async def _between_steps(function: Any, /, *args: Any, **kwargs: Any) -> Any:
             "call the handler before or after that block"
         )
     with AsTurn(BetweenSteps(outer.cell, outer.number, outer.envelope, outer.steps)):
-        return await function(*args, **kwargs)
+        return await outer.steps.branch(function(*args, **kwargs))
 
 
 class Pass:
     """One run in one activation.
 
     Attributes:
+        runs: The runs of the activation.
         run: The run.
         cell: The activation.
         envelope: The run's call.
         message: Its handler, as a background handler.
-        tasks: The task of each step that has not returned.
-        calling: The steps that are making a try, with its number.
+        turn: Stands for the runtime's own code, whose callbacks and timers are none of the run's.
+        steps: The steps that the handler has reached, and whose outcomes it has not got.
         is_put_away: Whether it is over, so that its steps raise `CancelledError`.
-        waits: The deadline and the condition of each step that waits. They stay when the pass is put away.
-        raised: The latest exceptions that the handler has got, by step.
+        built_on: The place in the order at which the handler last began a step.
     """
 
     def __init__(self, runs: Runs, run: Run, envelope: Envelope) -> None:
         """Prepare a pass with the handler and the arguments in `envelope`."""
-        self._runs, self.run, self.cell = runs, run, runs.cell
-        self.envelope = envelope
+        self.runs, self.run, self.envelope = runs, run, envelope
+        self.cell = cell = runs.cell
         self.message, self._called = _variants(envelope.message)
-        self.is_put_away = False
-        self.waits: dict[str, tuple[float | None, Condition | None]] = {}
-        self.calling: dict[str, int] = {}
-        self.raised: dict[str, BaseException] = {}
+        cell.number += 1
+        self.turn = _AroundHandler(cell, cell.number, envelope, self)
+        self.gate = Gate(cell.host.loop, self, run.records)
+        self.waits, self.locks = Waits(self), RunLocks(self)
+        self.steps: dict[str, Step] = {}
+        self.is_put_away, self.built_on = False, 0.0
+        self._raised: dict[str, BaseException] = {}
+        """The latest exceptions that the handler has got, by step."""
         self._visited: set[str] = set()
+        self._unrecorded: dict[Step, None] = {}
         self._calls = AwaitedCalls()
-        self.tasks: dict[str, asyncio.Task[Any]] = {}
-        self._scopes: dict[str, tuple[Record, Interruptible]] = {}
-        """The steps that a cancellation of the run would still interrupt."""
-        self._finishing: dict[str, tuple[Record, Interruptible]] = {}
-        """The steps whose ends the open transaction has."""
-        self._interruption: asyncio.Future[None] | None = None
-        self._has_raised_cancel = any(record.status == Status.CANCELLED for record in run.records.values())
-        self._stirred = monotonic()
-        self._was_resting = False
-        self._looked: tuple[float, bool] = math.nan, False
-        """The value of `_stirred` at the last look for timeouts of asyncio, and whether there was one."""
         self._task: asyncio.Task[None] | None = None
         self._plain: tuple[bytes, object] = b"", None
         """The latest result that decodes to itself, with its encoding."""
@@ -132,14 +117,12 @@ class Pass:
 
     def start(self) -> None:
         """Call the handler in a task of its own."""
-        cell, context = self.cell, Context()
-        cell.number += 1
-        context.run(set_turn, _AroundHandler(cell, cell.number, self.envelope, self))
-        self._task = cell.host.loop.create_task(self._live(), context=context)
+        context = Context()
+        context.run(set_turn, self.turn)
+        self._task = self.cell.host.loop.create_task(self._live(), context=context)
 
     async def _live(self) -> None:
-        cell, message = self.cell, self.envelope.message
-        call = self.envelope.copy()
+        cell, call = self.cell, self.envelope.copy()
         call.message = self._called
         value = None
         error: BaseException | None = None
@@ -154,51 +137,63 @@ class Pass:
             error.__cause__ = cancelled
         except (Exception, SystemExit, BaseExceptionGroup) as raised:
             error = raised
-            for failure in self.raised.values():
+            for failure in self._raised.values():
                 explain_lost_attribute(error, failure)
         if not self.is_put_away:
             self._task = None
-            self.put_away()
-            self._was_resting = False
-            if unvisited := sorted(self.run.records.keys() - self._visited):
-                what = "a run has ended without steps that it had recorded: has a release dropped or renamed them?"
-                cell.host.log.warning(what, actor=cell.name, method=message.name, steps=unvisited[:20])
-            self._runs.returned(self.run, value, error)
+            self._warn_of_loose_ends(has_returned=error is None)
+            self.put_away(has_ended=True)
+            self.runs.endings.returned(self.run, value, error)
 
-    def put_away(self) -> None:
+    def _warn_of_loose_ends(self, *, has_returned: bool) -> None:
+        log, fields = self.cell.host.log, {"actor": self.cell.name, "method": self.message.name}
+        if unvisited := sorted(name for name in self.run.records.keys() - self._visited if name[0] != OWN):
+            what = "a run has ended without steps that it had recorded: has a release dropped or renamed them?"
+            log.warning(what, **fields, steps=unvisited[:20])
+        cut = [name for name, step in self.steps.items() if step.record.kind == "step" and step.phase in (HELD, OPEN)]
+        if cut := [name for name in cut if has_returned and not self.steps[name].task.cancelling()]:
+            what = "a run has ended while steps of it were under way, which are cancelled"
+            log.warning(what, **fields, steps=cut[:20], advice="await or cancel each task that the handler starts")
+
+    def put_away(self, *, has_ended: bool = False) -> None:
         """Cancel the handler and its steps."""
-        if not self.is_put_away:
-            self._was_resting, self.is_put_away = self.is_resting, True
-            for task in {self._task, *self.tasks.values()}:
-                if task is not None and not task.cancelling():
-                    task.cancel()
-
-    @property
-    def is_resting(self) -> bool:
-        """Whether the run only waits for conditions and deadlines, or did so when it was put away."""
         if self.is_put_away:
-            return self._was_resting
-        is_quiet = 0 < len(self.waits) == len(self.tasks) and monotonic() - self._stirred >= QUIET
-        return is_quiet and not self._has_plain_timeout()
+            return
+        self.waits.freeze(has_ended=has_ended)
+        self.is_put_away = True
+        self.gate.close()
+        for name, step in self.steps.items():
+            if step.phase is ENDING and step.is_outside and step.record.status == _DONE and not has_ended:
+                self.cell.store.unsaved_steps.keep(step_id(self.run.id, name), step.record)
+            if step.task.cancelling() <= step.cancelling:
+                step.task.cancel()
+            step.wake()
+        if self._task is not None and not self._task.cancelling():
+            self._task.cancel()
 
-    def _has_plain_timeout(self) -> bool:
-        """Return whether the run needs its task for a timeout, and warn of that."""
-        if self._looked[0] != self._stirred:
-            had_one, has_one = self._looked[1], any(map(has_plain_timeout, {self._task, *self.tasks.values()}))
-            self._looked = self._stirred, has_one
-            if has_one and not had_one:
-                what = "a run waits under a timeout of asyncio, which keeps it in memory and starts again at each move"
-                self.cell.host.log.warning(what, actor=self.cell.name, advice="use context.until(…, timeout=…)")
-        return self._looked[1]
+    def has_reached(self, name: str) -> bool:
+        """Return whether the handler has come to a step."""
+        return name in self._visited
 
     def has_step(self, id: str | None) -> bool:
         """Return whether the step of this id has not returned."""
-        return id is not None and any(step_id(self.run.id, name) == id for name in self.tasks)
+        return id is not None and any(step_id(self.run.id, name) == id for name in self.steps)
+
+    def steps_behind(self, error: BaseException) -> set[str]:
+        """Return the steps whose exceptions have led to `error`."""
+        behind = set(map(id, causes(error)))
+        return {name for name, its in self._raised.items() if id(its) in behind}
 
     @property
     def is_cut_off(self) -> bool:
         """Whether a cancellation comes from the end of the activation, rather than from the handler."""
         return self.is_put_away or not self.cell.life.is_serving or self.cell.host.runners.is_closed
+
+    @property
+    def may_go_on(self) -> bool:
+        """Whether the activation serves, or else waits for the run, because its ask would not find it again."""
+        life = self.cell.life
+        return life.is_serving or (life.is_graceful and self.run.head.key is None and self.runs.askers.wait(self.run))
 
     @property
     def name(self) -> str:
@@ -209,7 +204,7 @@ class Pass:
         self._calls.refuse()
         return RuntimeError(f"{self.name} has called a step, until or sleep, and did not wait for that: add `await`")
 
-    # ---- what the context offers -----------------------------------------------------------------
+    # ---- what the code between steps gets --------------------------------------------------------
 
     def step(self, name: str, call: Callable[[], Any], tries: int, once: bool) -> Coroutine[Any, Any, Any]:
         """See `Context.step`. `call` has its arguments."""
@@ -217,22 +212,17 @@ class Pass:
 
     def wait(self, name: str, seconds: float | None, condition: Condition | None) -> Coroutine[Any, Any, Any]:
         """See `Context.until`, or without a condition `Context.sleep`."""
-        return self._begin(name, "sleep" if condition is None else "until", partial(self._wait, seconds, condition))
+        kind = "sleep" if condition is None else "until"
+        return self._begin(name, kind, partial(self.waits.perform, condition), seconds)
 
-    def interrupt(self) -> None:
-        """Have the steps that run or wait raise `RunCancelled`. Their records are saved together."""
-        scopes, self._scopes = self._scopes, {}
-        for record, scope in scopes.values():
-            self._interruption = self.save(record._replace(status=Status.CANCELLED))
-            scope.interrupt()
+    def branch(self, coro: Any) -> Any:
+        """Return what a task of the run must run instead of its coroutine."""
+        return self.gate.branches.add(coro)
 
-    # ---- any step --------------------------------------------------------------------------------
-
-    def _begin(self, name: str, kind: str, work: Work) -> Coroutine[Any, Any, Any]:
+    def _begin(self, name: str, kind: str, work: Work, seconds: float | None = None) -> Coroutine[Any, Any, Any]:
         if not isinstance(name, str) or not 0 < len(name) <= NAME_MAX:
             raise TypeError(f"{self.name}: a {kind} takes a name of 1 to {NAME_MAX} characters, not {name!r:.100}")
-        name = name.encode("utf-8", "backslashreplace").decode()  # no store takes a lone surrogate
-        if name in self._visited:
+        if (name := printable(name)) in self._visited:
             raise RuntimeError(
                 f"{self.name} uses the name {name!r} twice, and a step is found by its name: in a loop, add the "
                 f'item or the round, as in f"{name} {{n}}"'
@@ -240,123 +230,245 @@ class Pass:
         if self._calls.has_dropped_call:
             raise self._unawaited()
         self._visited.add(name)
-        self._calls.add(visit := self._visit(name, kind, work))
+        self._calls.add(visit := self.visit(name, kind, work, seconds))
         return visit
 
-    async def _visit(self, name: str, kind: str, work: Work) -> Any:
+    # ---- any step --------------------------------------------------------------------------------
+
+    async def visit(self, name: str, kind: str, work: Work, seconds: float | None = None, is_sure: bool = False) -> Any:
+        """Return or raise a step's outcome when its turn has come. One that `is_sure` begins whatever has happened."""
         if self.is_put_away:
             raise asyncio.CancelledError
-        task = asyncio.current_task(self.cell.host.loop)
+        gate, task, stored = self.gate, asyncio.current_task(self.cell.host.loop), self.run.records.get(name)
         assert task is not None
-        self.tasks[name] = task
+        record = stored or Record(name, kind, due=None if seconds is None else self.cell.host.dates.now() + seconds)
+        step = self.steps[name] = Step(record, len(self._visited), task, gate.branches.of(task))
+        step.branch.is_in_step, self.built_on = True, gate.order.position
         try:
-            record = self.run.records.get(name) or Record(name, kind)
-            if is_abandoned := record.status == Status.ABANDONED:
-                await asyncio.sleep(record.ran + REPLAY_PATIENCE)  # the handler should cancel it again
-                what = "a step runs after all, although an earlier pass has cancelled it: has a release changed that?"
-                self.cell.host.log.warning(what, actor=self.cell.name, method=self.message.name, step=name)
-            if is_abandoned or record.is_open:
-                record = await self._perform(record, work)
-            elif record.status != Status.DONE and task is not self._task:
-                await self._let_others_catch_up(record)
-            elif not len(self._visited) % REPLAYED_AT_ONCE:
-                await asyncio.sleep(0)
-            if record.status != Status.DONE:
-                raise self._failure(record)
+            is_new, step.phase = stored is None or is_inserted(record.order), HELD if record.is_open else SAVED
+            while True:
+                if step.phase is HELD:
+                    if stored is None:
+                        self._unrecorded[step] = None
+                    if is_sure or gate.may_begin(step, is_new=is_new):
+                        step.phase = OPEN
+                    else:
+                        await self._pause(step, step.take)
+                    await self._perform(step, work, is_sure)
+                if not gate.may_end(step):
+                    await self._pause(step, step.take)
+                if step.record.status != Status.ABANDONED or await self._is_cancelled_again(step):
+                    break
+                is_new, step.phase = True, HELD
+            if (record := step.record).status != _DONE or step.cancellation is not None:
+                await self._raise_outcome(step)
             packed, value = self._plain
             try:
                 if record.outcome is not packed:
                     value = self.cell.store.codec.unpack_stored(record.outcome, value_at=0)[0]
-            except (CodecError, TypeError, ValueError) as error:  # the handler must not take that for a failed step
-                self._runs.hold(self.run, f"the result of its step {name!r} does not load: {error}")
-                await self.stay()
-            self.run.records[name] = self.run.records[name].done(None)
+            except (CodecError, TypeError, ValueError, LookupError) as error:
+                await self._block(f"the result of its step {name!r} does not load: {error}")
+            self.run.records[name] = record.done(None)
             return value
         finally:
-            del self.tasks[name]
-            self._stirred = monotonic()
+            del self.steps[name]
+            self._unrecorded.pop(step, None)
+            step.branch.is_in_step, self.waits.stirred = False, monotonic()
 
-    async def _let_others_catch_up(self, failed: Record) -> None:
-        """Hold a recorded failure back until other tasks of the run have the results that they had before it."""
-        records = self.run.records
-        earlier = [one.name for one in records.values() if one.status == Status.DONE and one.order < failed.order]
-        while earlier and monotonic() - self._stirred < REPLAY_PATIENCE:
-            await asyncio.sleep(0.01)
-            earlier = [name for name in earlier if name not in self._visited]
-
-    async def _perform(self, record: Record, work: Work) -> Record:
-        """Take an open step to its end, unless the run is cancelled."""
-        name = record.name
-        if self.run.head.is_cancelled and not self._has_raised_cancel:
-            await self.save(record._replace(status=Status.CANCELLED))
-        else:
-            scope, began = Interruptible(self.tasks[name]), monotonic()
+    async def _pause(self, step: Step, is_over: Callable[[], bool]) -> None:
+        """Wait, and keep a cancellation by the handler for later."""
+        while not (self.is_put_away or is_over()):
             try:
-                with scope:
-                    self._scopes[name] = record, scope
-                    return await work(record)
-            except Interrupted:
-                assert self._interruption is not None
-            except asyncio.CancelledError:
-                if self.is_cut_off:
-                    self.put_away()
-                elif name in self._scopes:
-                    last = self.run.records.get(name, record)
-                    self.save(last._replace(status=Status.ABANDONED, ran=monotonic() - began))
-                raise
-            finally:
-                self._scopes.pop(name, None)
-            await asyncio.shield(self._interruption)
-        self._has_raised_cancel = True
-        return record._replace(status=Status.CANCELLED)
+                await step.pause()
+            except asyncio.CancelledError as cancelled:
+                self._note_cancellation(step, cancelled)
+        if self.is_put_away:
+            raise asyncio.CancelledError
 
-    def _failure(self, record: Record) -> BaseException:
-        """Return the exception of a step that has ended without a result."""
+    def _note_cancellation(self, step: Step, cancelled: asyncio.CancelledError) -> None:
+        if self.is_cut_off:
+            self.put_away()
+            raise cancelled
+        step.cancellation = cancelled
+
+    async def _perform(self, step: Step, work: Work, is_sure: bool) -> None:
+        """Take an open step to a saved outcome."""
+        began, outer = monotonic(), running_turn()
+        set_turn(self.turn)
+        try:
+            if not is_sure and step.branch.owes:
+                step.phase = INTERRUPTED
+            elif is_sure or (step.phase is OPEN and step.cancellation is None):
+                scope = Interruptible(step.task)
+                step.scope, step.phase = scope, ENDING if is_sure else OPEN
+                try:
+                    with scope:
+                        await work(step)
+                except Interrupted:
+                    pass
+                except asyncio.CancelledError as cancelled:
+                    self._note_cancellation(step, cancelled)
+            if step.phase is not SAVED:
+                if step.record.is_open or step.phase is not ENDING:
+                    status = Status.CANCELLED if step.phase is INTERRUPTED else Status.ABANDONED
+                    self._save_outcome(step, step.record._replace(status=status, ran=monotonic() - began))
+                await self._pause(step, lambda: step.phase is SAVED)
+            elif step.cancellation is None and step.task.cancelling() > step.cancelling and not step.record.ran:
+                await self._take_postponed_cancellation(step)
+        finally:
+            if running_turn() is self.turn:  # the garbage collector closes a coroutine in another context
+                set_turn(outer)
+
+    async def _take_postponed_cancellation(self, step: Step) -> None:
+        """Receive the cancellation that a turn has put off because it was being saved."""
+        step.cancellation = asyncio.CancelledError()
+        try:
+            await asyncio.sleep(0)
+            await asyncio.sleep(0)
+        except asyncio.CancelledError as cancelled:
+            self._note_cancellation(step, cancelled)
+
+    async def _is_cancelled_again(self, step: Step) -> bool:
+        """Return whether the handler has cancelled an abandoned step in this pass too.
+
+        It may be about to, by a timer that has no record: one that release 0.3 has fired, or that has another delay.
+        """
+        gate, loop, record = self.gate, self.cell.host.loop, step.record
+        if step.cancellation is None and record.ran != REOPENED:
+            self.locks.repeat_loss()
+            now = loop.time()
+            soon = [timer.when() for timer in gate.timers if timer.when() < now + record.ran + 2 * STALL_MAX]
+            end = max([now + (record.ran + REPLAY_PATIENCE if gate.branches.has_outside_wait else 0), *soon]) + 0.01
+            alarm = loop.call_at(end, step.give, context=Context())
+            gate.holds += 1
+            try:
+                await self._pause(step, lambda: step.cancellation is not None or step.take())
+            finally:
+                alarm.cancel()
+                gate.holds -= 1
+                gate.reactions.look_soon()
+            if step.cancellation is None:
+                what = "a step runs after all, although an earlier pass has cancelled it: has a release changed that?"
+                self.cell.host.log.warning(what, actor=self.cell.name, method=self.message.name, step=record.name)
+        return step.cancellation is not None
+
+    async def _raise_outcome(self, step: Step) -> None:
+        """Raise what a step has ended with, unless it has a result although the handler had cancelled its call."""
+        record = step.record
+        if step.cancellation is not None and not (record.ran and record.status in (_DONE, Status.FAILED)):
+            cancellation, step.cancellation = step.cancellation, None
+            raise cancellation
         if record.status == Status.CANCELLED:
-            what = f"{self.name} was cancelled by its actor, at the {record.kind} {record.name!r}"
-            return self.cell.error(RunCancelled, self.message, what, MAYBE_EXECUTED)
-        failure = self.raised[record.name] = raised_again(record.outcome, self.cell.store.codec)
-        if len(self.raised) > RAISED_KEPT:
-            del self.raised[next(iter(self.raised))]
-        return failure
+            step.branch.set_debt(False)
+            what = (
+                f"{self.name} was cancelled by its actor, at the {record.kind.split()[0]} {record.name.lstrip(OWN)!r}"
+            )
+            raise self.cell.error(RunCancelled, self.message, what, MAYBE_EXECUTED)
+        if record.status == Status.FAILED:
+            failure = self._raised[record.name] = raised_again(record.outcome, self.cell.store.codec)
+            if has_lost_its_class(record.outcome, failure):
+                why = f"the class {record.outcome[0]} of the exception of its step {record.name!r} is not there"
+                await self._block(f"{why}; import it when the node starts, or keep its old name with @named")
+            if len(self._raised) > RAISED_KEPT:
+                del self._raised[next(iter(self._raised))]
+            raise failure
+
+    async def _block(self, why: str) -> NoReturn:
+        """Stop the run, because the handler must not take this for the failure of a step."""
+        self.runs.block(self.run, why)
+        await self.stay()
+
+    async def stay(self) -> NoReturn:
+        """Wait to be cancelled."""
+        await self.cell.host.loop.create_future()
+        raise AssertionError("nothing completes that future")
+
+    # ---- saved outcomes --------------------------------------------------------------------------
+
+    def saved(self, record: Record) -> None:
+        """Note an outcome that has just been saved."""
+        if self.is_put_away:
+            return
+        if (step := self.steps.get(record.name)) is not None:
+            step.record, step.phase = record, SAVED
+            step.wake()
+        self.gate.saved(record, step)
+        if record.kind == CANCEL:  # at once, although the handler learns of it only in its turn
+            self.interrupt()
+
+    def interrupt(self) -> None:
+        """Have the steps that run or wait end with `RunCancelled`."""
+        for step in self.steps.values():
+            if not self.gate.is_inserting(step):
+                step.interrupt()
+
+    def save_timer(self, record: Record) -> None:
+        """Save that a timer of asyncio has fired."""
+        self._record_the_others()
+        self.runs.journal.add(partial(self.runs.table.stage_record, self.run, record, record.order), self.run)
+
+    def renumber(self, step: Step) -> None:
+        """Save the record of an open step again, after all others."""
+        self.save(step, step.record)
+
+    def _record_the_others(self) -> None:
+        """Save which steps and timers are under way beside an outcome, so that they differ from new ones."""
+
+        def stage(step: Step) -> None:
+            if step.record.is_open and step.record.name not in self.run.records:
+                self._stage(step, step.record._replace(status=Status.WAITING))
+
+        steps, self._unrecorded = self._unrecorded, {}
+        for step in steps:
+            self.runs.journal.add(partial(stage, step), self.run)
+        for record in self.gate.take_unrecorded_timers():
+            self.runs.journal.add(partial(self.runs.table.stage_record, self.run, record), self.run)
+
+    def _stage(self, step: Step, record: Record) -> None:
+        self.runs.table.stage_record(self.run, record, self.gate.number_for(step))
+
+    def _save_outcome(self, step: Step, record: Record) -> None:
+        step.record, step.phase, step.wait = record, ENDING, None
+        self._unrecorded.pop(step, None)
+        if self._unrecorded or self.gate.timers:
+            self._record_the_others()
+        self.runs.journal.add(partial(self._stage, step, record), self.run)
 
     # ---- for the work of a step ------------------------------------------------------------------
 
-    def save(self, record: Record) -> asyncio.Future[None]:
-        """Save a record; see `Journal.write`."""
-        return self._runs.journal.write(partial(self._runs.table.stage_record, self.run, record))
+    def save(self, step: Step, record: Record) -> asyncio.Future[None]:
+        """Save the record of a step that has not ended; see `Journal.write`."""
+        step.record = record
+        self._unrecorded.pop(step, None)
+        return self.runs.journal.write(partial(self._stage, step, record), self.run)
 
-    def check_open(self, name: str) -> None:
+    def check_open(self, step: Step) -> None:
         """End the work of a step whose pass is put away, or that a cancellation has interrupted."""
         if self.is_put_away:
             raise asyncio.CancelledError
-        if name not in self._scopes:
+        if step.phase is INTERRUPTED:
             raise Interrupted
 
-    async def finish(self, record: Record) -> Record:
-        """Save the end of a step."""
-        self.check_open(record.name)
-        del self._scopes[record.name]
-        await self.save(record)
-        return record
+    def _checked(self, step: Step, record: Record) -> Record:
+        """Return a step's outcome, marked if its call has caught a cancellation by the handler and gone on."""
+        self.check_open(step)
+        return record._replace(ran=1e-6) if step.task.cancelling() > step.cancelling else record
 
-    def stage_finish(self, record: Record) -> None:
-        """Add the end of a step to the open transaction. It must stand in `finishing`."""
-        self.check_open(record.name)
-        self._runs.table.stage_record(self.run, record)
-        self._finishing[record.name] = self._scopes.pop(record.name)
+    async def finish(self, step: Step, record: Record) -> None:
+        """Save the outcome of a step."""
+        self._save_outcome(step, self._checked(step, record))
+        if not self.cell.life.is_serving:
+            self.cell.wake()  # its end may be waiting for this step
+        await step.pause()
+        if step.phase is not SAVED:
+            await self._pause(step, lambda: step.phase is SAVED)
 
-    @contextlib.contextmanager
-    def finishing(self, name: str) -> Generator[None]:
-        """Open a step again if the block fails after `stage_finish`, so that its end was not saved."""
-        try:
-            yield
-        except Exception:
-            if name in self._finishing:
-                self._scopes[name] = self._finishing[name]
-            raise
-        finally:
-            self._finishing.pop(name, None)
+    def stage_finish(self, step: Step, record: Record) -> None:
+        """Add the outcome of a step to the open transaction. No cancellation can be saved before that ends."""
+        self._stage(step, self._checked(step, record))
+        self._unrecorded.pop(step, None)
+        if self._unrecorded or self.gate.timers:
+            self._record_the_others()
 
     def packed(self, record: Record, value: object) -> bytes:
         """Encode a result, or raise an error that names the step."""
@@ -372,61 +484,10 @@ class Pass:
                 return packed
             most = f"NodeConfig(max_state_bytes={store.max_state_bytes}) is the most"
             why = f"takes {len(packed)} bytes, and {most}. Return its location instead"
-        raise CodecError(f"{self.name}: the result of its {record.kind} {record.name!r} {why}")
+        raise CodecError(f"{self.name}: the result of its {record.kind.split()[0]} {record.name!r} {why}")
 
     def failed(self, record: Record, error: BaseException) -> Record:
         """Return the record of a step that has ended with an exception."""
-        failure = stored_error(error, self.cell.host.node_id, self.cell.store.codec)
+        store = self.cell.store
+        failure = stored_error(error, self.cell.host.node_id, store.codec, store.max_state_bytes)
         return record._replace(status=Status.FAILED, outcome=failure)
-
-    async def stay(self) -> NoReturn:
-        """Wait to be cancelled."""
-        await self.cell.host.loop.create_future()
-        raise AssertionError("nothing completes that future")
-
-    # ---- waiting ---------------------------------------------------------------------------------
-
-    async def _wait(self, seconds: float | None, condition: Condition | None, record: Record) -> Record:
-        if is_new := record.name not in self.run.records:
-            record = record._replace(due=None if seconds is None else self.cell.host.dates.now() + seconds)
-        packed = None if condition is None else lambda: (value := tried(condition)) and self.packed(record, value)
-        try:
-            outcome = await self.rest(record, packed, is_new=is_new) or self.packed(record, None)
-        except Exception as error:
-            return await self.finish(self.failed(record, error))
-        return await self.finish(record.done(outcome))
-
-    async def rest(self, record: Record, condition: Condition | None, *, is_new: bool) -> Any:
-        """Wait for a condition's first true value, or until the record is due. Save a record that `is_new`."""
-        cell, due = self.cell, record.due
-        conditions = None if condition is None else conditions_of(cell)
-        waiter = cell.host.loop.create_future() if conditions is None or not condition else conditions.add(condition)
-
-        def ring() -> None:
-            if due is not None and cell.host.dates.now() < due:  # also after the date was taken back
-                cell.store.alarms.call_at(due, ring)
-            elif conditions is not None:
-                conditions.expire(waiter)
-            elif not waiter.done():
-                waiter.set_result(None)
-
-        def woken(_: object) -> None:
-            if not self.is_put_away:
-                self._stirred = monotonic()
-
-        try:
-            if due is not None:
-                ring()
-            if not waiter.done():
-                if is_new:
-                    self.save(record)
-                self.waits[record.name], self._stirred = (due, condition), monotonic()
-                waiter.add_done_callback(woken)
-                self._runs.settling.note_wait()
-            return await waiter
-        finally:
-            cell.store.alarms.cancel(ring)
-            if conditions is not None:
-                conditions.remove(waiter)
-            if not self.is_put_away:
-                self.waits.pop(record.name, None)

@@ -6,11 +6,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from ringcast.clock import monotonic
-
 from ...activation.envelope import Envelope
 from ..row_items import PAGE, RUNS, Extent, RowItems
-from .records import Head, Record, StoredRun, read_runs, step_id, to_value
+from .records import CANCEL, OWN, Head, Record, Status, StoredRun, read_runs, step_id, to_value
+from .status import Event, RunStatus, after, status_of
 
 if TYPE_CHECKING:
     from .steps import Pass
@@ -29,9 +28,10 @@ class Run:
         call: Its encoded arguments, trace field and caller.
         records: Its steps by name, as of the last write. Results are dropped once the handler has them.
         cause: For the span of its first pass; see `Envelope.cause`.
-        askers: The asks that wait for its end.
+        askers: The asks that wait for its end; see `Askers`.
         current: Its pass in this activation.
-        held: Why this node's code cannot go on with it. Another release may, so that is not saved.
+        misfit: Why this node's code cannot go on with it. Another release may, so that is not saved.
+        order: The highest order of its records.
     """
 
     id: str
@@ -39,27 +39,20 @@ class Run:
     call: bytes
     records: dict[str, Record] = field(default_factory=dict[str, Record])
     cause: object = None
-    askers: list[Envelope] = field(default_factory=list[Envelope])
+    askers: dict[Envelope, None] = field(default_factory=dict[Envelope, None])
     current: Pass | None = None
-    held: str | None = None
+    misfit: str | None = None
     order: int = 0
 
     @property
-    def is_awaited(self) -> bool:
-        """Whether a caller still waits for it."""
-        now = monotonic()
-        self.askers = [asker for asker in self.askers if asker.deadline > now]
-        return bool(self.askers)
-
-    @property
-    def is_resting(self) -> bool:
-        """Whether it only waits."""
-        return self.current is not None and self.current.is_resting and self.trouble is None
+    def status(self) -> RunStatus:
+        """Its status as of the last write."""
+        return status_of(self.head, has_begun=self.current is not None or self.order > 0, fits=self.misfit is None)
 
     @property
     def trouble(self) -> str | None:
-        """Why it does not go on."""
-        return self.head.error or self.held
+        """Why it does not go on by itself, if it is failed or blocked."""
+        return self.misfit if self.head.error is None else self.head.error
 
 
 class RunTable:
@@ -67,6 +60,7 @@ class RunTable:
 
     Attributes:
         settled_at: The due time that the open transaction gives the row, if it settles that. A record unsettles it.
+        call_bytes: The bytes of the saved runs' arguments.
     """
 
     def __init__(self, items: RowItems) -> None:
@@ -75,7 +69,9 @@ class RunTable:
         self._items = items
         self._prefix = (items.committed.get(RUNS) or Extent.new("p")).prefix
         self._runs: dict[str, Run] = {}
-        self._by_key: dict[tuple[str, str], Run] = {}
+        self.call_bytes = 0
+        self._by_key: dict[str, dict[str, Run]] = {}
+        """By idempotency key, then by handler."""
         self._heads: dict[Run, Head | None] = {}
         """The staged heads; None ends a run."""
         self._records: list[tuple[Run, str, Record | None]] = []
@@ -92,15 +88,20 @@ class RunTable:
         """Return whether a run is saved, and has not ended."""
         return run.id in self._runs
 
-    def with_key(self, method: str, key: str) -> Run | None:
-        """Return the run that an ask with this idempotency key has started."""
-        return self._by_key.get((method, key))
+    def with_key(self, method: str | None, key: str) -> Run | None:
+        """Return the run that an ask with this idempotency key has started, at one handler or at any."""
+        found = self._by_key.get(key, {})
+        return next(iter(found.values()), None) if method is None else found.get(method)
+
+    def item_of(self, run: Run, name: str) -> str:
+        """Return the key of the item that holds a step's record."""
+        return f"{self._prefix}{run.id}:{step_id(run.id, name)}"
 
     async def load(self) -> None:
         """Read the stored runs."""
         for stored in await stored_runs(self._items):
-            run = Run(stored.id, stored.head, stored.call, stored.records)
-            run.order = max((record.order for record in run.records.values()), default=0)
+            run = Run(stored.id, stored.head, stored.call, stored.records, misfit=stored.damage)
+            run.order = int(max((record.order for record in run.records.values()), default=0))
             self._add(run)
 
     async def reload(self, run: Run) -> None:
@@ -110,8 +111,17 @@ class RunTable:
 
     def _add(self, run: Run) -> None:
         self._runs[run.id] = run
+        self.call_bytes += len(run.call)
         if run.head.key is not None:
-            self._by_key[run.head.method, run.head.key] = run
+            self._by_key.setdefault(run.head.key, {})[run.head.method] = run
+
+    def _remove(self, run: Run) -> None:
+        del self._runs[run.id]
+        self.call_bytes -= len(run.call)
+        if (key := run.head.key) is not None:
+            self._by_key[key].pop(run.head.method, None)
+            if not self._by_key[key]:
+                del self._by_key[key]
 
     # ---- the open transaction --------------------------------------------------------------------
 
@@ -140,22 +150,28 @@ class RunTable:
         self._set(run.id, to_value(run.head), 1)
         self._set(f"{run.id}:", run.call)
 
-    def stage(self, run: Run, **changes: Any) -> None:
-        """Change fields of a run's head."""
-        if (head := self.head(run)) is not None and (new := head._replace(**changes)) != head:
-            self._heads[run] = new
+    def stage(self, run: Run, event: Event, error: str = "", failure: list[Any] | None = None) -> None:
+        """Change a run's head by an event; see `status.after`."""
+        if (head := self.head(run)) is not None and (new := after(head, event, error, failure)) != head:
             self._set(run.id, to_value(new))
+            self._heads[run] = new
 
-    def stage_record(self, run: Run, record: Record) -> None:
-        """Add or replace a step's record."""
+    def stage_record(self, run: Run, record: Record, order: float | None = None) -> None:
+        """Add or replace a step's record. By default it follows all others."""
         if (head := self.head(run)) is None:
             return
-        run.order += 1
-        record, self.settled_at = record.numbered(run.order), None
-        self._records.append((run, record.name, record))
+        if order is None:
+            order = run.order = run.order + 1
+        record, self.settled_at = record.numbered(order), None
         self._set(f"{run.id}:{step_id(run.id, record.name)}", to_value(record))
-        if head.is_resting or (head.lost and not record.is_open):
-            self.stage(run, is_resting=False, lost=0)
+        self._records.append((run, record.name, record))
+        if head.is_resting or head.lost:
+            self.stage(run, Event.STIRRED if record.is_open else Event.PROGRESSED)
+
+    def stage_cancellation(self, run: Run) -> None:
+        """Add a cancellation to a run's outcomes."""
+        self.stage(run, Event.CANCELLED)
+        self.stage_record(run, Record(f"{OWN}{CANCEL} {run.order + 1}", CANCEL, Status.DONE))
 
     def stage_removal(self, run: Run, name: str) -> None:
         """Remove a step's record."""
@@ -171,7 +187,7 @@ class RunTable:
         names = {*run.records, *(name for its, name, _ in self._records if its is run)}
         largest = self._items.extents[RUNS].largest
         self._set(run.id, None, -1)
-        if len(names) > PAGE:
+        if len(names) > PAGE or run.misfit is not None:  # the names of damaged records are not known
             self._items.discard(self._prefix + run.id, f"{self._prefix}{run.id};", largest)
         else:
             start = f"{self._prefix}{run.id}:"
@@ -191,38 +207,39 @@ class RunTable:
         self.roll_back()
         for run, name, record in records:
             if record is None:
-                del run.records[name]
+                run.records.pop(name, None)
             else:
                 run.records[name] = record
+                if run.current is not None and not record.is_open:
+                    run.current.saved(record)
         changed: list[tuple[Run, Head | None]] = []
         for run, head in heads.items():
-            changed.append((run, run.head if run in self else None))
+            changed.append((run, before := run.head if run in self else None))
             if head is None:
-                del self._runs[run.id]
-                if run.head.key is not None:
-                    del self._by_key[run.head.method, run.head.key]
+                self._remove(run)
             else:
                 run.head = head
-                self._add(run)
+                if before is None:
+                    self._add(run)
         return changed
 
     def roll_back(self) -> None:
         """Forget the changes since the last write."""
         self._heads, self._records, self.settled_at = {}, [], None
 
-    def draft(self) -> dict[Run, Head | None]:
+    def draft(self) -> Any:
         """Return a copy of what handlers have changed since the last write, for `restore`."""
-        return dict(self._heads)
+        return dict(self._heads), list(self._records)
 
-    def restore(self, draft: dict[Run, Head | None] | None) -> None:
+    def restore(self, draft: Any) -> None:
         """Replace those changes by a `draft`, or by none."""
-        self._heads = dict(draft or {})
+        self._heads, self._records = ({}, []) if draft is None else (dict(draft[0]), list(draft[1]))
 
 
 async def stored_runs(items: RowItems, id: str = "") -> list[StoredRun]:
     """Read the runs of a row, or the one of an id."""
     if (extent := items.committed.get(RUNS)) is None:
         return []
-    after, until = (extent.prefix + id[:-1], f"{extent.prefix}{id};") if id else (extent.prefix, extent.bound)
-    found = read_runs(extent.prefix, [item async for item in items.between(after, until, extent.largest)])
+    start, until = (extent.prefix + id[:-1], f"{extent.prefix}{id};") if id else (extent.prefix, extent.bound)
+    found = read_runs(extent.prefix, [item async for item in items.between(start, until, extent.largest)])
     return [run for run in found if run.id.startswith(id)]

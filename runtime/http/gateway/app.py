@@ -23,6 +23,7 @@ from ..mounts import own_path
 from . import events
 from .access import Access
 from .bodies import as_utf8
+from .disconnects import until_disconnected
 from .docs_page import docs_page
 from .endpoints import Endpoint
 from .invocation import Backend, Invocation
@@ -126,7 +127,8 @@ class _Exchange:
                 items, self._receive, self._send, encode=encode, recheck=recheck, explain=self._explain
             )
             return None
-        result = await (self._call(who, actor, invocation) if app.access.has_hook else app.backend.call(invocation))
+        call = self._call(who, actor, invocation) if app.access.has_hook else app.backend.call(invocation)
+        result = await (until_disconnected(call, self._receive) if endpoint.message.options.resumable else call)
         if invocation.is_told:
             return Response(None, 202, {"Preference-Applied": "respond-async"})
         return Response(None, 204) if result is None else Response(encode(result), media_type="application/json")

@@ -9,6 +9,7 @@ from typing import Any
 from ringcast.clock import monotonic
 from ringcast.errors import ConfigError
 
+from ....actors.turn import BetweenSteps, running_turn
 from ...flow.wakeup import Line, Signal
 from ..owner import RETRY, OwnedService, Owner, shard_of
 from ..shared import Shared
@@ -166,6 +167,12 @@ class Limiter:
 
     async def __aenter__(self) -> None:
         """Wait for an entry."""
+        if type(turn := running_turn()) is BetweenSteps:
+            await turn.steps.locks.pay(f"limiter {self._name!r}", self._enter)
+        else:
+            await self._enter()
+
+    async def _enter(self) -> None:
         self._shared.require_member(self._what)
         limiters, timeout = self._shared.service(Limiters), self._timeout
         limiters.use_period(self._name, self._period)

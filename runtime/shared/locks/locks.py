@@ -9,12 +9,14 @@ from __future__ import annotations
 import asyncio
 import math
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
 from ringcast.errors import CallError, ConfigError, LockLost, RingcastError, StoreError
 
 from ....actors.durable import DurableActor
+from ....actors.turn import BetweenSteps, running_turn
 from ....discovery.partitions.groups import SHARED, WITH_STORE
 from ...flow.wakeup import Signal
 from ..owner import RETRY, OwnedService, Owner, OwnerLink, shard_of
@@ -231,6 +233,16 @@ class Semaphore:
 
     async def __aenter__(self) -> int:
         """Wait for a place and return its fence."""
+        if type(turn := running_turn()) is not BetweenSteps:
+            return await self._enter()
+        try:
+            fence: int = await turn.steps.locks.take(self._what, self._enter)
+        except BaseException as error:
+            await turn.steps.locks.release(self._what, partial(self._leave, error), has_entered=False)
+            raise
+        return fence
+
+    async def _enter(self) -> int:
         self._shared.require_member(self._what)
         locks, task = self._shared.service(Locks), asyncio.current_task()
         assert task is not None
@@ -268,6 +280,12 @@ class Semaphore:
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         """Release the place."""
+        if type(turn := running_turn()) is BetweenSteps:
+            await turn.steps.locks.release(self._what, partial(self._leave, error))
+        else:
+            await self._leave(error)
+
+    async def _leave(self, error: BaseException | None) -> None:
         task: object = asyncio.current_task()
         if task not in self._holds:  # such as an async generator that another task closes
             if len(self._holds) != 1:

@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
+import msgpack
+import pytest
+
+from ringcast.runtime.durable.runs.description import SHOWN, describe
 from ringcast.runtime.durable.runs.records import (
-    SHOWN,
+    REOPENED,
+    TIMER,
     Head,
     Record,
     Status,
-    describe,
+    call_key,
     for_retry,
+    from_value,
+    printable,
     read_runs,
     step_id,
     to_value,
 )
 
 PREFIX, FIRST, SECOND, ENDED = "p0:", "b" * 32, "a" * 32, "c" * 32
+FAILURE = ["builtins:OSError", "down", "", None]
 
 
 def test_the_stored_form_stays() -> None:
@@ -38,15 +46,56 @@ def test_runs_are_read_oldest_first_without_the_garbage_of_an_ended_one() -> Non
     assert (second.id, second.head.key, second.records) == (SECOND, "key", {})
 
 
-def test_a_retry_repeats_the_failed_steps_although_others_were_given_up_after_them() -> None:
-    records = [
-        Record("timed out", "step", Status.ABANDONED, order=1, ran=9.0),
-        Record("ship", "step", Status.FAILED, order=2),
-        Record("mail", "step", Status.ABANDONED, order=3, ran=9.0),
+@pytest.mark.parametrize(
+    ("item", "value"),
+    [
+        ("", b"\xc1"),
+        ("", msgpack.packb([["place"], 1.0])),
+        ("", to_value(Head("place", 1.0, lost=-3))),
+        (":1", msgpack.packb(7)),
+        (":1", to_value(Record("a", "step", 9))),
+        (":1", to_value(Record("a", "step", Status.DONE, outcome=FAILURE))),
+        (":1", to_value(Record("a", "step", Status.FAILED))),
+    ],
+)
+def test_a_damaged_item_is_named_and_costs_no_other_run(item: str, value: bytes) -> None:
+    items = {FIRST: to_value(Head("place", 1.0)), SECOND: to_value(Head("place", 2.0)), FIRST + item: value}
+    damaged, sound = read_runs(PREFIX, sorted((PREFIX + key, value) for key, value in items.items()))
+    assert (f"{PREFIX}{FIRST}{item} is damaged" in str(damaged.damage), sound.damage) == (True, None)
+
+
+def test_a_key_comes_back_as_it_was_and_a_text_becomes_printable() -> None:
+    head = Head("place", 1.0, "half \ud83c")
+    assert (from_value(Head, to_value(head)), printable("half \ud83c")) == (head, "half \\ud83c")
+
+
+def test_each_call_that_has_failed_for_good_is_followed_by_another_key() -> None:
+    first = Record("ship", "step").tried().numbered(1).parked()
+    second = first.with_next_attempt()
+    assert [(one.attempt, one.is_parked) for one in (first, second, second.parked())] == [
+        (0, True),
+        (1, False),
+        (1, True),
     ]
-    assert for_retry(records, {"ship"}) == {"ship": None, "mail": records[2]._replace(ran=0.0)}
-    assert for_retry([*records, Record("refund", "step", Status.DONE, order=5)], {"ship"}) == {}
-    assert for_retry(records, ()) == {}
+    assert call_key(FIRST, 0) == FIRST, "as release 0.3 asks"
+    assert len({call_key(FIRST, attempt) for attempt in range(3)}) == 3
+
+
+def test_a_retry_repeats_what_has_failed_since_the_run_last_began_a_step() -> None:
+    cut_off = ["ringcast.errors:StepInterrupted", "", "", None]
+    records = [
+        Record("caught", "step", Status.FAILED, outcome=FAILURE, order=1),
+        Record("ship", "step", Status.FAILED, outcome=FAILURE, order=2),
+        Record("child", "step 1", Status.FAILED, outcome=FAILURE, order=3),
+        Record("timeout", TIMER, Status.DONE, order=3.5),
+        Record("mail", "step", Status.ABANDONED, order=4, ran=9.0),
+        Record("text", "step", order=5).done(b""),
+        Record("once", "step", Status.FAILED, outcome=cut_off, order=6),
+    ]
+    repeated = {"ship": None, "child": Record("child", "step 1"), "timeout": None}
+    assert for_retry(records, 1, ()) == repeated | {"mail": records[4]._replace(ran=REOPENED)}
+    assert for_retry(records, 5, {"once"}) == {"once": None}
+    assert for_retry(records, 6, {"ship"}) == {}
 
 
 def test_an_operator_sees_the_latest_steps_then_the_open_ones_then_those_that_run() -> None:

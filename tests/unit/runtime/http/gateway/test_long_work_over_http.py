@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextvars import ContextVar
+from typing import Any
 
 import httpx
+from starlette.responses import PlainTextResponse
 
-from ringcast import Actor, Node, handler
+from ringcast import Actor, DurableActor, Node, handler
 from ringcast.http import gateway
 from ringcast.testing import cluster, simulated
 
@@ -51,3 +53,34 @@ async def test_a_request_carries_variables_and_learns_that_its_actor_cancelled_i
 
     async with cluster(2, carry=[request_id]) as nodes:
         await nodes.running[0].run(browse)
+
+
+class Order(DurableActor[int], name="long-work.Order", expose=True):
+    @handler(resumable=True)
+    async def place(self) -> None:
+        await self.context.sleep(5, name="packing")
+        raise ConnectionError("the carrier is down")
+
+
+@simulated
+async def test_a_run_that_fails_after_its_browser_has_gone_is_put_aside() -> None:
+    async def browse(node: Node) -> None:
+        app = gateway(node, [Order], authenticate=lambda _: "ann", authorize=lambda _user, _actor, _method: True)
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://localhost") as web:
+            assert (await web.post("/Order/stays/place", json={})).status_code == 500
+
+        async def hanging_up(scope: Any, receive: Any, send: Any) -> None:
+            async def request_only() -> Any:
+                return await receive() if messages.pop() else {"type": "http.disconnect"}
+
+            messages = [False, True, True]
+            await app(scope, request_only, send)
+            await PlainTextResponse("gone")(scope, receive, send)
+
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(hanging_up), base_url="http://localhost") as web:
+            assert (await web.post("/Order/leaves/place", json={})).text == "gone"
+
+    async with cluster(2) as nodes:
+        await nodes.running[0].run(browse)
+        await asyncio.sleep(10)
+        assert sum(node.stats()["messages_put_aside"] for node in nodes.running) == 1

@@ -1,0 +1,107 @@
+"""The status of a run, and the events that change it. No I/O and no clock.
+
+    queued ──▶ running ◀──▶ waiting
+                 │ ▲
+                 ▼ │ retry
+               failed        done, cancelled: the run is deleted
+
+A run of any of the first three is `blocked` while this node's code does not fit it. That is not stored, because another
+release may fit. Everything else follows from the run's `Head`, and only `after` changes that.
+
+A run may end the process that runs it, which no memory survives. So a running run counts a crash before it is resumed,
+and takes that back when it shows that it has lived.
+"""
+
+from __future__ import annotations
+
+import enum
+from typing import Any
+
+from .records import Head
+
+LOST_TRIES = 5
+"""How often in a row a process may end during a run, without a record in between, before the run is put aside."""
+
+
+class RunStatus(enum.StrEnum):
+    """Where a run stands."""
+
+    QUEUED = "queued"
+    """It is saved, and has not begun."""
+    RUNNING = "running"
+    """Its own code may be running. Only here does a crash count against it."""
+    WAITING = "waiting"
+    """Each of its tasks waits for a time, a condition, a next try, a child, or another such task."""
+    BLOCKED = "blocked"
+    """Today's code does not fit what is stored."""
+    DONE = "done"
+    FAILED = "failed"
+    """Its handler has raised, or it keeps ending its process. It stays until a caller or an operator has seen that."""
+    CANCELLED = "cancelled"
+    """Its handler has let a `RunCancelled` through."""
+
+
+class Event(enum.Enum):
+    """What can happen to a stored run."""
+
+    RESUMED = "resumed"
+    """An activation is about to run its code."""
+    SURVIVED = "survived"
+    """That activation has ended, and the process has not."""
+    LIVED = "lived"
+    """It has run for some minutes, or cannot run at all, so that earlier crashes say nothing about it."""
+    STIRRED = "stirred"
+    """It has recorded a step that has not ended."""
+    PROGRESSED = "progressed"
+    """It has recorded an outcome."""
+    RESTED = "rested"
+    """It has only waited for a while."""
+    CANCELLED = "cancelled"
+    RAISED = "raised"
+    """Its handler has raised, and no caller is known to learn of that."""
+    RETRIED = "retried"
+
+
+def status_of(head: Head, *, has_begun: bool = True, fits: bool = True) -> RunStatus:
+    """Return the status of a stored run."""
+    if head.error is not None:
+        return RunStatus.FAILED
+    if not fits:
+        return RunStatus.BLOCKED
+    if head.is_resting:
+        return RunStatus.WAITING
+    return RunStatus.RUNNING if has_begun else RunStatus.QUEUED
+
+
+def end_of(head: Head, *, has_raised: bool, is_cancellation: bool) -> RunStatus:
+    """Return the status of a run whose handler has ended. `is_cancellation` says that it has raised `RunCancelled`."""
+    if not has_raised:
+        return RunStatus.DONE
+    return RunStatus.CANCELLED if head.is_cancelled and is_cancellation else RunStatus.FAILED
+
+
+def after(head: Head, event: Event, error: str = "", failure: list[Any] | None = None) -> Head:
+    """Return a run's head after an event. `error` and `failure` describe the exception of `Event.RAISED`."""
+    status = status_of(head)
+    if event is Event.CANCELLED:
+        return head._replace(is_cancelled=True, is_resting=False)
+    if status is RunStatus.FAILED:
+        return head._replace(error=None, failure=None, is_resting=False) if event is Event.RETRIED else head
+    match event:
+        case Event.RESUMED if status is RunStatus.RUNNING and head.lost >= LOST_TRIES:
+            why = f"its node has ended during {head.lost} tries in a row: does it crash the process?"
+            return head._replace(error=why, lost=0)
+        case Event.RESUMED if status is RunStatus.RUNNING:
+            return head._replace(lost=head.lost + 1)
+        case Event.SURVIVED:
+            return head._replace(lost=max(head.lost - 1, 0))
+        case Event.LIVED:
+            return head._replace(lost=0)
+        case Event.STIRRED:
+            return head._replace(is_resting=False)
+        case Event.PROGRESSED | Event.RESTED:
+            return head._replace(is_resting=event is Event.RESTED, lost=0)
+        case Event.RAISED:
+            return head._replace(error=error, failure=failure, lost=0)
+        case _:
+            return head

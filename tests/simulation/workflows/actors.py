@@ -1,0 +1,288 @@
+"""The actors that play drawn workflows, and the log of what each pass has seen and done."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass, field
+from typing import Any, cast
+
+from ringcast import Actor, DurableActor, handler
+from ringcast.testing import Cluster
+from tests.simulation.workflows.programs import Node
+
+
+class Declined(Exception):
+    pass
+
+
+@dataclass
+class Trace:
+    """What one pass has seen, and how much of that it had seen when it last acted."""
+
+    seen: list[tuple[str, str]] = field(default_factory=list[tuple[str, str]])
+    acted_on: int = 0
+    has_ended: bool = False
+
+
+@dataclass
+class Log:
+    """All that has happened in one cluster."""
+
+    c: Cluster
+    nodes: dict[str, Node] = field(default_factory=dict[str, Node])
+    is_released: bool = False
+    passes: defaultdict[tuple[str, str], list[Trace]] = field(default_factory=lambda: defaultdict(list))
+    """By the name of the workflow or the child, and the id of its run."""
+    effects: defaultdict[str, list[str | None]] = field(default_factory=lambda: defaultdict(list))
+    """The `message_id` of each time that the code of a step has begun."""
+    given: set[str] = field(default_factory=set[str])
+    """The steps whose results the handler has got."""
+    cancelled: set[str] = field(default_factory=set[str])
+    waiting_since: dict[str, float] = field(default_factory=dict[str, float])
+    """The conditions that a run waits for."""
+    signalled: set[str] = field(default_factory=set[str])
+    """Those that were true for one saved state, well within their time."""
+    violations: list[tuple[str, str]] = field(default_factory=list[tuple[str, str]])
+
+
+log = cast("Log", None)
+"""That of the running trial."""
+
+
+@dataclass
+class State:
+    marks: list[str] = field(default_factory=list[str])
+    signal: str = ""
+
+
+class Register(DurableActor[list[str]], name="workflows.Register", idle_after=2):
+    async def mark(self, name: str, serial: int) -> str:
+        await _effect(log.nodes[name], "")
+        self.state.append(name)
+        return name
+
+
+class SharedRegister(Register, name="workflows.SharedRegister", shares_commit=True): ...
+
+
+class Plain(Actor, name="workflows.Plain"):
+    async def call(self, name: str) -> str:
+        return await _effect(log.nodes[name], "")
+
+
+class Flow(DurableActor[State], name="workflows.Flow", idle_after=2):
+    @handler(resumable=True)
+    async def run(self, name: str, serial: int = 0) -> str:
+        log.passes[name, str(self.context.message_id)].append(trace := Trace())
+        node = log.nodes[name]
+        try:
+            await Player(self, trace, log.is_released).play(node.parts[0] if node.kind == "child" else node)
+        except Exception as error:
+            trace.has_ended, trace.acted_on = True, len(trace.seen)
+            if node.kind == "child":
+                raise Declined(name) from error
+        trace.has_ended = True
+        return name
+
+    async def signal(self, name: str) -> None:
+        self.state.signal = name
+
+    async def stop(self) -> int:
+        return self.context.cancel(self.run)
+
+    async def _mark(self, begin: Callable[[], Awaitable[str]], lent: list[str]) -> str:
+        self.state.marks.append(name := await begin())
+        lent.append(name)
+        return name
+
+
+async def _effect(node: Node, id: str | None) -> str:
+    log.effects[node.name].append(id)
+    if node.name in log.given:
+        log.violations.append(("step-repeated", node.name))
+    await asyncio.sleep(node.seconds if node.kind in ("function", "flaky", "once") else node.seconds / 10)
+    if node.fails or (node.kind == "flaky" and len(log.effects[node.name]) == 1):
+        raise Declined(node.name)
+    return node.name
+
+
+def _names(error: BaseException) -> list[str]:
+    if isinstance(error, BaseExceptionGroup):
+        parts: tuple[BaseException, ...] = error.exceptions  # pyright: ignore[reportUnknownMemberType, reportUnknownVariableType]
+        return [name for part in parts for name in _names(part)]
+    return [f"Declined {error}" if isinstance(error, Declined) else type(error).__name__]
+
+
+@dataclass
+class Player:
+    """One task of one pass."""
+
+    flow: Flow
+    trace: Trace
+    is_released: bool
+    knows_of_cancellation: bool = False
+
+    def see(self, node: Node, what: object) -> None:
+        self.trace.seen.append((node.name, str(what)))
+
+    def branch(self, node: Node) -> Coroutine[Any, Any, str]:
+        return Player(self.flow, self.trace, self.is_released, self.knows_of_cancellation).play(node)
+
+    def task(self, node: Node) -> asyncio.Task[str]:
+        task = asyncio.ensure_future(self.branch(node))
+        task.add_done_callback(lambda _: task.cancelled() or task.exception())
+        return task
+
+    async def play(self, node: Node) -> str:
+        try:
+            self.see(node, await getattr(self, node.kind.replace(" ", "_") + "_", self.step)(node))
+        except (Exception, asyncio.CancelledError) as error:
+            self.knows_of_cancellation |= not {"RunCancelled", "CancelledError"}.isdisjoint(_names(error))
+            self.see(node, _names(error))
+            raise
+        return node.name
+
+    # ---- steps -----------------------------------------------------------------------------------
+
+    async def step(self, node: Node) -> object:
+        flow, context, name, once = self.flow, self.flow.context, node.name, node.kind.startswith("once")
+
+        async def begin() -> str:
+            self.trace.acted_on = len(self.trace.seen)
+            if context.key in log.cancelled and not self.knows_of_cancellation:
+                log.violations.append(("step-after-cancel", name))
+            return await _effect(node, context.message_id)
+
+        if node.release == ("add" if self.is_released else "drop"):
+            await context.step(f"before {name}", asyncio.sleep, node.seconds)
+        if node.kind.endswith("method"):
+            lent = [name]
+            result: object = await context.step(name, flow._mark, begin, lent, once=once), lent
+        elif node.kind == "plain ask":
+            result = await context.step(name, context.ref(Plain, name).call, name)
+        elif node.kind.endswith("ask"):
+            register = context.ref(SharedRegister if node.seconds else Register, name.partition(".")[0])
+            result = await context.step(name, register.mark, name, id(self.trace), once=once)
+        elif node.kind == "read":
+            result = await context.step(name, context.read, context.ref(Register, "empty"))
+        else:
+            result = await context.step(name, begin, tries=2 if node.kind == "flaky" else 1, once=once)
+        log.given.add(name)
+        return result
+
+    async def child_(self, node: Node) -> str:
+        context = self.flow.context
+        return await context.step(node.name, context.ref(Flow, node.name).run, node.name, id(self.trace))
+
+    async def sleep_(self, node: Node) -> None:
+        await self.flow.context.sleep(node.seconds, name=node.name)
+
+    async def pause_(self, node: Node) -> None:
+        await asyncio.sleep(node.seconds)
+
+    async def until_(self, node: Node) -> object:
+        def has_signal() -> bool:
+            log.waiting_since.setdefault(node.name, log.c.now)
+            return self.flow.state.signal == node.name
+
+        found = await self.flow.context.until(has_signal, node.seconds, name=node.name)
+        if node.name in log.signalled and not found:
+            log.violations.append(("signal-missed", node.name))
+        return found
+
+    # ---- around one part -------------------------------------------------------------------------
+
+    async def sequence_(self, node: Node) -> None:
+        for part in node.parts:
+            await self.play(part)
+
+    async def try_(self, node: Node) -> None:
+        try:
+            await self.play(node.parts[0])
+        except Exception:
+            with contextlib.suppress(Declined):
+                await self.play(node.parts[1])
+
+    async def finally_(self, node: Node) -> None:
+        try:
+            await self.play(node.parts[0])
+        finally:
+            await self.play(node.parts[1])
+
+    async def timeout_(self, node: Node) -> None:
+        async with asyncio.timeout(node.seconds):
+            await self.play(node.parts[0])
+
+    async def wait_for_(self, node: Node) -> None:
+        await asyncio.wait_for(self.task(node.parts[0]), node.seconds)
+
+    async def wait_a_while_(self, node: Node) -> bool:
+        done, _ = await asyncio.wait([task := self.task(node.parts[0])], timeout=node.seconds)
+        self.see(node, bool(done))
+        return bool(await task)
+
+    async def lock_(self, node: Node) -> None:
+        async with self.flow.context.lock(node.name):
+            await self.play(node.parts[0])
+
+    async def limiter_(self, node: Node) -> None:
+        async with self.flow.context.limiter("workflows", 5, 1.0):
+            await self.play(node.parts[0])
+
+    # ---- side by side ----------------------------------------------------------------------------
+
+    async def gather_(self, node: Node) -> object:
+        return await asyncio.gather(*map(self.branch, node.parts))
+
+    async def gather_all_(self, node: Node) -> object:
+        outcomes = await asyncio.gather(*map(self.branch, node.parts), return_exceptions=True)
+        return [one if isinstance(one, str) else _names(one) for one in outcomes]
+
+    async def nested_gather_(self, node: Node) -> object:
+        gathered: Awaitable[object] = self.branch(node.parts[0])
+        for _ in range(6):  # callbacks alone lead from the innermost to the outermost
+            gathered = asyncio.gather(gathered)
+        return await asyncio.gather(gathered, *map(self.branch, node.parts[1:]))
+
+    async def race_on_(self, node: Node) -> object:
+        """Take the first, and let the others go on."""
+        return await self.race_(node, cancels=False)
+
+    async def race_(self, node: Node, *, cancels: bool = True) -> object:
+        tasks = list(map(self.task, node.parts))
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        self.see(node, [task.done() for task in tasks])
+        winner = next(task for task in tasks if task.done())
+        for task in tasks if cancels else ():
+            task.cancel()
+        return winner.result()
+
+    async def as_completed_(self, node: Node) -> object:
+        return [await one for one in asyncio.as_completed(list(map(self.task, node.parts)))]
+
+    async def group_(self, node: Node) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        cancelling = task.cancelling()
+        try:
+            async with asyncio.TaskGroup() as group:
+                for part in node.parts[1:]:
+                    group.create_task(self.branch(part))
+                await self.play(node.parts[0])
+        except Exception:
+            while task.cancelling() > cancelling:  # before Python 3.13 a group may leave its own cancellation behind
+                task.uncancel()
+            raise
+
+    async def semaphore_(self, node: Node) -> object:
+        slots = asyncio.Semaphore(2 if len(node.parts) > 2 else 1)
+
+        async def limited(part: Coroutine[Any, Any, str]) -> str:
+            with contextlib.closing(part):
+                async with slots:
+                    return await part
+
+        return await asyncio.gather(*(limited(self.branch(part)) for part in node.parts))

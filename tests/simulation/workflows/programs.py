@@ -1,0 +1,62 @@
+"""Draws workflows: trees of steps of every kind, under every way in which asyncio runs things side by side."""
+
+from __future__ import annotations
+
+import itertools
+from dataclasses import dataclass, field
+from random import Random
+
+CALLS = ("function", "flaky", "once", "method", "once method", "ask", "once ask", "plain ask", "read")
+WAITS = ("sleep", "until", "pause")
+"""A pause is an `asyncio.sleep`."""
+SIDE_BY_SIDE = ("gather", "gather all", "nested gather", "race", "race on", "as_completed", "group", "semaphore")
+AROUND = ("try", "finally", "timeout", "wait_for", "wait a while", "lock", "limiter", "child")
+
+
+@dataclass
+class Node:
+    """A part of a workflow. A release may `add` or `drop` a further step in front of a step."""
+
+    kind: str
+    name: str
+    seconds: float = 0.0
+    fails: bool = False
+    release: str | None = None
+    parts: list[Node] = field(default_factory=list["Node"])
+
+    def walk(self) -> list[Node]:
+        return [self, *(node for part in self.parts for node in part.walk())]
+
+    def __str__(self) -> str:
+        marks = (
+            f" {self.seconds:g}s" * bool(self.seconds) + " fails" * self.fails + f" {self.release}" * bool(self.release)
+        )
+        lines = [line for part in self.parts for line in str(part).splitlines()]
+        return "\n  ".join([f"{self.name}: {self.kind}{marks}", *lines])
+
+
+def draw(rng: Random, name: str) -> Node:
+    """Return a workflow of up to some dozens of steps."""
+    names = (f"{name}.{number}" for number in itertools.count())
+
+    def leaf() -> Node:
+        if rng.random() < 0.3:
+            return Node(rng.choice(WAITS), next(names), rng.choice([0.0, 0.5, 1, 4, 9, 14]))
+        release = rng.choice(["add", "drop"]) if rng.random() < 0.2 else None
+        seconds = rng.choice([0, 0, 0.001, 0.5, 1, 1, 1.5])  # equal ones end in one write, and a move waits for each
+        return Node(rng.choice(CALLS), next(names), seconds, rng.random() < 0.2, release)
+
+    def tree(depth: int, *, may_lock: bool) -> Node:
+        if depth == 0 or rng.random() < 0.15:
+            return leaf()
+        kind = rng.choice(rng.choice([("sequence",), SIDE_BY_SIDE, SIDE_BY_SIDE, AROUND, AROUND]))
+        kind = "try" if kind == "lock" and not may_lock else kind
+        count = rng.choice([2, 2, 3, 4]) if kind not in AROUND else 2 if kind in ("try", "finally") else 1
+        parts = [tree(depth - 1, may_lock=may_lock and kind != "lock") for _ in range(count)]
+        return Node(kind, next(names), rng.choice([0.5, 1, 1, 2, 6]), parts=parts)
+
+    def guarded() -> Node:
+        return Node("try", next(names), parts=[tree(rng.choice([1, 2, 2, 3]), may_lock=True), leaf()])
+
+    rest = Node("sleep", next(names), rng.choice([0, 8, 12]))
+    return Node("sequence", name, parts=[guarded(), rest, guarded(), Node("function", next(names))])

@@ -1,0 +1,87 @@
+"""Generated workflows keep the promise under faults, and a planted violation of each rule is caught."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from ringcast.runtime.activation import idempotency
+from ringcast.runtime.durable import recorded_turns
+from ringcast.runtime.durable.runs.branches import Branches
+from ringcast.runtime.durable.runs.calls import StepCall
+from ringcast.runtime.durable.runs.gate import Gate
+from ringcast.runtime.durable.runs.runs import Runs
+from ringcast.runtime.durable.runs.steps import Pass
+from ringcast.runtime.durable.runs.waits import Rest, Waits
+from tests.simulation.workflows.trial import FAULTS, violations
+
+Patch = pytest.MonkeyPatch
+
+
+def test_a_few_workflows_go_on_where_they_were() -> None:
+    assert not violations(0, ("release", "cancel"), count=6)
+
+
+@pytest.mark.slow
+@pytest.mark.smoke
+@pytest.mark.parametrize("seed", range(6))
+def test_workflows_go_on_where_they_were(seed: int) -> None:
+    assert not violations(seed, FAULTS if seed == 0 else None), f"make workflows SEED={seed} SEEDS=1"
+
+
+def outcomes_come_as_they_are_reached(patch: Patch) -> None:
+    real = Gate.may_end
+    patch.setattr(Gate, "may_end", lambda gate, step: step.record.order <= gate._replayed_at or real(gate, step))
+
+
+def any_wait_lets_a_run_leave(patch: Patch) -> None:
+    patch.setattr(Waits, "rest", property(lambda waits: Rest(True, True)))
+
+
+def messages_overtake_the_resumption(patch: Patch) -> None:
+    patch.setattr(Runs, "_is_catching_up", lambda runs, run: False)
+
+
+def a_method_shares_its_arguments(patch: Patch) -> None:
+    patch.setattr(StepCall, "_with_copies", lambda step, call: call)
+
+
+def only_the_running_steps_are_cancelled(patch: Patch) -> None:
+    patch.setattr(Branches, "cancel", lambda branches: None)
+
+
+def a_call_is_found_by_its_arguments(patch: Patch) -> None:
+    for module in (idempotency, recorded_turns):
+        patch.setattr(module, "is_step_ask", lambda envelope: False)
+
+
+def once_is_ignored_for_a_method(patch: Patch) -> None:
+    real = Pass.step
+
+    def step(of: Pass, name: str, call: Any, tries: int, once: bool) -> Any:
+        return real(of, name, call, tries, once and getattr(call.func, "__self__", None) is not of.cell.actor)
+
+    patch.setattr(Pass, "step", step)
+
+
+RULES: list[tuple[Callable[[Patch], None], tuple[str, ...], str]] = [
+    (outcomes_come_as_they_are_reached, (), "other-past"),
+    (any_wait_lets_a_run_leave, ("move",), "run-stopped"),
+    (messages_overtake_the_resumption, (), "signal-missed"),
+    (a_method_shares_its_arguments, (), "other-past"),
+    (only_the_running_steps_are_cancelled, ("cancel",), "step-after-cancel"),
+    (a_call_is_found_by_its_arguments, (), "stray-failure"),
+    (once_is_ignored_for_a_method, ("outage", "unanswered"), "once-twice"),
+]
+
+
+@pytest.mark.slow
+@pytest.mark.smoke
+@pytest.mark.parametrize(("plant", "faults", "kind"), RULES, ids=[plant.__name__ for plant, _, _ in RULES])
+def test_a_planted_violation_is_caught(
+    plant: Callable[[Patch], None], faults: tuple[str, ...], kind: str, monkeypatch: Patch
+) -> None:
+    plant(monkeypatch)
+    assert any(kind in dict(violations(seed, faults)) for seed in range(10))

@@ -1,0 +1,205 @@
+"""Plays drawn workflows in a cluster under faults, and holds what has happened against the promise.
+
+The promise: a run that was interrupted goes on exactly where it was.
+
+    python -m tests.simulation.workflows.trial --first 0 --count 100
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import itertools
+import os
+import sys
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator
+from random import Random
+
+from ringcast import RingcastError, using
+from ringcast.testing import Cluster, ProcessGone, cluster, run
+from tests.simulation.workflows import actors
+from tests.simulation.workflows.actors import Flow, Log, Register, SharedRegister
+from tests.simulation.workflows.programs import Node, draw
+
+WORKFLOWS = 20
+"""The workflows of one seed."""
+
+FAULTS = ("move", "kill", "outage", "unanswered", "release", "cancel")
+EXPECTED = {"RunCancelled", "CancelledError", "TimeoutError", "StepInterrupted", "LockLost"}
+"""The exceptions that a handler may see, beside those of its own steps."""
+
+Violation = tuple[str, str]
+
+
+class Trial:
+    """One cluster, with the workflows and the faults of a seed."""
+
+    def __init__(self, c: Cluster, seed: int, faults: tuple[str, ...] | None, count: int) -> None:
+        self.c, self.rng, self.log = c, Random(seed), Log(c)
+        actors.log = self.log
+        self.faults = tuple(self.rng.sample(FAULTS, self.rng.randint(0, 4))) if faults is None else faults
+        self.programs = [draw(self.rng, f"w{number}") for number in range(count)]
+        self.log.nodes = {node.name: node for program in self.programs for node in program.walk()}
+        self.is_harsh = not {"kill", "outage", "unanswered"}.isdisjoint(self.faults)
+        self.is_calm = True
+
+    async def play(self) -> list[Violation]:
+        """Return the promises that were broken."""
+        for program in self.programs:
+            await self._insist(using(self._flow(program.name), idempotency_key="k", timeout=0.05).run, program.name)
+        meddling = [asyncio.ensure_future(work) for work in (self._signal(), self._cancel())]
+        for fault in [one for one in self.faults * 2 if one != "cancel"]:
+            await asyncio.sleep(self.rng.choice([0.001, 0.5, 1.001, 3, 7]))
+            self.is_calm = False
+            await self._strike(fault)
+            self.is_calm = True
+        with contextlib.suppress(AssertionError):
+            await self.c.until(lambda: all(passes[-1].has_ended for passes in self.log.passes.values()), 300, "the end")
+        for task in meddling:
+            task.cancel()
+        await asyncio.sleep(3)
+        return [*self.log.violations, *self._decisions(), *self._effects(), *await self._states(), *await self._ends()]
+
+    def _flow(self, key: str) -> Flow:
+        return self.c.ref(Flow, key)
+
+    async def _insist(self, call: Callable[[str], Awaitable[object]], name: str) -> None:
+        while not any(begun == name for begun, _ in self.log.passes):
+            with contextlib.suppress(RingcastError):
+                await call(name)
+
+    async def _strike(self, fault: str) -> None:
+        c, victim = self.c, self.rng.randrange(3)
+        if fault in ("outage", "unanswered"):
+            await (c.degrade_store(refuses=1) if fault == "outage" else c.degrade_store(unanswered=0.3, delay=0.02))
+            await asyncio.sleep(self.rng.choice([0.5, 4]))
+            await c.heal_store()
+            return
+        self.log.is_released ^= fault == "release"
+        await (c.kill if fault == "kill" else c.leave)(victim)
+        await c.settled()
+        await c.start(victim)
+        await c.settled()
+
+    async def _signal(self) -> None:
+        """Make conditions true for one saved state, some while their actors are idle."""
+        log, rng, told = self.log, Random(self.rng.random()), set[str]()
+
+        async def pulse(name: str, end: float) -> None:
+            flow = self._flow(self._key_of(name))
+            with contextlib.suppress(RingcastError, ProcessGone):
+                await asyncio.gather(flow.signal(name), flow.signal(""))
+                if self.c.now < end and not self.is_harsh and self.is_calm and not log.is_released:
+                    log.signalled.add(name)
+
+        while True:
+            await asyncio.sleep(1)
+            for name, since in list(log.waiting_since.items()):
+                if name not in told and self.c.now > since + rng.choice([0.5, 6, 6, 6]):
+                    told.add(name)
+                    await pulse(name, since + log.nodes[name].seconds - 0.1)
+
+    async def _cancel(self) -> None:
+        rng = Random(self.rng.random())
+        while "cancel" in self.faults:
+            await asyncio.sleep(rng.choice([0.001, 0.5, 1, 2]))
+            with contextlib.suppress(RingcastError, ProcessGone):
+                if await self._flow(key := rng.choice(self.programs).name).stop():
+                    self.log.cancelled.add(key)
+
+    def _key_of(self, name: str) -> str:
+        """Return the key of the actor whose run has a step."""
+        program = self.log.nodes[name.partition(".")[0]]
+        around = [one for one in program.walk() if one.kind == "child" and name in _names_in(one.parts[0])]
+        return (around[-1] if around else program).name
+
+    # ---- the promise -----------------------------------------------------------------------------
+
+    def _decisions(self) -> Iterator[Violation]:
+        """Each pass sees what the earlier ones had seen when they acted, and nothing but outcomes of its steps."""
+        for (name, _), passes in self.log.passes.items():
+            for earlier, later in itertools.combinations(passes, 2):
+                past = earlier.seen[: earlier.acted_on]
+                if (later.acted_on or later.has_ended) and later.seen[: len(past)] != past:
+                    at = next(
+                        (n for n, pair in enumerate(zip(past, later.seen, strict=False)) if len(set(pair)) > 1), 0
+                    )
+                    yield "other-past", f"{name} at {at}: {past[at : at + 3]}, then {later.seen[at : at + 3]}"
+            for step, what in passes[-1].seen:
+                words = {word.strip("[]',") for word in what.split()}
+                if {word for word in words if word[:1].isupper()} - EXPECTED - {"Declined", "None", "True", "False"}:
+                    yield "stray-failure", f"{step}: {what}"
+                if "StepInterrupted" in words and not self.is_harsh:
+                    yield "step-cut-short", step
+
+    def _effects(self) -> Iterator[Violation]:
+        """Each step takes effect as often as its kind promises."""
+        for name, ids in self.log.effects.items():
+            kind = self.log.nodes[name].kind
+            if kind.startswith("once") and len(ids) > 1:
+                yield "once-twice", name
+            if len(set(ids)) > 1:
+                yield "step-id", name
+            is_repeatable = self.is_harsh or (kind.endswith("ask") and (self.faults or self.log.nodes[name].fails))
+            if len(ids) > 1 + (kind == "flaky") and not is_repeatable:
+                yield "step-repeated", name
+        for name, count in Counter(name for name, _ in self.log.passes).items():
+            if count > 1:
+                yield "run-twice", name
+
+    async def _states(self) -> list[Violation]:
+        marks = Counter[str]()
+        for name, _ in self.log.passes:
+            marks.update(() if (state := await self.c.read(self._flow(name))) is None else state.marks)
+        for program, cls in itertools.product(self.programs, (Register, SharedRegister)):
+            marks.update(await self.c.read(self.c.ref(cls, program.name)) or ())
+        saving = [
+            name for name in self.log.given if self.log.nodes[name].kind.removeprefix("once ") in ("method", "ask")
+        ]
+        lost = [("step-lost", name) for name in saving if not marks[name]]
+        return lost + [("step-twice", name) for name, count in marks.items() if count > 1]
+
+    async def _ends(self) -> list[Violation]:
+        """Each run ends. Only a child may be put aside, if it fails after its parent has stopped waiting."""
+        found = [("run-stopped", name) for (name, _), passes in self.log.passes.items() if not passes[-1].has_ended]
+        for node in self.c.running:
+            listed = await node.run(lambda node: node._parts.store.post.answer("unsent", None))
+            found += [("run-put-aside", str(one)) for one in listed["messages"] if "Declined" not in one["error"]]
+        errors = [str(entry) for entry in self.c.sim.log if entry.level == "error"]
+        return found + [("error", text) for text in errors if not ("put aside" in text or "nothing awaits" in text)]
+
+
+def _names_in(node: Node) -> set[str]:
+    return {one.name for one in node.walk()}
+
+
+def violations(seed: int, faults: tuple[str, ...] | None = None, count: int = WORKFLOWS) -> list[Violation]:
+    """Play the workflows of a seed, by default under its own faults."""
+
+    async def main() -> list[Violation]:
+        async with cluster(3, hosts=[actors.__name__]) as c:
+            return await Trial(c, seed, faults, count).play()
+
+    return run(main, seed, limit=2000)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description="Play generated workflows under faults.")
+    parser.add_argument("--first", type=int, default=0)
+    parser.add_argument("--count", type=int, default=100, help=f"seeds, of {WORKFLOWS} workflows each")
+    options, failed = parser.parse_args(), 0
+    os.environ.setdefault("RINGCAST_LOG", "critical")
+    for seed in range(options.first, options.first + options.count):
+        if found := violations(seed):
+            failed += 1
+            print(f"replay it with: make workflows SEED={seed} SEEDS=1", *found[:8], sep="\n  ", flush=True)
+            if options.count == 1:
+                print(actors.log.nodes.get(found[0][1].split(".")[0].split()[0], ""))
+    print(f"{options.count - failed} of {options.count} seeds are clean, with {WORKFLOWS} workflows each")
+    return int(failed > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
