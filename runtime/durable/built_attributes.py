@@ -77,15 +77,17 @@ def _note(value: object) -> _Noted | None:
     found, room = [value], PARTS_MAX
     seen: set[int] = set()
     for one in found:  # grows while it is read
-        if id(one) in seen or _is_machinery(one) or (tuple not in type(one).__mro__ and _is_immutable(one)):
+        kind = _type_of(one)
+        if id(one) in seen or (kind not in _CONTAINERS and (_is_machinery(one) or _is_immutable(one))):
             continue
         seen.add(id(one))
         if (parts := _parts_of(one, room)) is None:
             return None
         noted.append((one, parts))
         room -= len(parts)
-        if not _SCALARS.issuperset(map(type, parts)):
-            found += [part for part in parts if type(part) not in _SCALARS]
+        values = parts[len(parts) // 2 :] if kind is dict else parts  # keys cannot change
+        if not _SCALARS.issuperset(map(type, values)):
+            found += [part for part in values if type(part) not in _SCALARS]
         if room < 0 or len(found) > OBJECTS_MAX:
             return None
     return noted
@@ -94,7 +96,7 @@ def _note(value: object) -> _Noted | None:
 def _parts_of(value: Any, most: int) -> list[object] | None:
     """Return what an object consists of; None if that is more than `most` values, or cannot be seen."""
     kind = _type_of(value)
-    base = next((base for base in _CONTAINERS if kind is base or base in kind.__mro__), None)
+    base = kind if kind in _CONTAINERS else next((base for base in _CONTAINERS if base in kind.__mro__), None)
     try:
         if base is not None and len(value) > most:
             return None
@@ -146,8 +148,9 @@ def _is_machinery(value: object) -> bool:
 
 
 def _is_immutable(value: object) -> bool:
-    """Return whether a value is hashed by its content."""
-    return type(value).__hash__ not in (None, object.__hash__)
+    """Return whether a value is hashed by its content. A tuple may hold mutable values even so."""
+    kind = type(value)
+    return kind.__hash__ not in (None, object.__hash__) and tuple not in kind.__mro__
 
 
 @functools.lru_cache(256)
