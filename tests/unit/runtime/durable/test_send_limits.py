@@ -86,7 +86,7 @@ async def test_a_small_collection_reads_little_of_its_large_neighbour(monkeypatc
         assert max(sizes) <= 10 * BLOB
 
 
-@pytest.mark.parametrize("step", ["_begin", "_cell"])
+@pytest.mark.parametrize("step", ["_begin", "cell_of"])
 @testing.simulated
 async def test_a_message_is_repeated_after_an_unexpected_error_on_its_way_in(
     monkeypatch: pytest.MonkeyPatch, step: str
