@@ -219,10 +219,20 @@ async def _exceptions(client: Client) -> tuple[str, bool]:
     return _told(await outcomes([job.fail("plain", 1)]), "ValueError")
 
 
+async def _arguments(client: Client) -> tuple[str, bool]:
+    job, content = using(client.ref(Job, "arguments"), timeout=30), bytes(MIB)
+    for _ in range(400):
+        await tell(job.keep, content)
+        await job.ping()
+    accepted = 400 - client.dead_letters.total
+    return f"{accepted} accepted", 0 < accepted <= 64
+
+
 RUNS = {
     "a run whose error has a lone surrogate, and then another": _texts,
     "3,000 asks that wait for runs, and are cancelled": _leavers,
     "20 steps that raise 20 MB each": _exceptions,
+    "400 runs of one actor with arguments of 1 MiB": _arguments,
 }
 
 

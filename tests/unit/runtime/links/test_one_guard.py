@@ -123,6 +123,7 @@ NODE_VERBS = {
     "erase": "erase",
     "deliver": "a sent message: see durable/test_send.py",
     "senders": NO_DATA,
+    "wake_parent": NO_DATA,
 }
 
 
