@@ -20,7 +20,7 @@ from ringcast.logger import get_logger
 
 from ..security.channels import ALPN, MEMBERSHIP
 from ..security.trust import Trust
-from .address import is_loopback, is_wildcard, split_address
+from .address import is_loopback, is_wildcard, join_address, split_address
 from .agreement.waiting_reason import LogThrottle, WaitingReason
 from .cluster_row import Row
 from .lease_gate import boot_time
@@ -51,6 +51,7 @@ from .participant import Participant
 from .partitions.handoff import Open
 from .partitions.table import Share
 from .profile import Profile
+from .sources.own_address import OwnAddress
 from .sources.source import Announcement, Source
 from .sources.sources import Sources
 from .storage.recorder import Recorder
@@ -62,7 +63,7 @@ from .transport.link import Ending, Link
 from .transport.links import Links
 from .transport.listener import Port
 from .transport.seal import Seal, Unopened
-from .transport.sockets import Bound
+from .transport.sockets import Bound, present_host
 from .transport.stranger_log import StrangerLog
 
 __all__ = ["Driver"]
@@ -139,6 +140,8 @@ class Driver:
         self._waiting_reason = WaitingReason(View("", 0, (me,)))
         self._log_throttle = LogThrottle(2 * profile.discovery_window + profile.lease)
         self._dial_at = 0.0
+        is_detected = is_wildcard(bound.host) and not setup.doubts_address
+        self._own_address = OwnAddress(split_address(me.address)[0]) if is_detected else None
         self._next_watch: asyncio.TimerHandle | None = None
         self._is_leaving_for_expiry = False
         """Whether this node is marked as leaving only because its certificate expired."""
@@ -290,7 +293,25 @@ class Driver:
             self._dial_at = now + self._profile.lease
             self._open_watches()
             self._check_certificate()
+            self._check_address(now)
         self._set_timer()
+
+    def _check_address(self, now: float) -> None:
+        """Advertise another address if the detected one has gone, or does not lead peers here."""
+        if self._own_address is None or self._participant is None:
+            return
+        (host, port), view = split_address(self._me.address), self._participant.view
+        members = {member.id for member in view.members} if view is not None else set[str]()
+        try:
+            better = self._own_address.better(present_host(self._bound, host), members, now)
+        except OSError:  # no file descriptor is left
+            return
+        if better is not None:
+            self._perform(self._participant.move(address := join_address(better, port), now))
+            if self._participant.me.address == address:
+                self._log.warning("this node advertises another address now", address=address, before=self._me.address)
+                self._me, self._own_address = self._participant.me, OwnAddress(better)
+                self._sources.announce(self._announcement)
 
     def _check_certificate(self) -> None:
         """Mark this node as leaving while its certificate is expired.
@@ -379,6 +400,8 @@ class Driver:
         self._links.name(link, envelope.sender)
         if before is None:
             self._callbacks.on_met(envelope.sender.id)
+            if self._own_address is not None and link.dialled is None:
+                self._own_address.reached(envelope.sender.id, link.host, link.local_host, now)
         if link.is_watch and before != link.speaker:
             if before is not None:
                 self._perform(self._participant.ended(before, now, by_peer=False))
@@ -570,7 +593,8 @@ class Driver:
     @property
     def _announcement(self) -> Announcement:
         listens_on = None if is_wildcard(self._bound.host) else self._bound.host
-        return Announcement(self._tags, self._me.id, self._me.address, is_loopback(self._bound.host), listens_on)
+        me, is_detected = self._me, self._own_address is not None
+        return Announcement(self._tags, me.id, me.address, is_loopback(self._bound.host), listens_on, is_detected)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)

@@ -26,6 +26,7 @@ __all__ = [
     "CALLER",
     "ENDS",
     "FEATURE",
+    "FORMER",
     "HOST",
     "INDEXES",
     "KEY_BYTES",
@@ -56,6 +57,12 @@ ROLE, HOST, CALLER = "role", "host", "caller"
 
 MACHINE = "machine"
 """The feature that names the machine on which a member runs."""
+
+FORMER = "former"
+"""The feature that names the address which a member's process had before its present one. Empty if it had none.
+
+Members that have it recognize such a process as the successor of its earlier run.
+"""
 
 INDEXES = "indexes"
 """The feature of members that maintain the indexes of their classes, and answer queries."""
@@ -121,6 +128,10 @@ class Member:
     def wire_labels(self) -> list[tuple[str, str]]:
         """The labels and features as they are sent, sorted."""
         return sorted([*self.labels.items(), *((FEATURE + name, value) for name, value in self.features.items())])
+
+    def has_had(self, address: str) -> bool:
+        """Return whether this is the address of the member's process, or was before it changed."""
+        return address in (self.address, self.features.get(FORMER))
 
     @property
     def has_secret(self) -> bool:

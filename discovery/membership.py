@@ -28,7 +28,7 @@ from .cluster_row import RowUse
 from .driver import Driver
 from .lease_gate import Gate
 from .machine import machine_name
-from .member import MACHINE, Event, Member, View, ViewChanged
+from .member import FORMER, MACHINE, Event, Member, View, ViewChanged
 from .messages.agreement import Charter
 from .messages.fields import ID_BYTES_MAX, LABELS_MAX
 from .options import Callbacks, Setup
@@ -111,15 +111,15 @@ class Membership:
             may_found: Whether this node may found a cluster.
             trusts_refusal: Whether refused connections count as proof of a member's death.
             config_digest: Digest of the settings that must be equal on all members.
-            features: See `Member.features`; `MACHINE` is added to them. Those for which the labels leave no room are
-                omitted.
+            features: See `Member.features`; `MACHINE` and `FORMER` are added to them. Those for which the labels
+                leave no room are omitted.
 
         Raises:
             ConfigError: If the node id is empty or too long.
         """
         if not 0 < len(trust.node_id.encode()) <= ID_BYTES_MAX:
             raise ConfigError(f"a node's id takes 1 to {ID_BYTES_MAX} bytes, not {trust.node_id!r}")
-        features = {**features, MACHINE: machine_name()} if features else {}
+        features = {**features, MACHINE: machine_name(), FORMER: ""} if features else {}
         self._record = Member(
             trust.node_id,
             address="",

@@ -11,6 +11,7 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 
 from .agreement.agreement import Agreement
 from .agreement.duplicate_id import DuplicateId
@@ -19,7 +20,7 @@ from .agreement.joining import Founding
 from .agreement.quorum import callers_of, voters_of
 from .agreement.waiting_reason import WaitingReason
 from .cluster_row import Row
-from .member import Identity, Member, MemberLost, MemberSuspected, View
+from .member import FORMER, Identity, Member, MemberLost, MemberSuspected, View
 from .messages.agreement import Apply, Charter, Hello, Meet
 from .messages.claims import Claim, Status
 from .messages.effects import (
@@ -84,6 +85,7 @@ class Participant:
         self._who = me.identity
         self._duplicate = DuplicateId(profile)
         self._runs = {me.incarnation}
+        self._addresses = {me.address}
         self._has_ended = False
         self._conflicts = IdConflicts(profile)
         self._warned: set[str] = set()
@@ -146,7 +148,7 @@ class Participant:
             return []
         self._conflicts.heard(sender.identity, now)
         faults = self._address_faults.heard(sender, dialled, now, is_own=self._is_own(sender)) if by_tcp else []
-        if sender.address == self.me.address:
+        if sender.address == self.me.address or self._is_own(sender):
             # The sender is this node, or has its address. The reply lets the connecting side detect that.
             is_asked = by_tcp and message == Exchange(True)
             return [Send(sender.address, Exchange(False)), *faults] if is_asked else faults
@@ -258,6 +260,25 @@ class Participant:
         """Update this node's member record, keeping its incarnation."""
         return self._route(self._agreement.change(me, now), now)
 
+    def move(self, address: str, now: float) -> list[Effect]:
+        """Advertise another address. Peers know a run by its address, so a node that has peers begins a new run.
+
+        Nothing changes while a member is of a release that would not know the new run as the successor of this one.
+        """
+        me, view = self.me, self.view
+        members = () if view is None else view.members
+        if me.leaving or not all(FORMER in member.features for member in (me, *members)):
+            return []
+        former = next((member.address for member in members if member.id == me.id), me.address)
+        self._addresses.add(address)
+        self._swim.me = replace(self._swim.me, address=address)
+        self._contacts.move(address)
+        self._address_faults.move(address)
+        effects = self._agreement.change(replace(me, address=address, features={**me.features, FORMER: former}), now)
+        if len(members) > 1 or self._swim.alive():
+            effects += self._agreement.start_over(f"its address has changed from {me.address} to {address}", now)
+        return self._route(effects, now)
+
     def reshare(self, now: float) -> list[Effect]:
         """Recompute this node's partitions under the current view, after classes were added."""
         view = self.view
@@ -334,7 +355,7 @@ class Participant:
 
     def _is_own(self, sender: Claim) -> bool:
         """Return whether the sender is this process, possibly as an earlier run."""
-        return sender.id == self.me.id and sender.address == self.me.address and sender.incarnation in self._runs
+        return sender.id == self.me.id and sender.address in self._addresses and sender.incarnation in self._runs
 
     def _look_for_duplicates(self, claims: Iterable[Claim], now: float) -> None:
         """Record claims that place this node's id at another address, usually that of its previous process."""

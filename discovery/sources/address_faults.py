@@ -71,6 +71,10 @@ class AddressFaults:
         self._unreached: dict[Identity, _Unreached] = {}
         self._shared_at = self._unanswered_at = self._checked_at = float("-inf")
 
+    def move(self, own_address: str) -> None:
+        """Note that this node has another address."""
+        self._address, self._host = own_address, _host_of(own_address)
+
     def found(self, address: str, now: float) -> None:
         """Record an address that discovery shows."""
         if len(self._discovered) < _ADDRESSES_MAX:

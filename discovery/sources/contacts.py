@@ -29,6 +29,7 @@ class _Contact:
     pause: float
     until: float
     died_until: float | None = None
+    is_withdrawn: bool = False
 
 
 class Contacts:
@@ -45,10 +46,17 @@ class Contacts:
         """Return the number of scheduled addresses."""
         return len(self._contacts)
 
+    def move(self, own_address: str) -> None:
+        """Note that this member has another address."""
+        self._own = own_address
+        self._contacts.pop(own_address, None)
+
     def found(self, address: str, now: float) -> None:
-        """Add a discovered address. A new address is due immediately."""
+        """Add a discovered address. One that is new, or was withdrawn, is due immediately."""
         known = self._contacts.get(address)
         if known is not None:
+            if known.is_withdrawn:
+                known.due, known.pause, known.is_withdrawn = now, self._profile.retry, False
             known.until = float("inf")
         elif address != self._own and len(self._contacts) < _ADDRESSES_MAX:
             self._contacts[address] = _Contact(now, self._profile.retry, float("inf"))
@@ -57,7 +65,7 @@ class Contacts:
         """Remove an address that discovery has withdrawn, unless it belongs to a remembered dead member."""
         known = self._contacts.get(address)
         if known is not None and known.died_until is not None:
-            known.until = known.died_until
+            known.until, known.is_withdrawn = known.died_until, True
         else:
             self._contacts.pop(address, None)
 

@@ -4,6 +4,13 @@ Each node announces `_ringcast._tcp.local.` with its address, its port and the c
 that tag continuously, so nodes that start at different times still meet. The tag is derived from the secret and the
 cluster name, and reveals neither. A node that listens on loopback announces and browses only on 127.0.0.1.
 
+A browser asks only during its first seconds, and the network may come later. So one node of each cluster repeats its
+announcement as a *beacon*, which the others hear and leave to it. Two parts that a network has kept apart each have a
+beacon, and whoever hears one for the first time, or after a gap, reports its address anew.
+
+A node that may be reached at any of its machine's addresses announces on each network the one that it has there, and
+follows them as they come and go.
+
 Announcements are untrusted: any host on the segment can copy a tag or withdraw another node's announcement. An
 announced address is only dialled, and TLS then authenticates the peer. The cost of a flood is bounded. At most
 `_REPORTED_MAX` addresses are kept, and the oldest is evicted. After a burst of `_BURST` addresses, one is reported
@@ -17,10 +24,12 @@ from __future__ import annotations
 
 import asyncio
 import os
+import random
 import re
 import socket
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from ipaddress import IPv4Address, IPv6Address, ip_address
+from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv4Interface, IPv6Address, ip_address
 from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.errors import ConfigError
@@ -30,7 +39,7 @@ from ..address import join_address, split_address
 from .source import Announcement
 
 if TYPE_CHECKING:
-    from zeroconf import ServiceInfo, ServiceStateChange
+    from zeroconf import RecordUpdate, RecordUpdateListener, ServiceInfo, ServiceStateChange
     from zeroconf import Zeroconf as Multicast
     from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
@@ -51,6 +60,22 @@ _PAUSE = 0.1
 _BURST = 32
 """Number of addresses that are reported without delay after a quiet period."""
 
+_BEACON_EVERY = 12.0
+"""Seconds between two beacons of a cluster."""
+
+_BEACON_MISSED = 14.0
+"""Seconds after which a beacon counts as missed. The other nodes then send one within `_BEACON_SPREAD` seconds."""
+_BEACON_SPREAD = 2.0
+
+_BEACON_TTL = 3600
+"""The lifetime of a beacon's records in seconds, by which it is told from the answer to a question."""
+
+_LOOK_EVERY = 2.0
+"""Seconds between two looks at the machine's interfaces."""
+
+_NETWORKS_MAX = 16
+"""Maximum number of networks with an announcement of their own. Each takes two sockets."""
+
 _NAME = re.compile(rf"[0-9a-f]{{16}}-([0-9a-f]{{2,32}})\.{re.escape(SERVICE_TYPE)}")
 
 
@@ -68,6 +93,30 @@ def address_in(info: ServiceInfo) -> str | None:
         if info.port and not (host.is_multicast or host.is_unspecified):
             return join_address(str(host), info.port)
     return None
+
+
+@dataclass(frozen=True, slots=True)
+class _Network:
+    """Where one announcement is made.
+
+    Attributes:
+        interfaces: The addresses of the interfaces; empty for all.
+        own: The address that is announced there; None for the advertised one.
+    """
+
+    interfaces: tuple[str, ...]
+    own: IPv4Interface | None = None
+
+
+@dataclass(slots=True, eq=False)
+class _Responder:
+    """The sockets, the announcement and the browser on one network."""
+
+    network: _Network
+    multicast: AsyncZeroconf
+    own: AsyncServiceInfo | None = None
+    browser: AsyncServiceBrowser | None = None
+    beacon_at: float = 0.0
 
 
 class Zeroconf:
@@ -90,9 +139,12 @@ class Zeroconf:
             except ValueError as error:
                 raise ConfigError(f"{takes}: {error}") from error
         self._interfaces = interfaces
-        self._multicast: AsyncZeroconf | None = None
-        self._browser: AsyncServiceBrowser | None = None
-        self._own: AsyncServiceInfo | None = None
+        self._announcement: Announcement | None = None
+        self._responders: list[_Responder] = []
+        self._machine: list[tuple[int, IPv4Interface]] = []
+        """The machine's interfaces when the responders were opened."""
+        self._beacons: dict[str, float] = {}
+        """When each reported name's beacon was last heard."""
         self._tags: tuple[str, ...] = ()
         self._is_loopback = True
         self._asking: dict[str, asyncio.Task[None]] = {}
@@ -110,29 +162,52 @@ class Zeroconf:
         self, announcement: Announcement, found: Callable[[str], None], gone: Callable[[str], None]
     ) -> None:
         """Start announcing and browsing. If multicast is unavailable, log the alternatives and return."""
+        if self._announcement is not None:
+            raise ConfigError("a Zeroconf() serves one node; give each node its own")
+        self._announcement, self._found, self._gone = announcement, found, gone
+        self._is_loopback = announcement.is_loopback
+        self._start(self._report_addresses())
+        if not announcement.is_loopback:
+            self._machine = _interfaces()
+            self._start(self._follow_network())
+        self._open(announcement)
+        await self.announce(announcement)
+
+    def _open(self, announcement: Announcement) -> None:
         # Imported lazily, so that nodes without multicast discovery save the import time.
         from zeroconf import InterfaceChoice, IPVersion
         from zeroconf.asyncio import AsyncZeroconf
 
-        if self._multicast is not None:
-            raise ConfigError("a Zeroconf() serves one node; give each node its own")
-        try:
-            self._multicast = AsyncZeroconf(
-                interfaces=self._where(announcement) or InterfaceChoice.All,
-                ip_version=IPVersion.V4Only,
-            )
-        except OSError as error:
+        trouble: OSError | None = None
+        for network in self._networks(announcement):
+            try:
+                where = list(network.interfaces) or InterfaceChoice.All
+                multicast = AsyncZeroconf(interfaces=where, ip_version=IPVersion.V4Only)
+            except OSError as error:
+                trouble = error
+            else:
+                multicast.zeroconf.async_add_listener(_listener(self._on_records), None)
+                self._responders.append(_Responder(network, multicast))
+        if not self._responders:
             get_logger("ringcast.discovery").warning(
                 "no multicast here, so zeroconf finds nobody: "
                 "name some nodes with discovery=[Seeds(['host:port'])], or use Dns",
                 node=announcement.node_id,
-                reason=str(error),
+                reason=str(trouble),
             )
-            return
-        self._found, self._gone = found, gone
-        self._is_loopback = announcement.is_loopback
-        self._start(self._report_addresses())
-        await self.announce(announcement)
+
+    def _networks(self, announcement: Announcement) -> list[_Network]:
+        """Return where to announce what. The network of the advertised address is first, and includes the loopback."""
+        where, host = self._where(announcement), split_address(announcement.address)[0]
+        owns: dict[int, IPv4Interface] = {}
+        for index, own in sorted(self._machine, key=lambda found: str(found[1].ip) != host):
+            if not (own.is_loopback or own.is_link_local) and (not where or str(own.ip) in where):
+                owns.setdefault(index, own)
+        if not announcement.is_detected or ":" in host or {str(own.ip) for own in owns.values()} <= {host}:
+            return [_Network(tuple(where))]
+        first, *others = list(owns.values())[:_NETWORKS_MAX]
+        loopback = () if where else ("127.0.0.1",)
+        return [_Network((str(first.ip), *loopback), first), *(_Network((str(own.ip),), own) for own in others)]
 
     def _where(self, announcement: Announcement) -> list[str]:
         """Return the addresses of the interfaces to use; empty for all."""
@@ -145,35 +220,36 @@ class Zeroconf:
 
     async def announce(self, announcement: Announcement) -> None:
         """Replace the current announcement, and restart browsing with its tags."""
-        if self._multicast is None:
-            return
-        async with self._changing:
-            await self._announce(self._multicast, announcement)
+        if self._announcement is not None:
+            async with self._changing:
+                self._announcement, self._tags = announcement, announcement.tags
+                await asyncio.gather(*(self._announce(responder, announcement) for responder in self._responders))
 
-    async def _announce(self, multicast: AsyncZeroconf, announcement: Announcement) -> None:
+    async def _announce(self, responder: _Responder, announcement: Announcement) -> None:
         from zeroconf import DNSQuestionType
         from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo
 
-        if self._browser is not None:
-            await self._browser.async_cancel()
-        if self._own is not None:
+        multicast, there = responder.multicast, responder.network.own
+        if responder.browser is not None:
+            await responder.browser.async_cancel()
+        if responder.own is not None:
             withdraw = cast(
                 "Callable[..., Awaitable[Awaitable[object]]]",
                 multicast.async_unregister_service,  # pyright: ignore[reportUnknownMemberType]
             )
-            await (await withdraw(self._own))
-        self._tags = announcement.tags
+            await (await withdraw(responder.own))
         host, port = split_address(announcement.address)
         name = os.urandom(8).hex()  # random, so that observers cannot identify or track the node
-        self._own = AsyncServiceInfo(
+        responder.own = AsyncServiceInfo(
             SERVICE_TYPE,
-            f"{name}-{self._tags[0]}.{SERVICE_TYPE}",
+            f"{name}-{announcement.tags[0]}.{SERVICE_TYPE}",
             port=port,
-            addresses=[(await _literal(host)).packed],
+            addresses=[(await _literal(host) if there is None else there.ip).packed],
             server=f"{name}.local.",
         )
+        responder.beacon_at = asyncio.get_running_loop().time() + random.uniform(0.5, 1.0) * _BEACON_EVERY
         # A new browser also reports cached services, which may match now that the tags have changed.
-        self._browser = AsyncServiceBrowser(
+        responder.browser = AsyncServiceBrowser(
             multicast.zeroconf, SERVICE_TYPE, handlers=[self._on_change], question_type=DNSQuestionType.QM
         )
         # Skip the probe for name conflicts: it takes half a second, and the name is random.
@@ -181,32 +257,80 @@ class Zeroconf:
             "Callable[..., Awaitable[Awaitable[object]]]",
             multicast.async_register_service,  # pyright: ignore[reportUnknownMemberType]
         )
-        self._start(_finish(await register(self._own, cooperating_responders=True)))
+        self._start(_finish(await register(responder.own, cooperating_responders=True)))
 
     async def stop(self) -> None:
         """Withdraw the announcement and stop browsing."""
-        if self._multicast is None:
+        if self._announcement is None:
             return
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
         async with self._changing:
-            for task in self._tasks:
-                task.cancel()
-            await asyncio.gather(*self._tasks, return_exceptions=True)
-            if self._browser is not None:
-                await self._browser.async_cancel()
-            await self._multicast.async_unregister_all_services()
-            await self._multicast.async_close()
-            self._multicast = self._browser = self._own = None
+            await self._close()
+            self._announcement = None
+
+    async def _close(self) -> None:
+        async def close(responder: _Responder) -> None:
+            if responder.browser is not None:
+                await responder.browser.async_cancel()
+            await responder.multicast.async_unregister_all_services()
+            await responder.multicast.async_close()
+            self._responders.remove(responder)
+
+        await asyncio.gather(*map(close, list(self._responders)))
+
+    async def _follow_network(self) -> None:
+        """Send the beacons that are due, and begin anew when the machine's interfaces have changed."""
+        loop = asyncio.get_running_loop()
+        while self._announcement is not None:
+            due = min((one.beacon_at for one in self._responders if one.own is not None), default=float("inf"))
+            await asyncio.sleep(min(due - loop.time(), _LOOK_EVERY))
+            if (machine := _interfaces()) and machine != self._machine:
+                self._machine = machine
+                await asyncio.wait([self._start(self._reopen())])
+            for responder in self._responders:
+                if responder.own is not None and loop.time() >= responder.beacon_at:
+                    responder.beacon_at = loop.time() + _BEACON_EVERY
+                    zeroconf = responder.multicast.zeroconf
+                    zeroconf.async_send(zeroconf.generate_service_broadcast(responder.own, _BEACON_TTL))
+
+    async def _reopen(self) -> None:
+        async with self._changing:
+            assert self._announcement is not None, "`stop` ends this task first"
+            await self._close()
+            for name in list(self._reported):  # the new browsers would never report their end
+                self._withdraw(name)
+            self._open(self._announcement)
+        await self.announce(self._announcement)
+
+    def _on_records(self, updates: list[RecordUpdate]) -> None:
+        """Leave the next beacon to a node that has sent one, and report its address anew if it has been silent."""
+        now = asyncio.get_running_loop().time()
+        for update in updates:
+            name: str = getattr(update.new, "alias", "")
+            if update.new.ttl != _BEACON_TTL or (address := self._reported.get(name)) is None:
+                continue
+            for responder in self._responders:
+                own = responder.network.own
+                if own is None or ip_address(split_address(address)[0]) in own.network:
+                    responder.beacon_at = now + _BEACON_MISSED + random.uniform(0.0, _BEACON_SPREAD)
+            was_silent = now >= self._beacons.get(name, float("-inf")) + _BEACON_MISSED
+            self._beacons[name] = now
+            if was_silent:  # the membership may be dialling it only twice a minute by now
+                self._gone(address)
+                self._found(address)
 
     def _on_change(self, zeroconf: Multicast, service_type: str, name: str, state_change: ServiceStateChange) -> None:
         from zeroconf import ServiceStateChange
         from zeroconf.asyncio import AsyncServiceInfo
 
-        if self._own is None:
+        if any(responder.own is not None and responder.own.name == name for responder in self._responders):
             return
         if state_change is ServiceStateChange.Removed:
             self._withdraw(name)
         # Announcements of other clusters are not resolved.
-        elif tag_in(name) in self._tags and name != self._own.name and name not in self._asking:
+        elif tag_in(name) in self._tags and name not in self._asking:
             info = AsyncServiceInfo(SERVICE_TYPE, name)
             if info.load_from_cache(zeroconf):
                 self._enqueue(name, info)
@@ -258,6 +382,7 @@ class Zeroconf:
 
     def _withdraw(self, name: str) -> None:
         self._waiting.pop(name, None)
+        self._beacons.pop(name, None)
         address = self._reported.pop(name, None)
         if address is not None and address not in self._reported.values():
             self._gone(address)
@@ -273,6 +398,33 @@ class Zeroconf:
         if not task.cancelled() and (error := task.exception()) is not None:
             # Only log: untrusted packets must not stop the node, whatever exception they cause in zeroconf.
             get_logger("ringcast.discovery").warning("an announcement failed", reason=repr(error))
+
+
+def _interfaces() -> list[tuple[int, IPv4Interface]]:
+    """Return the machine's IPv4 addresses, each with the number of its interface; none if they cannot be read."""
+    import ifaddr  # a dependency of zeroconf
+
+    try:
+        adapters = ifaddr.get_adapters()
+    except OSError:
+        return []
+    return [
+        (adapter.index or number, IPv4Interface((found.ip, found.network_prefix)))
+        for number, adapter in enumerate(adapters)
+        for found in adapter.ips
+        if found.is_IPv4
+    ]
+
+
+def _listener(on_records: Callable[[list[RecordUpdate]], None]) -> RecordUpdateListener:
+    """Return a listener for all records that arrive. A browser does not report those that it knows."""
+    from zeroconf import RecordUpdateListener
+
+    class Listener(RecordUpdateListener):
+        def async_update_records(self, zc: Multicast, now: float, records: list[RecordUpdate]) -> None:
+            on_records(records)
+
+    return Listener()
 
 
 async def _finish(announced: Awaitable[object]) -> None:

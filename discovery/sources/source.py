@@ -27,6 +27,7 @@ class Announcement:
         address: The address that other nodes connect to.
         is_loopback: Whether the node listens on loopback only, and so must not be announced to other machines.
         listens_on: IP address of the listening interface; None for all interfaces.
+        is_detected: Whether the node listens on all interfaces and was given no address, so that any of theirs will do.
     """
 
     tags: tuple[str, ...]
@@ -34,6 +35,7 @@ class Announcement:
     address: str
     is_loopback: bool
     listens_on: str | None = None
+    is_detected: bool = False
 
 
 class Source(Protocol):
@@ -57,7 +59,7 @@ class Source(Protocol):
         ...
 
     async def announce(self, announcement: Announcement) -> None:
-        """Replace the announcement and search for its tags. Called when the cluster secret has changed."""
+        """Replace the announcement and search for its tags. Called when the secret or the address has changed."""
         ...
 
     async def stop(self) -> None:

@@ -89,6 +89,5 @@ class Sources:
             async with asyncio.timeout(_TIMEOUT):
                 await source.announce(announcement)
         except (OSError, TimeoutError) as error:
-            self._log.warning(
-                "discovery could not be updated after the secret changed", source=repr(source), reason=repr(error)
-            )
+            what = "discovery could not be updated after the secret changed, or the address"
+            self._log.warning(what, source=repr(source), reason=repr(error))

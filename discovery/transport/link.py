@@ -152,6 +152,12 @@ class Link(asyncio.Protocol):
         peer = None if self._raw is None else self._raw.get_extra_info("peername")
         return str(peer[0]) if peer else "unknown"
 
+    @property
+    def local_host(self) -> str:
+        """The IP address of this end."""
+        here = None if self._raw is None else self._raw.get_extra_info("sockname")
+        return str(here[0]) if here else "unknown"
+
     # ---- connecting --------------------------------------------------------------------------------
 
     def dial(self, address: str) -> None:

@@ -20,6 +20,7 @@ __all__ = [
     "bind",
     "connected",
     "fail_fast",
+    "present_host",
     "tolerate_busy_peer",
     "tolerate_outages",
 ]
@@ -148,6 +149,19 @@ def advertised_address(bound: Bound, advertise: str | None) -> str:
     if is_wildcard(host):
         raise ConfigError(f"advertise={advertise!r} is not an address that can be dialled; {takes}")
     return join_address(host, port or bound.port)
+
+
+def present_host(bound: Bound, host: str) -> str | None:
+    """Return `host` if this machine still has that address, or else the one to advertise now; None if it has none."""
+    with socket.socket(bound.udp.family, socket.SOCK_DGRAM) as probe:
+        try:
+            probe.bind((host, 0))
+        except OSError as error:
+            if error.errno == errno.EADDRNOTAVAIL:
+                with contextlib.suppress(ConfigError):
+                    return _outgoing_host(bound)
+                return None
+    return host
 
 
 def _outgoing_host(bound: Bound) -> str:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from ringcast.discovery.member import CALLER, HOST, ROLE, Member
+from ringcast.discovery.agreement.death_proofs import is_same_process
+from ringcast.discovery.member import CALLER, FORMER, HOST, ROLE, Member
 from ringcast.discovery.messages.agreement import Apply, Ballot, Decided, Meet, Prepare
-from ringcast.discovery.messages.effects import Excluded, InstallView, Persist, Record
+from ringcast.discovery.messages.effects import Excluded, InstallView, Persist, Record, SelfFence
 from ringcast.discovery.messages.membership import Gossip
 from ringcast.discovery.profile import LOCAL
 from tests.unit.discovery.test_participant import ME, B, Bench, C, X, claim, of, view, words
@@ -72,3 +73,33 @@ def test_a_caller_watches_the_voters() -> None:
     bench = joining(me)
     bench.hear(B, Decided(X, (view(5, me, host, replace(C, features={ROLE: CALLER})),)))
     assert bench.core.watched == [host]
+
+
+MOVER, PEER = (replace(one, features={FORMER: ""}) for one in (ME, B))
+
+
+def test_a_single_node_changes_its_address_within_its_run() -> None:
+    bench = Bench(MOVER, is_alone=True)
+    bench.run(0)
+    effects = [*bench.core.move("new:1", bench.now), *bench.run(1.0)]
+    assert of(SelfFence, effects) == []
+    assert [(one.identity, one.address) for one in of(InstallView, effects)[-1].view.members] == [
+        (ME.identity, "new:1")
+    ]
+
+
+def test_a_member_changes_its_address_as_a_new_run_that_proves_the_end_of_the_old_one() -> None:
+    bench = joining(MOVER)
+    bench.hear(B, Decided(X, (view(5, MOVER, PEER),)))
+    for address in ("new:1", "newer:1"):
+        [fence] = of(SelfFence, bench.core.move(address, bench.now))
+        assert fence.me.address == bench.core.sender.address == address
+        assert is_same_process(fence.me, MOVER)
+        assert not is_same_process(fence.me, replace(MOVER, address="twin:1"))
+
+
+def test_a_member_keeps_its_address_beside_a_node_of_an_earlier_release() -> None:
+    bench = joining(MOVER)
+    bench.hear(B, Decided(X, (view(5, MOVER, B),)))
+    assert bench.core.move("new:1", bench.now) == []
+    assert bench.core.me == MOVER

@@ -106,3 +106,14 @@ def test_discovery_cannot_fill_the_memory() -> None:
     for i in range(10_010):
         core.found(f"a:{i}", 10.0)
     assert len(core) == 10_000
+
+
+def test_an_address_that_discovery_shows_anew_is_dialled_at_once() -> None:
+    core = contacts()
+    core.remember("a:1", 0.0)
+    core.gone("a:1")
+    core.found("a:1", 1.0)
+    assert core.tick(1.0) == [Dial("a:1")]
+    core.answered("a:1")
+    core.found("a:1", 2.0)
+    assert core.tick(2.0) == []
