@@ -92,6 +92,7 @@ class Activation(Protocol):
     def ref(self, cls: type[Any], key: Any) -> Any: ...  # noqa: D102
     def open(self, what: str, /, *args: Any, **options: Any) -> Any: ...  # noqa: D102
     async def spawn(self, props: Props[Any], name: str | None, restart: Restart, on: Placement | None) -> Any: ...  # noqa: D102
+    async def add_child(self, spec: Any, wait: bool) -> Any: ...  # noqa: D102
     async def supervise(self, cls: type[Any], name: str | None) -> Any: ...  # noqa: D102
     async def stop(self, ref: Any) -> None: ...  # noqa: D102
     async def watch(self, ref: Any) -> None: ...  # noqa: D102

@@ -91,6 +91,8 @@ class Strategy:
             raise TypeError(f"{self!r}: it takes max_restarts >= 0 and within > 0")
         if not isinstance(self.backoff, Backoff):
             raise TypeError(f"{type(self).__name__}(backoff={self.backoff!r}): it takes a Backoff(first=…, limit=…)")
+        if not isinstance(getattr(self, "restart_on_loss", False), bool):
+            raise TypeError(f"{self!r}: restart_on_loss takes True or False")
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,9 +105,18 @@ class OneForOne(Strategy):
 
 @dataclass(frozen=True, slots=True)
 class OneForAll(Strategy):
-    """Supervision strategy that restarts all children when one fails. Takes the options of `OneForOne`."""
+    """Supervision strategy that restarts all children when one fails. Also takes the options of `OneForOne`.
+
+    Attributes:
+        restart_on_loss: Whether they also restart when one has lost its memory without a failure, because its node has
+            left or was lost, or a release has changed its arguments. That does not count towards `max_restarts`.
+    """
+
+    restart_on_loss: bool = field(default=False, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
 class RestForOne(Strategy):
-    """Supervision strategy that restarts the failed child and all later ones. Takes the options of `OneForOne`."""
+    """Supervision strategy that restarts the failed child and all later ones. Takes the options of `OneForAll`."""
+
+    restart_on_loss: bool = field(default=False, kw_only=True)

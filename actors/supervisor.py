@@ -18,7 +18,7 @@ from .actor import Actor, ClassKeywords
 from .messages import handler
 from .placement import Placement, check_on
 from .props import Props
-from .supervision import PERMANENT, Restart
+from .supervision import PERMANENT, Restart, are_numbers
 
 NAMES_SHOWN = 20
 """The most children that an error message lists."""
@@ -33,12 +33,15 @@ class ChildSpec:
         name: A name unique among its siblings; defaults to the class name.
         restart: The restart policy: `PERMANENT`, `TRANSIENT` or `TEMPORARY`.
         on: The placement; defaults to the class's ``placement``.
+        shutdown: Seconds that a running turn, and then `on_stop`, may take when the child must stop; defaults to the
+            ``drain_timeout`` of its node.
     """
 
     props: Props[Any]
     name: str = ""
     restart: Restart = PERMANENT
     on: Placement | None = None
+    shutdown: float | None = None
 
     def __post_init__(self) -> None:
         """Validate the fields and fill in the default name."""
@@ -49,6 +52,8 @@ class ChildSpec:
         if not isinstance(self.restart, Restart):
             raise TypeError(f"ChildSpec(restart={self.restart!r}): it takes PERMANENT, TRANSIENT or TEMPORARY")
         check_on(self.on)
+        if self.shutdown is not None and not (are_numbers(self.shutdown) and self.shutdown >= 0):
+            raise TypeError(f"ChildSpec(shutdown={self.shutdown!r}): it takes seconds from 0 on, or None")
         if not self.name:
             object.__setattr__(self, "name", self.props.cls.__name__)
 
@@ -75,14 +80,22 @@ class Supervisor(Actor, ABC):
 
     @abstractmethod
     def children(self) -> Sequence[ChildSpec]:
-        """Return the child specs in start order. Called each time the supervisor starts."""
+        """Return the child specs in start order. Called each time the supervisor starts.
 
-    async def add_child(self, spec: ChildSpec) -> Any:
-        """Start another child and return its ref. If a child of that name is running, return that child's ref.
+        If it gives a running child other arguments, it is called once more, to tell a change from the time of day.
+        """
+
+    async def add_child(self, spec: ChildSpec, wait: bool = False) -> Any:
+        """Start another child and return its ref. If one of that name and class is running, return that child's ref.
 
         The child comes last in start order. Like a declared child, it starts again when the supervisor restarts.
+
+        Args:
+            spec: The child.
+            wait: Whether to wait until a new child has started. If its constructor or `on_start` raises, so does this
+                call, and the child is forgotten without counting as a failure.
         """
-        return await self.context.spawn(spec.props, spec.name, spec.restart, spec.on)
+        return await self.context._activation.add_child(spec, wait)
 
     async def remove_child(self, name: str) -> bool:
         """Stop the named child permanently and wait until it has ended. Return whether it existed."""

@@ -290,6 +290,7 @@ class Cell(Mailbox):
             return True
         if not self.host.ownership.admits(self):
             return False
+        has_started = False
         try:
             if self.actor is not None:  # a message wakes a dormant actor
                 self._begin_first_turn(monotonic())
@@ -307,6 +308,7 @@ class Cell(Mailbox):
                 await self.held().start(partial(self._start_actor, self.actor))
             elif not self.kind.can_start_inline:
                 await self._start_actor(self.actor)
+            has_started = True
             if isinstance(self.actor, Supervisor):
                 await self.host.lifecycle.declare(self, self.actor)
             elif self.children is not None:
@@ -320,7 +322,7 @@ class Cell(Mailbox):
             self.actor = None
             raise
         except (Exception, SystemExit, BaseExceptionGroup) as error:
-            self.actor = None
+            self.actor = self.actor if has_started else None  # `on_stop` releases what `on_start` has taken
             self.host.start_failed(self, error)
             return False
         self._has_woken()

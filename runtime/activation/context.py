@@ -103,6 +103,11 @@ class ActivationContext:
         await self._permit()
         return await self._cell.host.lifecycle.spawn(props, name, restart, on, self._cell)
 
+    async def add_child(self, spec: Any, wait: bool) -> Any:
+        """Spawn a child of this supervisor, and perhaps wait for its first start."""
+        await self._permit()
+        return await self._cell.host.lifecycle.add_child(self._cell, spec, wait)
+
     async def supervise(self, cls: type[Any], name: str | None) -> Any:
         """Find or start a supervisor under the cluster's root."""
         await self._permit()

@@ -37,14 +37,15 @@ async def recover(cell: Cell) -> None:
     """End a failed activation. A keyed actor restarts after a backoff, a spawned one as its supervisor decides."""
     host, life = cell.host, cell.life
     await _end_background(cell)
-    why = f"{type(life.fault).__name__}: {life.fault}" if life.is_spawned else ""
+    fault = life.fault
+    why = f"{type(fault).__name__}: {fault}" if life.is_spawned else ""
     life.recovering()
     await _deactivate(cell, "failed")
     cell.kind.failures += 1
     has_moved = not life.is_spawned and host.kinds.owner_or_none(cell.kind, cell.key) != host.node_id
     strategy = cell.kind.actor.options.supervision
     if life.recovered(monotonic(), strategy, host.rng, has_moved=has_moved) is Step.REPORT:
-        host.lifecycle.is_down(cell, "failed", why)
+        host.lifecycle.is_down(cell, "failed", why, fault)
 
 
 async def stop(cell: Cell) -> None:
@@ -107,7 +108,7 @@ async def _run_on_stop(cell: Cell, reason: str) -> None:
     current_turn.set(Turn(cell, cell.number, Envelope(cell.kind.hooks["on_stop"])))
     hook = partial(cell.run_on_stop, actor, reason)
     try:
-        async with asyncio.timeout(host.lifecycle.patience):
+        async with asyncio.timeout(host.lifecycle.patience_of(cell)):
             await (hook() if cell.lifespan is None else cell.lifespan.run(hook))
     except (Exception, SystemExit, BaseExceptionGroup) as error:
         host.log.error("on_stop failed", actor=cell.name, reason=reason, exc_info=error)

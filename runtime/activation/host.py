@@ -268,6 +268,7 @@ class Host(Background):
             or apply_key(cell, envelope, once, self.codec)
             or (cell.backlog is not None and cell.backlog.turns_away(cell, envelope, monotonic()))
             or (self.turns_away is not None and self.turns_away(cell, envelope))
+            or (cell.children is not None and self.lifecycle.answer_lookup(cell, envelope))
         ):
             if granter is not None:
                 granter.grant(envelope.message, cell.key, 1)

@@ -135,7 +135,11 @@ class Lifecycle(Protocol):
     """Spawns, supervises and watches actors; the host reports the start and the end of activations to it."""
 
     patience: float
-    """Seconds that `on_stop` may take."""
+    """Seconds that `on_stop` may take by default."""
+
+    def patience_of(self, cell: Cell) -> float:
+        """Return the seconds that an actor's running turn, and its `on_stop`, may take once it must stop."""
+        ...
 
     @property
     def keeper(self) -> Keeper:
@@ -146,6 +150,14 @@ class Lifecycle(Protocol):
         self, props: Props[Any], name: str | None, restart: Restart, on: Placement | None, parent: Cell | None
     ) -> ActorRef:
         """Start an actor as a child of `parent`, or return the running actor of that name."""
+        ...
+
+    async def add_child(self, parent: Cell, spec: Any, wait: bool) -> ActorRef:
+        """Spawn the child of a `ChildSpec`. With `wait`, raise the error of its first start."""
+        ...
+
+    def answer_lookup(self, cell: Cell, envelope: Envelope) -> bool:
+        """Answer a call of `Supervisor.child` at once if the supervisor waits for a child; return whether so."""
         ...
 
     async def supervise(self, cls: type[Any], name: str | None) -> ActorRef:
@@ -180,7 +192,7 @@ class Lifecycle(Protocol):
         """Report to its supervisor that a spawned actor is up."""
         ...
 
-    def is_down(self, cell: Cell, event: str, why: str) -> None:
+    def is_down(self, cell: Cell, event: str, why: str, error: BaseException | None = None) -> None:
         """Report to its supervisor that a spawned actor has failed, ended or halted."""
         ...
 

@@ -44,7 +44,7 @@ from ..tasks.exposed import ExposedTasks
 from ..tasks.service import TaskService
 from ..transport import verbs
 from ..transport.peer_limits import client_bounds
-from ..transport.verbs import BATCHES, TRACED_SENDS
+from ..transport.verbs import BATCHES, TRACED_SENDS, TREES
 from .options import Options
 from .row_use import decider_feature
 from .services import services
@@ -160,7 +160,7 @@ class Parts:
         features = decider_feature(options, self.profile)
         if not is_limited:
             features[SHARED] = WITH_STORE if options.has_store else "yes"
-        features |= self.tasks.features | ({} if is_limited else {BATCHES: "", PARENTS: ""})
+        features |= self.tasks.features | ({} if is_limited else {BATCHES: "", PARENTS: "", TREES: ""})
         features[ROLE] = CALLER if options.hosts == () and self.config.task_slots == 0 else HOST
         features[INDEXES], features[ENDS] = WITH_CALLERS, ""
         if self._tracer is not None:

@@ -88,7 +88,7 @@ class Restarts:
         return kind.cells.get(key)
 
     async def _spawned(self, cell: Cell) -> Cell | None:
-        children, name, key = self._node.lifecycle.supervisors._child_side, cell.kind.name, cell.key
+        children, name, key = self._node.lifecycle.supervisors.child_side, cell.kind.name, cell.key
         return cell if await children._on_halt(name, key) and children.revive(name, key, 0.0, None, 0, False) else None
 
     def _cancel_turns(self, cell: Cell, epoch: int) -> None:

@@ -7,10 +7,11 @@
 * A row whose host has left the view gets a new host; this does not count towards any restart limit. A TEMPORARY or
   node-local actor ends instead, with the reason "lost".
 * A lost child waits until its supervisor is running again or has ended. Unnamed children end with their parent's
-  activation, so they are stopped when the parent is lost.
+  activation, so they are stopped when the parent is lost. All are, if an inner parent is stopped without a host.
 * A row without a suitable host waits, and placement is retried in each new view.
 * A new leader of a partition tells each host to start its actors. The host confirms those that already run.
-* A change to an actor's notes is acknowledged once all replicas have it.
+* A change to an actor's notes or declaration is acknowledged once all replicas have it. Its host makes it; only while
+  it has none, its supervisor does, with a claim.
 * An actor's end is acknowledged once all replicas have it. The row is then deleted.
 
 A request for a row that this member does not lead gets `Moved`, and the caller looks up the leader again.
@@ -30,7 +31,7 @@ from dataclasses import replace
 from itertools import islice
 from typing import Any
 
-from ...actors.supervision import TEMPORARY
+from ...actors.supervision import TEMPORARY, Restart
 from ...discovery.member import Identity, View
 from .decisions import (
     LEAVES,
@@ -286,6 +287,10 @@ class Leader:
             return [Answer(token, Moved())]  # the name is about to become free
         self._claims.setdefault(requested.id, {})[token] = requested.claim
         if row is not None:
+            if is_held and not requested.is_local and requested.spec != row.spec and self._awaits_host(row.id):
+                self.why.pop(row.id, None)  # the former arguments or placement may be why it has none
+                row = replace(self._next(row, host=row.host), spec=requested.spec)
+                return self._apply(self.replicas.write(row), now)
             is_there = not self._is_pending(row.id) or (row.id in self.why and row.host is None)
             return self._answer_claims(row) if is_there else []
         self._fresh.add(requested.id)
@@ -309,8 +314,9 @@ class Leader:
             assert row.host is not None, "a running actor has a host"
             return [Answer(token, Located(row.host))]
         self._waiters.setdefault(row_id, {})[token] = None
-        if or_end and self._phases[row_id] in (Phase.PLACING, Phase.WAITING) and row.host not in self._runs:
-            return self._end(row, "stopped", now)
+        if or_end and self._awaits_host(row_id) and (row.host not in self._runs or row_id in self.why):
+            below = [] if row.parent is None else self._add_job(self._take_down_children(row, now, named_too=True))
+            return below + self._end(row, "stopped", now)
         return []
 
     def ended(self, token: int, row_id: RowId, host: Identity, reason: str, now: float) -> list[Effect]:
@@ -334,21 +340,34 @@ class Leader:
             assert row.host is not None, "a running actor has a host"
             return [Answer(token, Located(row.host))]
         self._releases.setdefault(row_id, {})[token] = None
-        if row.host != host or self._phases.get(row_id) in (Phase.PLACING, Phase.WAITING):
+        if row.host != host or self._awaits_host(row_id):
             return []
         self._to_start.get(host, {}).pop(row_id, None)
         return self._place(row, now)
 
-    def noted(self, token: int, row_id: RowId, host: Identity, notes: Notes, now: float) -> list[Effect]:
-        """Store an actor's notes. Reply once all replicas have them, or with `Gone` if the actor is not on `host`."""
+    def noted(
+        self,
+        token: int,
+        row_id: RowId,
+        host: Identity,
+        notes: Notes,
+        now: float,
+        declared: tuple[bytes, Restart] | None = None,
+    ) -> list[Effect]:
+        """Store an actor's notes, and the spec and restart policy that are `declared` for it now.
+
+        Reply once all replicas have them, or with `Gone` if the actor is not on `host`.
+        """
         if not self._serves(row_id):
-            return self._defer(row_id, token, lambda now: self.noted(token, row_id, host, notes, now), now)
+            return self._defer(row_id, token, lambda now: self.noted(token, row_id, host, notes, now, declared), now)
         row = self.replicas.row(row_id)
         if row is None or row.ended is not None or row.host != host:
             return [Answer(token, Gone(None))]
         self._note_writes.setdefault(row_id, {})[token] = None
         self._phases.setdefault(row_id, Phase.NOTING)  # a pending placement or start keeps its phase
-        return self._apply(self.replicas.write(replace(self._next(row, host=host), notes=notes)), now)
+        spec, restart = declared or (row.spec, row.restart)
+        row = replace(self._next(row, host=host), notes=notes, spec=spec, restart=restart)
+        return self._apply(self.replicas.write(row), now)
 
     def give_up(self, token: int, row_id: RowId) -> None:
         """Drop a request whose caller has stopped waiting."""
@@ -437,6 +456,9 @@ class Leader:
     def _is_pending(self, row_id: RowId) -> bool:
         """Return whether an actor is being placed, started or ended."""
         return self._phases.get(row_id, Phase.NOTING) is not Phase.NOTING
+
+    def _awaits_host(self, row_id: RowId) -> bool:
+        return self._phases.get(row_id) in (Phase.PLACING, Phase.WAITING)
 
     def _next(self, row: Row, *, host: Identity | None, ended: str | None = None) -> Row:
         assert self.replicas.view is not None, "nothing is written without a view"

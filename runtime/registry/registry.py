@@ -47,7 +47,7 @@ from .leader import Leader
 from .messages import Forget, Message, Put, PutAck, Rows, from_wire, to_wire
 from .replicas import BATCH, Send
 from .requests import Requests
-from .rows import Notes, Row, RowId, partition_of_path
+from .rows import Row, RowId, partition_of_path
 from .serving import Server
 from .starting import Starts
 
@@ -418,9 +418,13 @@ class Registry:
         if reply is not None and reply[0] == "located":
             self._learn(row_id, (reply[1], reply[2]))
 
-    async def noted(self, row_id: RowId, host: Identity, notes: Notes) -> None:
-        """Store a local actor's notes in its row, unless `host` may no longer write them."""
-        await self._update(row_id, verbs.ROW_NOTED([*row_id], [*host], notes.to_wire()))
+    async def noted(self, row: Row, host: Identity, *, is_redeclared: bool) -> None:
+        """Store the notes of a local actor's row, and perhaps its spec and policy, unless `host` may no longer."""
+        row_id, notes = [*row.id], row.notes.to_wire()
+        if is_redeclared:
+            await self._update(row.id, verbs.ROW_REDECLARED(row_id, [*host], notes, row.spec, row.restart.value))
+        else:
+            await self._update(row.id, verbs.ROW_NOTED(row_id, [*host], notes))
 
     async def _update(self, row_id: RowId, update: verbs.Request[verbs.WireReply]) -> list[Any] | None:
         """Send an update to a row's leader and return its reply. Other members accept none from a limited node."""

@@ -174,7 +174,8 @@ class Requests:
         if verb == verbs.CLAIM.name:
             reply = await self._system.call(leader, verbs.CLAIM(self._host.node_id, args[0].to_wire(), args[1]))
         else:
-            reply = await self._system.call(leader, verbs.Request[WireReply](verb, tuple(args)))
+            known = args[:3]  # release 0.1 takes `ROW_REDECLARED` only as `ROW_NOTED`
+            reply = await self._system.call(leader, verbs.Request[WireReply](verb, tuple(known)))
         if reply and reply[0] == "claimed":
             reply = ["claimed", reply[2], *(row_from_wire(reply[1]).host or ())]
         return [reply]

@@ -31,7 +31,8 @@ class Notes:
     """Supervision state that an actor keeps when it restarts on another node.
 
     Attributes:
-        removed: The names of its declared children that were stopped permanently.
+        removed: The names of its declared children that were stopped permanently, and further texts that earlier
+            releases preserve among these; see `SpawnState.notes`.
         watching: The actors that it watches: class name, key, and the last known node of a spawned actor.
     """
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
 
+from ...actors.supervision import Restart
 from ..flow.slices import UPDATE, Job
 from ..stores.interfaces import settle
 from ..transport import verbs
@@ -114,7 +115,8 @@ class Server:
             elif verb == verbs.ROW_RELEASED.name:
                 effects = leader.released(token, row_id, tuple(args[1]), now)
             else:
-                effects = leader.noted(token, row_id, tuple(args[1]), notes_from_wire(args[2]), now)
+                declared = (args[3], Restart(args[4])) if len(args) > 3 else None
+                effects = leader.noted(token, row_id, tuple(args[1]), notes_from_wire(args[2]), now, declared)
             self._execute(effects)
             yield 3 * UPDATE
 

@@ -58,7 +58,7 @@ class Starter(Protocol):
         """Return whether this node already has the actor of a row, or is reporting its end."""
         ...
 
-    async def begin(self, row: Row, children: Iterable[Row] | None, *, is_held: bool) -> None:
+    async def begin(self, row: Row, children: Iterable[Row] | None, *, is_held: bool, is_restart: bool) -> None:
         """Create the cell of a spawned actor at the request of its row's leader."""
         ...
 
@@ -180,7 +180,7 @@ class Starts:
             why = None if not self._host.is_leaving or (SPAWNED, path) in cells else LEAVES
             if why is None:
                 try:
-                    await self.starter.begin(row, children.get(row.id), is_held=row.id in held)
+                    await self.starter.begin(row, children.get(row.id), is_held=row.id in held, is_restart=is_restart)
                 except (RingcastError, CodecError) as error:
                     why = LEAVES if isinstance(error, NodeStopped) else str(error)
             outcomes.append([name, path, why])

@@ -29,11 +29,10 @@ SIBLINGS_LOGGED = 100
 class ChildSide:
     """Starts, halts and ends the spawned actors of one node."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: Lifecycle, patience: float) -> None:
-        """Install the request handlers. A stopping actor's turns are cancelled after `patience` seconds."""
+    def __init__(self, host: Host, system: NodeCalls, lifecycle: Lifecycle) -> None:
+        """Install the request handlers."""
         self._host = host
         self._lifecycle = lifecycle
-        self._patience = patience
         self._orders = 0
         """Counts the requests that start, stop or take over an actor. Each ends the runs that are in progress."""
         self._siblings = 0
@@ -95,6 +94,7 @@ class ChildSide:
         if cell is None or cell.spawn_state is None or cell.life.is_going:
             return False
         spawn_state = require_spawn_state(cell)
+        self._lifecycle.returns.ordered(cell)
         if cause is not None:
             spawn_state.restarts += 1
             self._host.restarts += 1
@@ -148,6 +148,7 @@ class ChildSide:
         if cell is None:
             return None
         spawn_state = require_spawn_state(cell)
+        self._lifecycle.returns.ordered(cell)
         if spawn_state.is_down and cell.actor is None:
             cell.life.stay_down()  # cancel the scheduled restart
         else:
@@ -171,6 +172,7 @@ class ChildSide:
         if cell is None or cells.get(key) is not cell or cell.life.is_going:
             return None
         self._lifecycle.supervisors.adopt(cell)
+        self._lifecycle.returns.taken(cell)
         spawn_state = require_spawn_state(cell)
         if not spawn_state.is_down or cell.actor is not None:
             return "up"
@@ -188,7 +190,8 @@ class ChildSide:
         if cell is not None and cell.spawn_state is not None:
             spawn_state = require_spawn_state(cell)
             cell.life.give_up()
-            cell.retire("ended" if spawn_state.why == "ended" else "failed")
+            is_unused = spawn_state.event == "halted" and not spawn_state.since  # it has only waited here
+            cell.retire("stopped" if is_unused else "ended" if spawn_state.why == "ended" else "failed")
 
     async def _on_stop(self, name: str, key: Any, reason: str = "stopped", is_supervised: bool = False) -> bool | None:
         """Stop an actor permanently, or deactivate a keyed actor, and wait. Return None if it is not here."""
@@ -201,8 +204,8 @@ class ChildSide:
             return None
         me = self._lifecycle.registry.me
         cell.retire(reason)
-        if is_supervised:
-            require_spawn_state(cell).is_stopped_by_parent = True
+        if cell.spawn_state is not None:
+            require_spawn_state(cell).is_stopped_by_parent |= is_supervised
             self._cancel_turns_later(cell)
         while kind.cells.get(key) is cell:
             await self._host.retired(cell)
@@ -220,20 +223,21 @@ class ChildSide:
 
     def _cancel_turns_later(self, cell: Cell) -> None:
         """Cancel the running turns of a stopping actor unless they finish in time."""
-        epoch = cell.epoch
+        epoch, patience = cell.epoch, self._lifecycle.patience_of(cell)
 
         def give_up() -> None:
             running = [envelope for envelope, *_ in cell.side_turns]
             if cell.current is not None:
                 running.append(cell.current)
-            if running and cell.epoch == epoch and cell.life.is_ending:
+            if running and cell.epoch == epoch and cell.life.is_ending and not cell.life.is_deactivating:
                 methods = ", ".join(envelope.message.name for envelope in running)
                 what = "turns are cancelled because their actor must stop"
-                self._host.log.warning(what, actor=cell.name, methods=methods, after=self._patience)
+                self._host.log.warning(what, actor=cell.name, methods=methods, after=patience)
                 self._host.hurry(cell)
+                self._host.loop.call_later(max(patience, 1.0), give_up)  # a turn may catch its cancellation
 
         if cell.current is not None or cell.side:
-            self._host.loop.call_later(self._patience, give_up)
+            self._host.loop.call_later(patience, give_up)
 
 
 def supervisor_of(cell: Cell) -> str | None:

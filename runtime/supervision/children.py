@@ -18,12 +18,16 @@ Differences from Erlang:
 
 A supervisor can be lost in the middle of a restart, so its next activation may find the children in any state. Until
 `declare`, `Children` only records events. It then treats the failures and ends as if they had just happened, and
-starts the other stopped children in order. The result does not depend on how far the previous activation got.
+starts the other stopped children in order. The result does not depend on how far the previous activation got. Children
+that an earlier activation declared, and this one does not, are stopped first.
+
+A child that has moved to another node waits there for its `Start`, so moved siblings start in order too. Later ones
+wait for a sibling that is *expected* back. A move is no failure, and restarts siblings only with ``restart_on_loss``.
 
 Consecutive children on one other node form a *run*. That node stops or starts them in order for a single request.
 
 Invariants: at most one `Stop` is pending. While one is, no `Start` is returned, except by `OneForOne` for the failed
-child. A child is started only if it has gone down since its last start.
+child. A child is started only if it has gone down or moved since its last start.
 
 References:
     Erlang/OTP. "Supervisor Behaviour", and the reference manual of ``supervisor``.
@@ -57,7 +61,7 @@ class Phase(enum.Enum):
     STARTING = "starting"
     UP = "up"
     AWAY = "away"
-    """Lost with its node, or waiting for a suitable node. The registry starts the child, not the supervisor."""
+    """Lost with its node, or waiting for a suitable node. The registry finds it one, and it then reports."""
     IN_RUN = "in a run"
     """Part of a run of starts whose result is unknown, so the child may or may not be running."""
     GONE = "gone"
@@ -74,7 +78,7 @@ class Child:
         key: The id by which events and directives refer to the child.
         restart: The restart policy.
         phase: The current state.
-        is_declared: Whether the supervisor's ``children()`` lists the child.
+        is_declared: Whether ``children()`` has listed the child; None if it is from a release that did not record it.
         added_in: The number of the supervisor's activation that added the child.
         failed_in: The number of the activation for which `failures` counts.
         failures: Consecutive restarts that the child caused; reset once it has been up for ``within`` seconds.
@@ -86,12 +90,15 @@ class Child:
         is_named: Whether the child has a name. An unnamed child ends with the supervisor's activation.
         rank: Increases along the start order.
         was_due: Whether the child went down or away while its stop was planned.
+        was_up: Whether the child went away with a memory on which its siblings may still count.
+        is_expected: Whether the child is about to return from a move, and later siblings wait for that.
+        is_dropped: Whether the child is no longer declared, so that its next stop is final.
     """
 
     key: Hashable
     restart: Restart
     phase: Phase
-    is_declared: bool = False
+    is_declared: bool | None = False
     added_in: int = 0
     failed_in: int = 0
     failures: int = 0
@@ -102,6 +109,9 @@ class Child:
     is_named: bool = True
     rank: int = 0
     was_due: bool = False
+    was_up: bool = False
+    is_expected: bool = False
+    is_dropped: bool = False
 
 
 class Children:
@@ -118,6 +128,7 @@ class Children:
         "_is_final",
         "_is_ready",
         "_is_root",
+        "_lost",
         "_name_of",
         "_pending",
         "_ranks",
@@ -153,7 +164,7 @@ class Children:
             name_of: Returns a child's name. Without it, `by_name` stays empty.
         """
         self.by_name: dict[str, Any] = {}
-        """The children in start order. Of namesakes, which have different classes, it has the last."""
+        """The children in start order; of namesakes, which differ in class, the last. Unchanged during a `close`."""
         self._name_of = name_of
         self._ranks = 0
         self._shared_names: set[str] = set()
@@ -192,7 +203,7 @@ class Children:
         """Set the declared children of a starting supervisor, and start them one at a time.
 
         The order is: children that this activation has already spawned, the declared children, then children that an
-        earlier activation added at run time. Kept children that are no longer declared end. Events recorded since
+        earlier activation added at run time. Children that are no longer declared end. Events recorded since
         `reopen` are handled now, in the same order. `Ready` follows once every start has been attempted.
 
         Args:
@@ -214,14 +225,22 @@ class Children:
         dropped: list[Child] = []
         for child in before:
             if child.rank <= last_rank and child.phase is not Phase.GONE:
-                if child.is_declared and child.phase is Phase.DOWN:
+                if child.is_declared or (child.is_declared is None and self._is_replaced(child)):
                     dropped.append(child)
                 elif child.added_in < self._activation:
                     self._append(child)
             yield None
-        for child in (child for child in reversed(dropped) if child.phase is not Phase.GONE):
-            self._remove(child.key)
-            yield End(child.key)
+        for child in reversed(dropped):
+            child.is_dropped = True
+            if child.phase is Phase.DOWN:
+                self._remove(child.key)
+                yield End(child.key)
+        self._stops = dropped
+
+    def _is_replaced(self, child: Child) -> bool:
+        """Return whether a child's name is now that of a declared child, of another class."""
+        namesake = child.key if self._name_of is None else self.by_name[self._name_of(child.key)]
+        return self._children[namesake].is_declared is True
 
     def start_all(self, now: float) -> list[Directive]:
         """Do the second half of `declare`."""
@@ -230,15 +249,25 @@ class Children:
         directives: list[Directive] = []
         for key in sorted(self._deferred, key=lambda key: self._children[key].rank):
             directives += self._decide(key, now, has_failed=self._deferred.pop(key))
+        if lost := [child for child in self._lost if child.phase is Phase.DOWN]:
+            self._plan_restart(min(lost, key=_rank), is_lost=True)
+        self._lost.clear()
         self.is_listening = False
         return [*directives, *self._advance()]
 
     def add(self, child: Hashable, restart: Restart, *, is_up: bool = False, is_named: bool = True) -> None:
-        """Add a child that is starting or up. Do nothing if the child is already known."""
+        """Add a child that is starting or up. A known one keeps its record."""
         assert not self.is_closing, "a stopping supervisor accepts no children"
         if child not in self._children:
             phase = Phase.UP if is_up else Phase.STARTING
             self._append(Child(child, restart, phase, is_named=is_named, added_in=self._activation))
+        elif self.is_listening:  # `on_start` adds it again, so it stays ahead of the declared ones
+            self._children[child].added_in = self._activation
+
+    def inherit(self, child: Hashable, restart: Restart, *, is_declared: bool | None, rank: int) -> None:
+        """Add a child of an activation on another node, which was up. Call this in the order of their former ranks."""
+        self._ranks = max(self._ranks, rank)
+        self._append(Child(child, restart, Phase.UP, is_declared))
 
     def _append(self, child: Child) -> None:
         """Put a new or known child last in start order."""
@@ -258,11 +287,15 @@ class Children:
     def _remove(self, key: Hashable) -> None:
         self._children.pop(key).phase = Phase.GONE  # so that the planned stops and starts skip it
         self._deferred.pop(key, None)
-        if self._name_of is not None:
+        if self._name_of is not None and (self._is_closed or not self.is_closing):
             name = self._name_of(key)
             del self.by_name[name]
             if name in self._shared_names:
-                self.by_name = {self._name_of(other): other for other in self._children}
+                self._index_names()
+
+    def _index_names(self) -> None:
+        if self._name_of is not None:
+            self.by_name = {self._name_of(child): child for child in self._children}
 
     def get(self, child: Hashable) -> Hashable | None:
         """Return the stored id that equals `child`, if any."""
@@ -272,6 +305,19 @@ class Children:
     def is_started(self, child: Hashable) -> bool:
         """Return whether a child was last known to be up or starting."""
         return child in self._children and self._children[child].phase in _MAY_RUN
+
+    def is_lost(self, child: Hashable) -> bool:
+        """Return whether a child was up when it went away, and has not reported since."""
+        known = self._children.get(child)
+        return known is not None and known.phase is Phase.AWAY and known.was_up
+
+    def is_declared(self, child: Hashable) -> bool:
+        """Return whether this activation or an earlier one is known to have declared a child."""
+        return child in self._children and self._children[child].is_declared is True
+
+    def rank_of(self, child: Hashable) -> int:
+        """Return a number that is higher than those of a child's earlier siblings, also in former activations."""
+        return self._children[child].rank
 
     def is_named(self, child: Hashable) -> bool:
         """Return whether a child is named, and so keeps running when its supervisor moves to another node."""
@@ -288,25 +334,63 @@ class Children:
         known.phase = Phase.UP
         known.since = now
         if self.awaited != child:
-            return []
+            return self.expect_no_more(child)
+        known.is_expected = False
         self.awaited = None
         return self._advance()
 
     def moved(self, child: Hashable) -> list[Directive]:
         """Record that a child was lost with its node and restarts elsewhere. This does not count as a failure.
 
-        Its siblings start and stop without waiting for it.
+        Its siblings start and stop without waiting for it, unless it is expected.
         """
         known = self._children.get(child)
         if known is None:
             return []
         known.was_due |= known.phase in _MAY_RUN and self._is_to_stop(known)
+        known.was_up = _was_up(known)
         known.phase = Phase.AWAY
         self._deferred.pop(child, None)
         if self.awaited == child:
             self.awaited = None
-        if self.stopping == child and not self._is_final and known.restart is not TEMPORARY:
+        if self.stopping == child and not self._stops_for_good(known):
             self.stopping = None
+        return self._advance()
+
+    def expect(self, child: Hashable) -> None:
+        """Start no later sibling of a child that moves, until it has returned or `expect_no_more` is called."""
+        if (known := self._children.get(child)) is not None:
+            known.is_expected = True
+            _insert(self._starts, known, _reverse_rank)
+
+    def expect_no_more(self, child: Hashable) -> list[Directive]:
+        """Let the later siblings of a child start without it."""
+        known = self._children.get(child)
+        if known is None or not known.is_expected:
+            return []
+        known.is_expected = False
+        return self._advance()
+
+    def returned(self, child: Hashable) -> list[Directive]:
+        """Start a child in its turn that has moved, and waits on its new node."""
+        known = self._children.get(child)
+        if known is None or self.stopping == child:  # a `Stop` follows it there
+            return self.expect_no_more(child)
+        is_lost = _was_up(known)
+        known.was_due |= self._is_to_stop(known)
+        known.phase, known.is_expected = Phase.DOWN, False
+        self._plan_restart(known, is_lost=is_lost)
+        return self._advance()
+
+    def outdated(self, child: Hashable) -> list[Directive]:
+        """Restart a child that runs with other arguments than are declared now. Like a move, this is no failure."""
+        known = self._children.get(child)
+        if known is None or known.restart is TEMPORARY or known.phase is Phase.AWAY or self.is_closing:
+            return []
+        if known.phase is Phase.DOWN and self.stopping != child:
+            known.phase = Phase.IN_RUN  # it has returned, and started before its turn
+        _insert(self._stops, known, _rank)
+        self._plan_restart(known, is_lost=True)
         return self._advance()
 
     def failed(self, child: Hashable, now: float, *, by_task: bool = False) -> list[Directive]:
@@ -319,8 +403,10 @@ class Children:
 
     def halted(self, child: Hashable) -> list[Directive]:
         """Record that a non-final `Stop` has completed, or that a child was found to be down."""
-        if self.is_listening and child in self._children:
-            self._children[child].phase = Phase.DOWN
+        if self.is_listening and (found := self._children.get(child)) is not None:
+            if _was_up(found):
+                self._lost.append(found)
+            found.phase = Phase.DOWN
             return []
         if self.stopping is None or self.stopping != child:
             return []
@@ -349,7 +435,7 @@ class Children:
         """Return the children that are to be halted after the one that is stopping, as long as `is_near` holds."""
 
         def follows(child: Child) -> bool:
-            return child.phase is Phase.UP and child.restart is not TEMPORARY and is_near(child.key)
+            return child.phase is Phase.UP and not self._stops_for_good(child) and is_near(child.key)
 
         return [child.key for child in takewhile(follows, self._stops[: -RUN_MAX - 1 : -1])]
 
@@ -418,6 +504,7 @@ class Children:
         plans, tables = (self._starts, self._stops), (self._children, self.by_name)
         self._starts, self._stops, self._run, self._children, self.by_name = [], [], [], {}, {}
         self._deferred.clear()
+        self._lost.clear()
         self.stopping = self.awaited = None
         self.is_closing = self._is_closed = True
         self.is_listening = False
@@ -436,6 +523,7 @@ class Children:
         self.is_listening = self._declares
         """Whether events are only recorded, because `declare` has not been called yet."""
         self._deferred: dict[Hashable, bool] = {}  # children that went down before `declare`; True for a failure
+        self._lost: list[Child] = []  # children that were up, and were found without an activation before `declare`
         self._pending: tuple[float, Hashable | None, int] = (0.0, None, 0)
         self._activation += 1
 
@@ -485,6 +573,18 @@ class Children:
         self._pending = (delay, key, window.count)
         return self._advance()
 
+    def _plan_restart(self, child: Child, *, is_lost: bool) -> None:
+        """Plan the start of a child that has not failed. If its memory `is_lost`, the strategy may restart others."""
+        if self.is_closing:
+            return
+        if is_lost and restarts_on_loss(self._strategy):
+            self._plan_group_restart(child)
+            self._pending = (self._pending[0], child.key, self._pending[2])
+            return
+        _insert(self._starts, child, _reverse_rank)
+        if self.awaited is not None and self._children[self.awaited].rank >= child.rank:
+            self.awaited = None  # the start of a later sibling may be waiting for this child
+
     def _plan_group_restart(self, failed: Child) -> None:
         """Plan to stop the siblings that restart with a failed child, then to start them. Others keep their plans."""
         first = 0 if isinstance(self._strategy, OneForAll) else failed.rank
@@ -500,6 +600,9 @@ class Children:
         if self.awaited is not None and self._children[self.awaited].rank >= first:
             self.awaited = None
 
+    def _stops_for_good(self, child: Child) -> bool:
+        return self._is_final or child.restart is TEMPORARY or child.is_dropped
+
     def _is_to_stop(self, child: Child) -> bool:
         index = bisect_left(self._stops, child.rank, key=_rank)
         return index < len(self._stops) and self._stops[index] is child
@@ -513,19 +616,25 @@ class Children:
             if (skips := skips + 1) > SKIPS_MAX:
                 return [Resume()]
             child = self._stops.pop()
-            is_final = self._is_final or child.restart is TEMPORARY
-            must_end = is_final and (self.is_closing or child.was_due) and child.phase is not Phase.GONE
+            child.was_up = False  # one that is away needs no second restart of its group
+            is_final, is_due = self._stops_for_good(child), self.is_closing or child.was_due or child.is_dropped
+            must_end = is_final and is_due and child.phase is not Phase.GONE
             if must_end or child.phase in _MAY_RUN:
                 self.stopping = child.key
                 return [Stop(child.key, is_final)]
         if self.is_closing:
             was_closed, self._is_closed = self._is_closed, True
+            if len(self.by_name) != len(self._children) or self._shared_names:
+                self._index_names()
             return [] if was_closed else [Closed()]
-        if self._run:
-            return []
+        return [] if self._run else self._start_next(skips)
+
+    def _start_next(self, skips: int) -> list[Directive]:
         while self._starts and self.awaited is None:
             if (skips := skips + 1) > SKIPS_MAX:
                 return [Resume()]
+            if self._starts[-1].is_expected and self._starts[-1].phase in (Phase.UP, Phase.AWAY):
+                return []
             child = self._starts.pop()
             if child.phase is Phase.DOWN or child.phase is Phase.IN_RUN:
                 child.phase = Phase.STARTING
@@ -533,10 +642,26 @@ class Children:
                 delay, cause, restarts = self._pending
                 self._pending = (0.0, cause, restarts)
                 return [Start(child.key, delay, cause, restarts)]
-        if self.awaited is None and not self._is_ready:
-            self._is_ready = True
-            return [Ready()]
-        return []
+        if self.awaited is not None:
+            return []
+        was_ready, self._is_ready, self._pending = self._is_ready, True, (0.0, None, 0)
+        return [] if was_ready else [Ready()]
+
+
+def restarts_on_loss(strategy: Strategy) -> bool:
+    """Return whether a strategy has that option set. One that an earlier release has pickled lacks it."""
+    return getattr(strategy, "restart_on_loss", False)
+
+
+def _was_up(child: Child) -> bool:
+    return child.phase is Phase.UP or (child.phase is Phase.AWAY and child.was_up)
+
+
+def _insert(plan: list[Child], child: Child, key: Callable[[Child], int]) -> None:
+    """Put a child into a plan that is sorted by `key`, unless it is there."""
+    index = bisect_left(plan, key(child), key=key)
+    if index == len(plan) or plan[index] is not child:
+        plan.insert(index, child)
 
 
 def _rank(child: Child) -> int:

@@ -4,14 +4,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from ...actors.messages import TIMEOUT_MAX
 from ..registry.locator import Locator
 from ..registry.registry import Registry
+from .declaring import SECOND_TURN, Declarer
+from .first_starts import FirstStarts
 from .keeper import Keeper
+from .lookups import Lookups
 from .lost_trees import LostTrees
 from .pin_exchange import PinExchange
 from .recent_stops import RecentStops
+from .returns import Returns
 from .row_notes import RowNotes
-from .spawn_state import children_of, require_spawn_state
+from .spawn_state import children_of, require_spawn_state, spawn_state_of
 from .spawning import Spawner
 from .supervisor_side import SupervisorSide, leave_out
 from .watch_handover import WatchHandover
@@ -19,12 +24,16 @@ from .watched_side import WatchedSide
 from .watcher_side import WatcherSide
 
 if TYPE_CHECKING:
+    from ...actors.ref import ActorRef
     from ...actors.supervision import Strategy
+    from ...actors.supervisor import ChildSpec
     from ..activation.cell import Cell
     from ..activation.envelope import Envelope
     from ..activation.host import Host
+    from ..activation.mailbox import Mailbox
     from ..routing.node_calls import NodeCalls
     from ..routing.router import Router
+    from ..transport.verbs import Verb
 
 
 class Lifecycle:
@@ -41,6 +50,7 @@ class Lifecycle:
             patience: Seconds that a running turn, and `on_stop`, may take once an actor has to stop.
         """
         self._host = host
+        self._system = system
         self.patience = patience
         self.registry = Registry(host, system)
         self.locator = Locator(host, router, system, self.registry)
@@ -48,6 +58,10 @@ class Lifecycle:
         self.notes = RowNotes(host, self.registry)
         self.supervisors = SupervisorSide(host, system, self, root, host.rng)
         self.spawner = self.registry.starts.starter = Spawner(host, router, system, self)
+        self.declarer = Declarer(host, system, self)
+        self.returns = Returns(host, system, self)
+        self.first_starts = FirstStarts(host, system, self)
+        self.lookups = Lookups()
         self.stops = RecentStops(host, system)
         self.watchers = WatcherSide(host, system, self)
         self.pins = PinExchange(host, router.routes, system, self.watchers)
@@ -55,10 +69,11 @@ class Lifecycle:
         self.handover = WatchHandover(host, system, self)
         self.keeper = Keeper(host, system, self)
 
-        # These methods of `activation.interfaces.Lifecycle` are those of the spawner, the supervisors and the watchers.
+        # These methods of `activation.interfaces.Lifecycle` are those of its parts.
         self.spawn = self.spawner.spawn
         self.supervise = self.spawner.supervise
-        self.declare = self.spawner.declare
+        self.declare = self.declarer.declare
+        self.answer_lookup = self.lookups.answer
         self.released = self.spawner.released
         self.refuse_spawns = self.spawner.refuse_spawns
         self.has_successors = self.spawner.has_successors
@@ -70,13 +85,31 @@ class Lifecycle:
         self.watch = self.watchers.watch
         self.watch_for = self.watchers.watch_for
         self.unwatch_for = self.watchers.unwatch_for
-        self.repeat_notice = self.watchers.repeat_notice
+
+    def offers(self, node: str, verb: Verb[..., Any]) -> bool:
+        """Return whether a verb can be called on a node. This one has all, even if it does not announce them."""
+        return node == self._host.node_id or self._system.can_call(node, verb)
+
+    def patience_of(self, cell: Cell) -> float:
+        """Return the seconds that an actor's running turn, and its `on_stop`, may take once it must stop."""
+        spawn_state = spawn_state_of(cell)
+        shutdown = None if spawn_state is None else spawn_state.terms.shutdown
+        return self.patience if shutdown is None else min(shutdown, TIMEOUT_MAX)
+
+    async def add_child(self, parent: Cell, spec: ChildSpec, wait: bool) -> ActorRef:
+        """Spawn the child of a spec. With `wait`, raise the error of its first start."""
+        if not isinstance(wait, bool):
+            raise TypeError(f"add_child(wait={wait!r:.100}): it takes True or False")
+        return await self.spawn(spec.props, spec.name, spec.restart, spec.on, parent, shutdown=spec.shutdown, wait=wait)
 
     async def stop(self, ref: Any, by: Cell | None = None) -> None:
         """Stop an actor permanently. If `by` is its parent, the parent leaves it out at later starts."""
-        is_child = by is not None and by.children is not None and ref in by.children
-        await self.spawner.stop(ref)
-        if is_child and by is not None and by.spawn_state is not None:
+        if by is None or by.children is None or ref not in by.children:
+            await self.spawner.stop(ref)
+            return
+        with self.lookups.while_waiting(by, ref):
+            await self.spawner.stop(ref)
+        if by.spawn_state is not None:
             leave_out(by, ref)  # a child that never started has not reported its end
             await self.notes.write(require_spawn_state(by))
 
@@ -87,8 +120,12 @@ class Lifecycle:
             self._host.background(self.supervisors.start_children(cell, children))
 
     def is_notice(self, envelope: Envelope) -> bool:
-        """Return whether a message is a call of `on_terminated`, which moves with its watch and is not forwarded."""
-        return envelope.message.name == "on_terminated"
+        """Return whether a message is not forwarded. A call of `on_terminated` moves with its watch."""
+        return envelope.message.name in ("on_terminated", SECOND_TURN)
+
+    def repeat_notice(self, cell: Mailbox, envelope: Envelope) -> bool:
+        """Deliver a notice again that has left the mailbox without a turn. Return False if it is lost."""
+        return envelope.message.name == SECOND_TURN or self.watchers.repeat_notice(cell, envelope)
 
     def seek(self, cell: Cell, envelope: Envelope) -> None:
         """Forward a message to the node on which the spawned actor of `cell` continues."""

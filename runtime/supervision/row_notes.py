@@ -1,4 +1,4 @@
-"""Saves a spawned actor's `Notes` in its registry row, so they survive a restart on another node.
+"""Saves a spawned actor's `Notes` and declaration in its registry row, so they survive a restart on another node.
 
 A write completes when all replicas have it. Each actor has at most one write in flight, and the changes made
 meanwhile are combined into the next write.
@@ -10,7 +10,9 @@ import asyncio
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from ...actors.supervision import TEMPORARY
 from ..registry.rows import Row, RowId
+from .declaration import Terms
 from .spawn_state import SpawnState
 
 if TYPE_CHECKING:
@@ -39,24 +41,23 @@ class RowNotes:
                 task = self._writing[row.id] = self._host.background(self._write(spawn_state, row))
             await asyncio.wait([task])
 
-    async def settled(self, row_id: RowId) -> None:
-        """Wait for the write in flight, if any, before the actor moves to another node."""
-        task = self._writing.get(row_id)
-        if task is not None:
-            await asyncio.wait([task])
-
     async def _write(self, spawn_state: SpawnState, row: Row) -> None:
-        notes, me = spawn_state.notes, self._registry.me
+        notes, spec, restart, me = spawn_state.notes, spawn_state.spec, spawn_state.restart, self._registry.me
         try:
             if me is not None:
-                await self._registry.noted(row.id, me, notes)
+                new = replace(row, notes=notes, spec=spec, restart=restart)
+                await self._registry.noted(new, me, is_redeclared=(spec, restart) != (row.spec, row.restart))
         finally:  # never retry: a write is refused only if this incarnation no longer has the actor
             if spawn_state.row is not None:
-                spawn_state.row = replace(spawn_state.row, notes=notes)
+                spawn_state.row = replace(spawn_state.row, notes=notes, spec=spec, restart=restart)
             del self._writing[row.id]
 
 
 def _outdated_row(spawn_state: SpawnState) -> Row | None:
-    """Return the actor's row if it has notes that still need to be written, otherwise None."""
+    """Return the actor's row if something still needs to be written there, otherwise None."""
     row = spawn_state.row
-    return row if row is not None and spawn_state.outlives_its_node and row.notes != spawn_state.notes else None
+    if row is None or (row.spec, row.restart, row.notes) == (spawn_state.spec, spawn_state.restart, spawn_state.notes):
+        return None
+    if not (row.is_local or row.restart is spawn_state.restart is TEMPORARY):
+        return row
+    return row if Terms.among(row.notes.removed) != spawn_state.terms else None  # only its supervisor may move

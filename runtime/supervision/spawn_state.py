@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Container
 from dataclasses import dataclass
 from itertools import islice
 from typing import TYPE_CHECKING, Any, cast
 
 from ...actors.ref import ActorRef
 from ...actors.supervision import TEMPORARY, Restart
-from ..registry.rows import NONE, Notes, Row
+from ..registry.rows import Notes, Row
+from .declaration import NO_TERMS, TERM, Declaration, Terms
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
@@ -18,6 +18,9 @@ if TYPE_CHECKING:
 
 SUBSCRIBED = "/topic "
 """Marks subscriptions among `Notes.removed`, where nodes of release 0.1 preserve them."""
+
+SETTLED = "\1"
+"""Marks, among `Notes.removed`, the declarations that a move does not carry out again; see `SpawnState.settle`."""
 
 WATCHING_MAX = 1000
 """The most watches that move with an actor to another node. This bounds the size of a row."""
@@ -32,6 +35,11 @@ class SpawnState:
         kwargs: The constructor's keyword arguments.
         restart: The restart policy.
         parent: The ref of the actor that spawned it; None for the cluster's root.
+        terms: What else its supervisor has said about it.
+        spec: The encoded arguments and placement of its next start, which belong into its row.
+        outdated: The `spec` with which the running activation was constructed, if that was another.
+        earlier: The last `outdated` with which an activation on this node has ended.
+        has_warned: Whether a spawn with other arguments has been logged.
         is_orphan: Whether the root supervises the actor because its parent is unreachable.
         is_down: Whether the actor has no activation and waits for its supervisor to start or end it.
         event: The report event for going down: `failed`, `ended` or `halted`.
@@ -44,8 +52,9 @@ class SpawnState:
         since: The time of its last start, in monotonic seconds.
         row: The registry row; None for an unnamed, node-local actor.
         is_declaring: Whether the actor is a supervisor that is still creating its declared children.
-        declared: The names of the children declared at the last start.
-        removed: The sorted names of declared children that were stopped permanently. Later starts skip them.
+        declared: The children declared at the last start, by name; None before the first.
+        removed: The names of declared children that were stopped permanently, which later starts skip, and the marks
+            of settled ones. Sorted.
         watching: The watched actors, with the last known node of each spawned one; see `WatcherSide`.
         subscriptions: The terms of the actor's subscriptions to topics.
     """
@@ -54,6 +63,11 @@ class SpawnState:
     kwargs: dict[str, Any]
     restart: Restart
     parent: ActorRef | None
+    terms: Terms = NO_TERMS
+    spec: bytes = b""
+    outdated: bytes | None = None
+    earlier: bytes | None = None
+    has_warned: bool = False
     is_orphan: bool = False
     is_down: bool = False
     event: str = "halted"
@@ -66,7 +80,7 @@ class SpawnState:
     since: float = 0.0
     row: Row | None = None
     is_declaring: bool = False
-    declared: Container[str] = ()
+    declared: dict[str, Declaration] | None = None
     removed: tuple[str, ...] = ()
     watching: dict[tuple[str, Any], str | None] | None = None
     subscriptions: tuple[str, ...] = ()
@@ -75,6 +89,11 @@ class SpawnState:
     def outlives_its_node(self) -> bool:
         """Whether the actor restarts elsewhere when its node leaves or is lost."""
         return self.row is not None and not self.row.is_local and self.restart is not TEMPORARY
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the running activation was constructed with another spec than the next one will be."""
+        return self.outdated not in (None, self.spec)
 
     def set_removed(self, name: str, *, is_removed: bool) -> None:
         """Add a child's name to `removed`, or take it out."""
@@ -87,20 +106,41 @@ class SpawnState:
         """Return whether `removed` has a child's name."""
         return bisect_left(self.removed, name) < bisect_right(self.removed, name)
 
+    def declaration_of(self, name: str) -> Declaration | None:
+        """Return what the actor has declared under a name at its last start."""
+        return None if self.declared is None else self.declared.get(name)
+
+    def settle(self, name: str, declaration: Declaration) -> None:
+        """Record that a declared child has had its run, or was replaced by an added one, until the next restart."""
+        self.set_removed(_settled(name, declaration), is_removed=True)
+
+    def is_settled(self, name: str, declaration: Declaration) -> bool:
+        """Return whether `settle` was called for a declaration of this name, class and restart policy."""
+        return self.is_removed(_settled(name, declaration))
+
+    def unsettle(self) -> None:
+        """Let the next start carry out all declarations, as a restart does."""
+        self.removed = tuple(name for name in self.removed if not name.startswith(SETTLED))
+
     @property
     def notes(self) -> Notes:
         """The part of this state that moves with the actor to another node."""
         if not (self.removed or self.watching or self.subscriptions):
-            return NONE
+            return self.terms.notes
         watching = islice((self.watching or {}).items(), WATCHING_MAX)
-        removed = self.removed + tuple(SUBSCRIBED + terms for terms in self.subscriptions)
+        removed = self.terms.notes.removed + self.removed + tuple(SUBSCRIBED + terms for terms in self.subscriptions)
         return Notes(removed, tuple((name, key, hint) for (name, key), hint in watching))
 
     @notes.setter
     def notes(self, notes: Notes) -> None:
-        self.removed = tuple(name for name in notes.removed if not name.startswith(SUBSCRIBED))
+        self.terms = Terms.among(notes.removed)
+        self.removed = tuple(name for name in notes.removed if not name.startswith((SUBSCRIBED, TERM)))
         self.subscriptions = tuple(one.removeprefix(SUBSCRIBED) for one in notes.removed if one.startswith(SUBSCRIBED))
         self.watching = {(name, key): hint for name, key, hint in notes.watching} or None
+
+
+def _settled(name: str, declaration: Declaration) -> str:
+    return f"{SETTLED}{declaration.restart.value} {declaration.type_name} {name}"
 
 
 def require_spawn_state(cell: Cell) -> SpawnState:

@@ -4,6 +4,7 @@ A spawned actor's registry row says where it runs and how to restart it if that 
 leader keeps names unique. Only an unnamed, node-local actor has no row.
 
 `registry.leader` decides about relocation. `children` decides about failures, and `supervisor_side` acts on that.
+`declaring` creates the children that a supervisor lists.
 """
 
 from __future__ import annotations
@@ -13,19 +14,29 @@ import contextlib
 import itertools
 import math
 import os
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from ringcast.clock import monotonic
-from ringcast.errors import NOT_SENT, ActorStopped, CallError, CodecError, NodeStopped, RingcastError, Unreachable
+from ringcast.errors import (
+    NOT_SENT,
+    ActorStopped,
+    CallError,
+    CallTimeout,
+    CodecError,
+    NodeStopped,
+    RingcastError,
+    Unreachable,
+)
 
 from ...actors.actor import actor_type
-from ...actors.placement import LeastLoaded, Local, Near, Placement, check_on
+from ...actors.placement import Local, Placement, check_on
 from ...actors.props import Props, props
 from ...actors.ref import (
+    POOL,
     SPAWNED,
     ActorRef,
     child_name,
@@ -36,17 +47,19 @@ from ...actors.ref import (
     spawned_path,
     unknown_messages,
 )
-from ...actors.supervision import PERMANENT, Restart
-from ...actors.supervisor import ChildSpec, Supervisor, specs_of
+from ...actors.supervision import PERMANENT, TRANSIENT, Restart
+from ...actors.supervisor import Supervisor
 from ...discovery.member import Identity
 from ..activation.cell import Cell
 from ..activation.context import open_transaction
 from ..activation.life import FENCED, Life
-from ..flow.slices import TASKS_PER_SLICE, UPDATE, Job, consume, run_to_end
 from ..registry.host_choice import placement_to_wire
 from ..registry.rows import NONE, Row, RowId
 from ..routing.node_calls import AT_ONCE, Again, NodeCalls
 from ..transport import verbs
+from .arguments import arguments_in, changed_argument, fits
+from .declaration import NO_TERMS, Declaration, Terms
+from .returns import orders_children
 from .spawn_state import SpawnState, require_spawn_state, spawn_state_of
 
 T = TypeVar("T")
@@ -67,8 +80,7 @@ END_BURST = 100
 END_LINGER = 0.005
 """Once supervisors have stopped `END_BURST` children in a row, their ends are reported together, at this interval."""
 
-DECLARING_MAX = 256
-"""The number of declared children whose rows and cells are created concurrently. They still start one at a time."""
+_FINISHED = "ended", TRANSIENT
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -101,16 +113,24 @@ class Spawner:
         self._last_parent: ActorRef | None = None
         self._host_waits: dict[asyncio.Timeout, None] = {}
         """The timeout of each wait for an actor to get a host, so `refuse_spawns` can expire them."""
-        system.serve(verbs.RENEW, self._on_renew)
+        system.serve(verbs.RESPAWN, self._on_respawn)
         system.serve(verbs.HAS, self._on_has)
         system.serve(verbs.LOAD, self._on_load)
 
     # ---- on the spawner's node -------------------------------------------------------------------
 
     async def spawn(
-        self, props: Props[Any], name: str | None, restart: Restart, on: Placement | None, parent: Cell | None
+        self,
+        props: Props[Any],
+        name: str | None,
+        restart: Restart,
+        on: Placement | None,
+        parent: Cell | None,
+        *,
+        shutdown: float | None = None,
+        wait: bool = False,
     ) -> ActorRef:
-        """Start an actor, or return the live actor of that name; see `Node.spawn`."""
+        """Start an actor, or return the live actor of that name; see `Node.spawn` and `Supervisor.add_child`."""
         if not isinstance(props, Props):
             raise TypeError(f"spawn takes props(Worker, …), not {props!r}")
         if not isinstance(restart, Restart):
@@ -120,20 +140,26 @@ class Spawner:
         check_on(on)
         kind = self._host.kinds.of(actor_type(props.cls))
         await self._host.hosted(kind)
-        key = _key_of(parent, name)
-        ref = self._ref(kind, key)
+        key = key_of(parent, name)
+        ref = self.ref(kind, key)
         was_child = parent is not None and parent.children is not None and ref in parent.children
         placement = on if on is not None else kind.actor.options.placement
         transaction, stands_by = open_transaction(), self._host.kinds.stands_by
+        if wait and transaction is not None:
+            raise TypeError("add_child(wait=True) cannot wait in a durable turn, whose children start once it is saved")
         if (transaction is not None or stands_by) and not isinstance(placement, Local):
             # Copy the arguments now, because the caller may change them before the actor starts.
             codec = self._host.codec
             args, kwargs = cast("tuple[Any, Any]", codec.copy(codec.props_arguments(props.args, props.kwargs)))
             props = replace(props, args=tuple(args), kwargs=kwargs)
-        self._add_child(parent, ref, restart, is_up=False, is_named=name is not None)
+        self.add_child(parent, ref, restart, is_up=False, is_named=name is not None)
+        terms = Terms(shutdown=shutdown) if shutdown is not None else NO_TERMS
+        if parent is not None and name is not None and orders_children(parent.kind):
+            terms = self._lifecycle.declarer.added(parent, ref, terms, is_new=not was_child)
         found = None if was_child else parent
         self.unfinished[ref] += 1
-        begin = partial(self._begin, ref, props, restart, on, parent, found, is_named=name is not None)
+        bare = Declaration(kind.name, restart, terms)
+        begin = partial(self._begin, ref, props, bare, on, parent, found, is_named=name is not None, wait=wait)
         if transaction is not None:
             transaction.keep(partial(self._begin_deferred, begin, ref), partial(self._finish, ref, found))
             return ref
@@ -152,29 +178,50 @@ class Spawner:
         self,
         ref: ActorRef,
         props: Props[Any],
-        restart: Restart,
+        declaration: Declaration,
         on: Placement | None,
         parent: Cell | None,
         new_parent: Cell | None,
         *,
         is_named: bool,
+        wait: bool,
     ) -> ActorRef:
         """Create or find the actor. `new_parent` is set if this spawn added it to that parent's children."""
         try:
-            where, is_new = await self._create(ref, props, restart, on, parent, is_named=is_named)
+            declaration = self.encoded(declaration, props, on)
+            is_held = wait and new_parent is not None
+            where, is_new = await self.create(ref, props, declaration, parent, is_named=is_named, is_held=is_held)
         except BaseException:
             self._finish(ref, new_parent)
             raise
         self._finish(ref, None)
         if where is None and parent is not None:
-            self._lifecycle.supervisors.away(parent, ref)
+            self._lifecycle.supervisors.away(parent, ref, is_expected=False)
+        if is_held and is_new and parent is not None:
+            await self._lifecycle.first_starts.wait(parent, ref, where)
+        if where is not None and not is_new and not declaration.is_local and ref._type_name != POOL:
+            await self._compare_arguments(ref, where, declaration.spec)
         if parent is not None and parent.spawn_state is not None:
             # the spawn may have taken the child's name out of `removed`
             await self._lifecycle.notes.write(require_spawn_state(parent))
-        if where is not None and not is_new and parent is not None and await self._is_up(ref, where):
+        if where is not None and not is_new and parent is not None and await self.is_up(ref, where):
             children = self._lifecycle.supervisors.ensure_children(parent)
             self._lifecycle.supervisors.execute(parent, children, children.up(ref, monotonic()))
-        return self._ref(self._host.kinds.named(ref._type_name), ref._key, where)
+        return self.ref(self._host.kinds.named(ref._type_name), ref._key, where)
+
+    async def _compare_arguments(self, ref: ActorRef, where: str, spec: bytes) -> None:
+        """Warn if a spawn has found an actor with other arguments."""
+        changed = None
+        if self._lifecycle.offers(where, verbs.RESPAWN):
+            with contextlib.suppress(CallError):
+                changed = await self._system.call(where, verbs.RESPAWN(ref._type_name, ref._key, spec))
+        if changed:
+            self._host.log.warning(
+                "spawn has found a running actor of this name, which keeps its other arguments: stop it first, or "
+                "declare it in a Supervisor, whose children follow the code",
+                actor=display(ref._type_name, ref._key),
+                differs=changed,
+            )
 
     async def _begin_deferred(self, begin: Callable[[], Awaitable[ActorRef]], ref: ActorRef) -> None:
         """Run a spawn that was deferred. No caller is waiting, so a failure becomes a dead letter."""
@@ -200,93 +247,38 @@ class Spawner:
             )
         return await self.spawn(props(cls), cls.__name__ if name is None else name, PERMANENT, None, None)
 
-    async def declare(self, cell: Cell, actor: Supervisor) -> None:
-        """Start a supervisor's declared children in order, both kept and new ones."""
-        children = self._lifecycle.supervisors.ensure_children(cell)
-        spawn_state, names = spawn_state_of(cell), set[str]()
-        groups: list[deque[ChildSpec]] = [deque()]
-        declared: list[tuple[ActorRef, Restart]] = []
-
-        def collect() -> Job:
-            for spec in specs_of(actor, names):
-                if isinstance(spec.on or actor_type(spec.props.cls).options.placement, LeastLoaded | Near):
-                    groups.extend((deque([spec]), deque()))  # its placement may depend on its earlier siblings
-                else:
-                    groups[-1].append(spec)
-                yield UPDATE
-
-        async def create(spec: ChildSpec) -> None:
-            if spawn_state is None or not spawn_state.is_removed(spec.name):
-                kind = self._host.kinds.of(actor_type(spec.props.cls))
-                index, ref = len(declared), self._ref(kind, _key_of(cell, spec.name))
-                declared.append((ref, spec.restart))
-                declared[index] = await self._declared(cell, spec, ref), spec.restart
-
-        if spawn_state is not None:
-            spawn_state.is_declaring = True
-        try:
-            await run_to_end(collect())
-            if spawn_state is not None:
-                spawn_state.declared = names
-            for group in consume(groups):
-                await _for_each(group, create)
-            await self._lifecycle.supervisors.start_children(cell, children, consume(declared))
-        finally:
-            if spawn_state is not None:
-                spawn_state.is_declaring = False
-
-    async def _declared(self, parent: Cell, spec: ChildSpec, ref: ActorRef) -> ActorRef:
-        kept = cast("ActorRef | None", self._lifecycle.supervisors.ensure_children(parent).get(ref))
-        if kept is not None and await self._renew(kept, spec):
-            return kept
-        where, is_new = await self._create(ref, spec.props, spec.restart, spec.on, parent, is_named=True, is_held=True)
-        if where is None or not is_new:
-            self._add_child(parent, ref, spec.restart, is_up=bool(where and await self._is_up(ref, where)))
-        if where is None:
-            self._lifecycle.supervisors.away(parent, ref)
-        return self._ref(self._host.kinds.named(ref._type_name), ref._key, where)
-
-    async def _renew(self, ref: ActorRef, spec: ChildSpec) -> bool:
-        """Give a kept child new constructor arguments. Return False if it has ended or cannot be reached."""
-        try:
-            where = await self.locate_relative(ref)
-            args, kwargs = self._host.codec.props_arguments(spec.props.args, spec.props.kwargs)
-            if where == self._host.node_id:
-                args, kwargs = cast("tuple[list[Any], dict[str, Any]]", self._host.codec.copy((args, kwargs)))
-            return await self._system.call(where, verbs.RENEW(ref._type_name, ref._key, args, kwargs))
-        except CodecError:
-            raise self._cannot_travel(spec.props) from None
-        except CallError:
-            return False
-
     def _cannot_travel(self, props: Props[Any]) -> CodecError:
         """Return an error that names the constructor argument that cannot be encoded."""
         error = self._host.codec.explain_arguments(props.args, props.kwargs)
         what = f"props({props.cls.__qualname__}, …): {error}; with on=Local() it need not be encoded"
         return CodecError(what, error.path)
 
-    async def _create(
-        self,
-        ref: ActorRef,
-        props: Props[Any],
-        restart: Restart,
-        on: Placement | None,
-        parent: Cell | None,
-        *,
-        is_named: bool,
-        is_held: bool = False,
-    ) -> tuple[str | None, bool]:
-        """Create an actor, unstarted if `is_held`. Return the id of its node, if any, and whether it is new."""
-        kind = self._host.kinds.named(ref._type_name)
+    def encoded(self, declaration: Declaration, props: Props[Any], on: Placement | None) -> Declaration:
+        """Return a declaration with its spec. Raise `CodecError` if an argument must travel and cannot."""
+        kind, codec = self._host.kinds.named(declaration.type_name), self._host.codec
         placement = on if on is not None else kind.actor.options.placement
         cannot_travel = self._host.kinds.hosts(kind) == (self._host.node_id,) and kind.actor.by_value
         is_local = isinstance(placement, Local) or (cannot_travel and not kind.actor.can_travel)
-        packed, args, kwargs = b"", props.args, props.kwargs
-        if not is_local:
-            try:
-                packed = self._host.codec.with_scripts().pack(list(self._host.codec.props_arguments(args, kwargs)))
-            except CodecError:
-                raise self._cannot_travel(props) from None
+        try:
+            packed = b"" if is_local else codec.with_scripts().pack([*codec.props_arguments(props.args, props.kwargs)])
+        except CodecError:
+            raise self._cannot_travel(props) from None
+        spec = codec.pack([packed, placement_to_wire(placement)])
+        return Declaration(kind.name, declaration.restart, declaration.terms, spec, is_local)
+
+    async def create(
+        self,
+        ref: ActorRef,
+        props: Props[Any],
+        declaration: Declaration,
+        parent: Cell | None,
+        *,
+        is_named: bool,
+        is_held: bool,
+    ) -> tuple[str | None, bool]:
+        """Create an actor, unstarted if `is_held`. Return the id of its node, if any, and whether it is new."""
+        kind, args, kwargs = self._host.kinds.named(ref._type_name), props.args, props.kwargs
+        restart, is_local = declaration.restart, declaration.is_local
         parent_id = None if parent is None else (parent.kind.name, parent.key)
         me = self._registry.me
         assert me is not None, "a running node is in its own view"
@@ -295,7 +287,7 @@ class Spawner:
             return me[0], True
         row = Row(
             (kind.name, ref._key[1]),
-            self._host.codec.pack([packed, placement_to_wire(placement)]),
+            declaration.spec,
             restart,
             parent_id,
             is_named,
@@ -303,6 +295,7 @@ class Spawner:
             f"{me[0]} {me[1]:x} {next(self._claims):x}",
             me if is_local else None,
             (0, 0),
+            notes=declaration.terms.notes,
         )
         if is_local:
             self._local_arguments[row.claim] = args, kwargs
@@ -311,7 +304,7 @@ class Spawner:
             if self._is_last():
                 raise self._no_host(kind.name, ref._key)
             where, is_new = await self._registry.claim(row, is_held=is_held)
-            if where is None or is_new or await self._is_up(ref, where[0]) is not None:
+            if where is None or is_new or await self.is_up(ref, where[0]) is not None:
                 return None if where is None else where[0], is_new
             return Again()  # the leader does not know yet that the actor has ended
 
@@ -357,14 +350,14 @@ class Spawner:
                 if limit.when() is None:
                     limit.reschedule(self._host.loop.time() + LOOKUP_GRACE)
 
-    async def _is_up(self, ref: ActorRef, where: str) -> bool | None:
+    async def is_up(self, ref: ActorRef, where: str) -> bool | None:
         """Return whether an actor is up on a node; None if it is not there, or the node does not reply."""
         try:
             return await self._system.call(where, verbs.HAS(ref._type_name, ref._key))
         except CallError:
             return None
 
-    def _add_child(
+    def add_child(
         self, parent: Cell | None, ref: ActorRef, restart: Restart, *, is_up: bool, is_named: bool = True
     ) -> None:
         """Add a child to its parent's children."""
@@ -382,7 +375,8 @@ class Spawner:
             spawn_state.set_removed(child_name(parent.me, ref), is_removed=False)
         children.add(ref, restart, is_up=is_up, is_named=is_named)
 
-    def _ref(self, kind: Kind, key: Any, node: str | None = None) -> ActorRef:
+    def ref(self, kind: Kind, key: Any, node: str | None = None) -> ActorRef:
+        """Return the ref of a spawned actor that is on `node`, by default on this one."""
         return ref_class(kind.actor)(self._router, kind.name, key, node or self._host.node_id)
 
     async def stop(self, ref: Any, *, supervisors_reason: str | None = None) -> None:
@@ -419,11 +413,19 @@ class Spawner:
             except CallError as error:
                 if is_insistent or where not in self._host.kinds.members:
                     return Again()
+                if isinstance(error, CallTimeout) and await self._answers(where):
+                    return Again()  # a tree takes its time, but each of its steps has a limit
                 if is_again or not isinstance(error, Unreachable):
                     raise
                 return Again(LEAVE_DELAY)
 
         await self._system.repeat(attempt, RETRY_DELAY, despite=())
+
+    async def _answers(self, node: str) -> bool:
+        with contextlib.suppress(CallError):
+            await self._system.call(node, verbs.LOAD(), seconds=min(REPORT_TIMEOUT, self._system.timeout))
+            return True
+        return False
 
     async def locate_relative(self, ref: ActorRef, *, afresh: bool = False) -> str:
         """Locate a child or a supervisor. Raise `NodeStopped` if it waits for a host while all members are leaving."""
@@ -439,9 +441,10 @@ class Spawner:
         if known is None or known.row is None or known.row.claim != row.claim:
             return self._ended.get(row.id) == row.claim
         known.row = row
+        self._lifecycle.notes.note(known)  # a leader of an earlier release has not stored a new spec
         return True
 
-    async def begin(self, row: Row, children: Iterable[Row] | None, *, is_held: bool) -> None:
+    async def begin(self, row: Row, children: Iterable[Row] | None, *, is_held: bool, is_restart: bool) -> None:
         """Create the cell of a spawned actor at the request of its row's leader.
 
         Raises:
@@ -467,17 +470,18 @@ class Spawner:
             return  # the actor has already ended, and that report is in flight
         if self._host.is_leaving or not self._registry.has_view or row.host != self._registry.me:
             raise NodeStopped(f"node {self._host.node_id} starts no more actors", certainty=NOT_SENT)
-        args, kwargs = self._local_arguments.get(row.claim) or self._host.codec.unpack(
-            self._host.codec.unpack(row.spec)[0]
-        )
-        spawn_state = SpawnState(
-            tuple(args), kwargs, row.restart, self._parent_ref(row.parent), is_down=is_held, row=row
-        )
+        args, kwargs = self._local_arguments.get(row.claim) or arguments_in(self._host.codec, row.spec)
+        parent = self._parent_ref(row.parent)
+        has_returned = is_restart and not is_held and row.is_named and self._lifecycle.returns.waits_for(parent)
+        is_down = is_held or has_returned
+        spawn_state = SpawnState(args, kwargs, row.restart, parent, spec=row.spec, is_down=is_down, row=row)
         cell = self._start(kind, key, spawn_state)
         cell.children = inherited or None
         if row.notes is not NONE:
             spawn_state.notes = row.notes
             self._lifecycle.watchers.resume(cell)
+        if has_returned:
+            self._lifecycle.returns.hold(cell)
 
     def _parent_ref(self, parent: tuple[str, Any] | None) -> ActorRef | None:
         """Return the ref for a parent's class name and key. Consecutive siblings share one."""
@@ -490,15 +494,22 @@ class Spawner:
             ref = self._last_parent = self._host.kinds.ref_by_name(name, key, hint)
         return ref
 
-    async def _on_renew(self, name: str, key: Any, args: Any, kwargs: dict[str, Any]) -> bool:
-        """Replace the constructor arguments of a kept child that is about to restart."""
-        cell = self._host.kinds.named(name).cells.get(key)
-        if cell is None or cell.life.is_going or cell.spawn_state is None:
-            return False
-        spawn_state = require_spawn_state(cell)
-        if spawn_state.is_down:
-            spawn_state.args, spawn_state.kwargs = tuple(args), kwargs
-        return True
+    async def _on_respawn(self, name: str, key: Any, spec: bytes) -> str | None:
+        """Name an argument in which a further spawn differs, once for each actor on this node.
+
+        An actor whose constructor no longer takes its arguments could never start again, so it gets the new ones.
+        """
+        cell, codec = self._host.kinds.named(name).cells.get(key), self._host.codec
+        state = spawn_state_of(cell)
+        if cell is None or state is None or state.row is None or state.row.is_local or state.spec == spec:
+            return None
+        if not fits(cell.kind.actor.cls, (state.args, state.kwargs)):
+            self._lifecycle.declarer.take_spec(cell, spec)
+            await self._lifecycle.notes.write(state)
+        elif not state.has_warned and (changed := changed_argument(codec, state.spec, spec, spec)):
+            state.has_warned = True
+            return changed
+        return None
 
     # ---- ending and moving -----------------------------------------------------------------------
 
@@ -507,10 +518,13 @@ class Spawner:
         spawn_state, name, key = require_spawn_state(cell), cell.kind.name, cell.key
         me = self._registry.me
         self._router.routes.found(name, key)
+        self._lifecycle.first_starts.removed(cell)
+        if reason == "leaving" and spawn_state.is_down and (spawn_state.event, spawn_state.restart) == _FINISHED:
+            reason = "ended"  # before its supervisor could say so
         if spawn_state.outlives_its_node and (reason == FENCED or (reason == "leaving" and self.has_successors())):
             if reason == "leaving" and me is not None:
                 assert spawn_state.row is not None, "an actor that outlives its node has a row"
-                self._report(spawn_state.row, self._release(spawn_state.row, me))
+                self._report(spawn_state.row, self._release(spawn_state, spawn_state.row, me))
             self._lifecycle.supervisors.moved(cell)
             self._lifecycle.watched.moved(name, key)
             return
@@ -546,8 +560,8 @@ class Spawner:
         if told is not None:
             await asyncio.wait([told])
 
-    async def _release(self, row: Row, me: Identity) -> None:
-        await self._lifecycle.notes.settled(row.id)
+    async def _release(self, spawn_state: SpawnState, row: Row, me: Identity) -> None:
+        await self._lifecycle.notes.write(spawn_state)
         await self._registry.released(row.id, me)
 
     def _report(self, row: Row, report: Coroutine[Any, Any, None]) -> None:
@@ -617,35 +631,7 @@ class Spawner:
         return self._host.count()
 
 
-async def _for_each(specs: deque[ChildSpec], create: Callable[[ChildSpec], Awaitable[None]]) -> None:
-    """Create children concurrently, a few more in each loop iteration, until the first error."""
-    errors: list[BaseException] = []
-    running: set[asyncio.Future[None]] = set()
-    has_ended = asyncio.Event()
-
-    def done(task: asyncio.Future[None]) -> None:
-        running.remove(task)
-        has_ended.set()
-        if (error := asyncio.CancelledError() if task.cancelled() else task.exception()) is not None:
-            errors.append(error)
-            specs.clear()
-
-    try:
-        while specs or running:
-            count = min(len(specs), TASKS_PER_SLICE // 2, DECLARING_MAX - len(running))
-            for _ in range(count):
-                running.add(task := asyncio.ensure_future(create(specs.popleft())))
-                task.add_done_callback(done)
-            has_ended.clear()
-            await (asyncio.sleep(0) if count else has_ended.wait())
-    finally:
-        for unfinished in running:
-            unfinished.cancel()
-    if errors:
-        raise errors[0]
-
-
-def _key_of(parent: Cell | None, name: str | None) -> tuple[str, str]:
+def key_of(parent: Cell | None, name: str | None) -> tuple[str, str]:
     """Return the key of a spawned actor, built from its parent's path and its own name."""
     above = "" if parent is None else spawned_path(parent.me) if parent.spawn_state is None else parent.key[1]
     return SPAWNED, f"{above}/{name if name is not None else os.urandom(6).hex()}"

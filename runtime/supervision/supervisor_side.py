@@ -7,7 +7,7 @@ A spawned actor that is down keeps its cell, mailbox, watchers and position amon
 decides. The children of a restarting `Supervisor` are kept in the same way. The children of other actors end with the
 activation that spawned them.
 
-The registry restarts a child that was lost with its node, which does not count as a failure. It also restarts a lost
+The registry finds a node for a child that has lost its own, and `returns` has it started there. It also restarts a lost
 supervisor, which then takes over its live children. Requests and reports follow both to their new nodes. If the
 registry no longer knows a supervisor, its children keep running under the root until they are spawned again by name.
 """
@@ -26,17 +26,19 @@ from ringcast.clock import monotonic
 from ringcast.errors import CallError
 
 from ...actors.ref import SPAWNED, ActorRef, child_name, is_spawned, spawned_path
-from ...actors.supervision import Restart, Strategy
+from ...actors.supervision import TEMPORARY, TRANSIENT, Restart, Strategy
 from ...actors.supervisor import Supervisor
 from ..activation.life import RESTARTABLE_REASONS
-from ..flow.slices import CHECK, TASK, TASKS_PER_SLICE, UPDATE, Job, run_to_end
+from ..flow.slices import CHECK, TASK, TASKS_PER_SLICE, UPDATE, Job, consume, run_to_end
 from ..registry.replicas import BATCH
 from ..routing.node_calls import AT_ONCE, Again, NodeCalls
 from ..transport import verbs
 from ..transport.verbs import Request, Verb
 from .child_side import ChildSide
 from .children import Children
+from .declaration import Terms
 from .directives import Closed, Directive, End, Escalate, Ready, Resume, Start, Stop
+from .returns import orders_children
 from .spawn_state import children_of, require_spawn_state, spawn_state_of
 
 if TYPE_CHECKING:
@@ -54,6 +56,12 @@ STALE_DELAY = 0.005
 
 RETRY_DELAY = 1.0
 """Seconds until an unanswered request is retried. A new view ends the wait early."""
+
+LEADER_DELAY = 0.1
+"""Seconds until a row's leader is asked again that has named a node which is no member."""
+
+RETURN_WAIT = 2.0
+"""Seconds for which the starts of later siblings wait for a child that is moving."""
 
 _WITH_THE_NODE = frozenset({"leaving", "lost"})
 
@@ -86,9 +94,13 @@ class SupervisorSide:
         self._root_strategy = root
         self.root = Children(root, rng, is_root=True)
         self._closing: dict[Children, tuple[asyncio.Future[None], str]] = {}
-        self._child_side = ChildSide(host, system, lifecycle, lifecycle.patience)
+        self.child_side = ChildSide(host, system, lifecycle)
         self._runs: set[Identity] = set()
         """The members of the last view."""
+        self._leaving: set[str] = set()
+        """Those of them that are leaving."""
+        self._expected: dict[tuple[Children, ActorRef], asyncio.TimerHandle] = {}
+        """The end of each wait for a child that is moving."""
         self._ups: dict[ActorRef, list[Cell]] = {}
         """The children that have just come up, by their supervisor on another node."""
         system.serve(verbs.REPORT, self._on_report)
@@ -101,7 +113,8 @@ class SupervisorSide:
         spawn_state = require_spawn_state(cell)
         spawn_state.is_down = False
         spawn_state.since = monotonic()
-        if cell in self._child_side.in_run:
+        self._lifecycle.first_starts.started(cell)
+        if cell in self.child_side.in_run:
             return
         parent = spawn_state.parent
         if parent is None or spawn_state.is_orphan or self._is_here(parent):
@@ -138,23 +151,27 @@ class SupervisorSide:
             return None
         return where if self._system.can_call(where, verb) else None
 
-    def is_down(self, cell: Cell, event: str, why: str) -> None:
+    def is_down(self, cell: Cell, event: str, why: str, error: BaseException | None = None) -> None:
         """Report that a spawned actor's activation has ended. The cell is kept until the supervisor decides.
 
         Args:
             cell: The actor's cell.
             event: ``failed``, ``ended`` (by itself), or ``halted`` (by its supervisor).
             why: The human-readable reason.
+            error: The cause of a failure.
         """
         spawn_state = require_spawn_state(cell)
         spawn_state.is_down = True
         spawn_state.event = event
         spawn_state.is_taken_over = False
+        spawn_state.earlier = spawn_state.outdated if spawn_state.is_outdated else spawn_state.earlier
+        spawn_state.outdated = None
         cell.life.stay_down()
         self._host.note_retired(cell)
         if event != "halted":
             spawn_state.why = why
-            self._report(cell, event)
+            if error is None or not self._lifecycle.first_starts.failed(cell, error):
+                self._report(cell, event)
         elif spawn_state.parent is not None and self._registry.known_host(spawn_state.parent) is None:
             self._report(cell, "known")  # the supervisor was lost: check whether it has a successor
 
@@ -195,7 +212,7 @@ class SupervisorSide:
             return spawn_state.is_down if event == "up" else spawn_state.is_taken_over and event == spawn_state.event
 
         report = verbs.REPORT(parent._type_name, parent._key, cell.me, event, reason)
-        known = await self._call_host_of(parent, report, is_obsolete=is_obsolete)
+        known = await self.call_host_of(parent, report, is_obsolete=is_obsolete)
         if not known and not is_obsolete():
             self._move_to_root(cell, event)
 
@@ -258,6 +275,10 @@ class SupervisorSide:
         cell = self._cell_of(parent)
         children = children_of(cell)
         if cell is None or children is None or child not in children:
+            if cell is not None and cell.spawn_state is not None and cell.life.reason == "leaving":
+                if event == "gone":
+                    self._note_end(cell, child, reason)
+                return True  # it has let go of the child, which its next activation takes over
             if cell is None or not cell.kind.supervises:
                 return event == "gone"
             # A declaring supervisor does not know all its children yet. It queries their state afterwards.
@@ -281,13 +302,29 @@ class SupervisorSide:
             case "halted":
                 directives = children.halted(child)
             case "gone":
-                is_ordered = children.is_closing or children.stopping == child
-                if parent is not None and reason == "stopped" and not is_ordered:
-                    leave_out(parent, child)
+                is_moving = parent is not None and parent.life.reason == "leaving"
+                if parent is not None and (is_moving or not (children.is_closing or children.stopping == child)):
+                    self._note_end(parent, child, reason)
                 directives = children.gone(child)
             case _:  # "known" only checks that the supervisor knows the child
                 pass
         self.execute(parent, children, directives)
+
+    def _note_end(self, parent: Cell, child: ActorRef, reason: str) -> None:
+        """Remember the end of a declared child that its supervisor has not ordered."""
+        if reason == "stopped":
+            leave_out(parent, child)
+        elif reason == "ended":
+            self._settle(parent, child, TRANSIENT)
+
+    def _settle(self, parent: Cell | None, child: ActorRef, *policies: Restart) -> None:
+        """Record that a child has had its run, if it is declared with one of these policies."""
+        spawn_state = spawn_state_of(parent)
+        if parent is not None and spawn_state is not None and spawn_state.declared:
+            declaration = spawn_state.declaration_of(name := child_name(parent.me, child))
+            if declaration and declaration.restart in policies and declaration.type_name == child._type_name:
+                spawn_state.settle(name, declaration)
+                self._lifecycle.notes.note(spawn_state)
 
     def execute(self, parent: Cell | None, children: Children, directives: list[Directive]) -> None:
         """Execute the directives for a supervisor's children. `parent` is None for the root."""
@@ -299,7 +336,7 @@ class SupervisorSide:
                     ref = cast("ActorRef", directive.child)
                     if directive.is_final:
                         self._stop(parent, children, ref)
-                    elif len(directives) < TASKS_PER_SLICE and self._child_side.halt_now(ref._type_name, ref._key):
+                    elif len(directives) < TASKS_PER_SLICE and self.child_side.halt_now(ref._type_name, ref._key):
                         directives += children.halted(ref)
                     else:
                         self._host.background(self._halt(parent, children, ref))
@@ -307,8 +344,9 @@ class SupervisorSide:
                     self._host.loop.call_soon(lambda: self.execute(parent, children, children.resume()))
                 case End(child):
                     ref = cast("ActorRef", child)
+                    self._settle(parent, ref, TRANSIENT, TEMPORARY)
                     if self._is_here(ref):
-                        self._child_side.end(ref._type_name, ref._key)
+                        self.child_side.end(ref._type_name, ref._key)
                     else:
                         self._host.background(self._end_there(ref))
                 case Escalate(child, restarts):
@@ -326,7 +364,10 @@ class SupervisorSide:
     def _start(self, parent: Cell | None, children: Children, child: ActorRef, start: Start) -> None:
         cause = cast("ActorRef | None", start.cause)
         rest = (start.delay, cause, start.restarts, start.is_failing)
-        if self._child_side.revive(child._type_name, child._key, *rest):
+        self._settle(parent, child, TEMPORARY)  # now, because it may be lost together with its supervisor
+        if parent is not None and (cell := self._cell_of(child)) is not None and cell.spawn_state is not None:
+            self.adopt(cell)
+        if self.child_side.revive(child._type_name, child._key, *rest):
             return
         if (
             not start.delay
@@ -334,6 +375,8 @@ class SupervisorSide:
             and (where := self._batch_node(child, verbs.START_RUN)) is not None
         ):
             run = cast("list[ActorRef]", children.begin_run(lambda other: self._node_of(other) == where))
+            for other in run[1:]:
+                self._settle(parent, other, TEMPORARY)
             self._host.background(self._start_run(parent, children, where, run, rest))
         else:
             self._host.background(self._start_there(parent, children, child, rest))
@@ -355,11 +398,11 @@ class SupervisorSide:
             await self._start_there(parent, children, run[0], rest)
 
     async def _start_there(self, parent: Cell | None, children: Children, child: ActorRef, rest: _HowToStart) -> None:
-        if not await self._call_host_of(child, verbs.START(child._type_name, child._key, *rest)):
+        if not await self.call_host_of(child, verbs.START(child._type_name, child._key, *rest)):
             self._handle_event(parent, children, child, "gone", "")
 
     async def _end_there(self, child: ActorRef) -> None:
-        await self._call_host_of(child, verbs.END(child._type_name, child._key))
+        await self.call_host_of(child, verbs.END(child._type_name, child._key))
 
     def _stop(self, parent: Cell | None, children: Children, child: ActorRef) -> None:
         """Stop a child permanently. A named child on another node keeps running if only this node is going."""
@@ -395,13 +438,13 @@ class SupervisorSide:
         is_kept: bool | None = await self._halt_run(children, child)
         if not is_kept:
             halt = verbs.HALT(child._type_name, child._key)
-            is_kept = await self._call_host_of(child, halt, is_obsolete=lambda: children.stopping != child)
+            is_kept = await self.call_host_of(child, halt, is_obsolete=lambda: children.stopping != child)
         if is_kept and children.stopping != child and child in children and not children.is_closing:
             self._start(parent, children, child, Start(child, 0.0, None, 0))  # undo: its next activation was halted
         elif is_kept or children.stopping == child:
             self._handle_event(parent, children, child, "halted" if is_kept else "gone", "")
 
-    async def _call_host_of(
+    async def call_host_of(
         self, ref: ActorRef, request: Request[R], *, is_obsolete: Callable[[], bool] = lambda: False
     ) -> R | None:
         """Send a request to an actor's current node until it replies; None if the actor ended or `is_obsolete()`."""
@@ -465,6 +508,9 @@ class SupervisorSide:
         """Query the actual state of the children that a starting supervisor has inherited."""
         refs = cast("Iterator[ActorRef]", iter(children))
         while batch := list(islice(refs, TASKS_PER_SLICE)):
+            for ref in filter(children.is_lost, batch):
+                self._expect(parent, children, ref)  # it may be on this node by now
+                self.away(parent, ref, is_expected=False)
             queries = [self._learn(parent, children, ref) for ref in batch if children.is_started(ref)]
             await (asyncio.gather(*queries) if queries else asyncio.sleep(0))
 
@@ -493,11 +539,17 @@ class SupervisorSide:
             and reason in RESTARTABLE_REASONS
             and issubclass(cell.kind.actor.cls, Supervisor)
         )
+        spawn_state = spawn_state_of(cell)
+        is_redeclared = spawn_state is not None and reason == "restarting" and spawn_state.is_outdated
+        if spawn_state is not None and is_kept and not (children.is_listening or is_redeclared):
+            spawn_state.unsettle()
+            self._lifecycle.notes.note(spawn_state)
         closed = self._host.loop.create_future()
         self._closing[children] = closed, reason if reason in _WITH_THE_NODE else "stopped"
         try:
-            self.execute(cell, children, children.close(is_final=not is_kept))
-            await closed
+            with self._lifecycle.lookups.while_waiting(cell, None):
+                self.execute(cell, children, children.close(is_final=not is_kept))
+                await closed
         finally:
             del self._closing[children]
         if not is_kept:
@@ -526,6 +578,7 @@ class SupervisorSide:
         children = self._new_children(kind, kinds.ref_by_name(kind.name, key, here), declares=True)
 
         def restore() -> Job:
+            found: list[tuple[Terms, ActorRef, Restart, bool]] = []
             for row in rows:
                 child = kinds.ref_by_name(row.type_name, (SPAWNED, row.path), here)
                 if row.host is not None:
@@ -533,10 +586,14 @@ class SupervisorSide:
                 is_up = self._registry.known_host(child) is not None
                 if is_up and row.host is not None:  # for whoever gets the ref: a wrong hint costs each message a hop
                     child = kinds.ref_by_name(row.type_name, (SPAWNED, row.path), row.host[0])
-                children.add(child, row.restart, is_up=is_up)
+                found.append((Terms.among(row.notes.removed), child, row.restart, is_up))
+                yield 2 * UPDATE
+            found.sort(key=lambda one: one[0].rank)
+            for terms, child, restart, is_up in consume(found):
+                children.inherit(child, restart, is_declared=terms.is_declared, rank=terms.rank)
                 if not is_up:
                     children.moved(child)
-                yield 2 * UPDATE
+                yield UPDATE
 
         await run_to_end(restore())
         return children
@@ -564,30 +621,53 @@ class SupervisorSide:
     def view_changed(self) -> None:
         """Mark children on lost nodes as away, and check that actors that are down still have a supervisor."""
         before, self._runs = self._runs, {member.identity for member in self._host.kinds.members.values()}
-        self._host.run_in_slices(self._review(has_lost_members=not before <= self._runs))
+        were_leaving = self._leaving
+        self._leaving = {member.id for member in self._host.kinds.members.values() if member.leaving}
+        leaving = self._leaving - were_leaving
+        self._host.run_in_slices(self._review(leaving, has_lost_members=not before <= self._runs))
 
-    def _review(self, *, has_lost_members: bool) -> Job:
+    def _review(self, leaving: set[str], *, has_lost_members: bool) -> Job:
         locations = self._registry.locations
         for cell in self._host.walk():
-            children = cell.children if has_lost_members else None
-            for ref in cast("Iterable[ActorRef]", children or ()):
+            children = children_of(cell)
+            is_due = children is not None and (has_lost_members or (leaving and orders_children(cell.kind)))
+            for ref in cast("Iterable[ActorRef]", children if is_due else ()):
                 name, key = ref._type_name, ref._key
                 # A lost child's ref may still name a member. So the ref counts only if nothing else is known.
-                is_away = locations.of(name, key, "" if locations.was_learned(name, key) else ref._node or "") is None
-                if is_away and cell.children is children:
-                    self.away(cell, ref)
-                yield TASK if is_away else CHECK
+                where = locations.of(name, key, "" if locations.was_learned(name, key) else ref._node or "")
+                if children is not None and children is children_of(cell):
+                    if where is None:
+                        self.away(cell, ref)
+                    elif where in leaving and self._host.node_id not in self._leaving:
+                        self._expect(cell, children, ref)
+                yield TASK if where is None or where in leaving else CHECK
             state = spawn_state_of(cell)
             if state and state.is_down and state.parent is not None and not state.is_orphan and cell.is_registered:
                 self._report(cell, "known")
                 yield TASK
             yield CHECK
 
-    def away(self, parent: Cell, child: ActorRef) -> None:
-        """Mark a child as lost or waiting for a node. The registry either starts or ends it."""
+    def away(self, parent: Cell, child: ActorRef, *, is_expected: bool = True) -> None:
+        """Mark a child as lost or waiting for a node. The registry either finds it one or ends it."""
         if (children := children_of(parent)) is not None and not self._is_here(child):
+            if is_expected:
+                self._expect(parent, children, child)
             self.execute(parent, children, children.moved(child))
             self._host.background(self._remove_if_ended(parent, children, child))
+
+    def _expect(self, parent: Cell, children: Children, child: ActorRef) -> None:
+        """Let a child's later siblings wait for its return, for a while."""
+
+        def give_up() -> None:
+            del self._expected[children, child]
+            if self._host.ended is None:
+                self.execute(parent, children, children.expect_no_more(child))
+
+        if orders_children(parent.kind) and not children.is_closing:
+            children.expect(child)
+            if (earlier := self._expected.get((children, child))) is not None:
+                earlier.cancel()
+            self._expected[children, child] = self._host.loop.call_later(RETURN_WAIT, give_up)
 
     async def _remove_if_ended(self, parent: Cell, children: Children, child: ActorRef) -> None:
         """Remove an absent child if the registry says that it has ended. A restarted child reports by itself."""
@@ -599,6 +679,8 @@ class SupervisorSide:
             found: tuple[Identity | None, str | None] = None, None
             with contextlib.suppress(CallError):
                 found = await self._registry.find(child._type_name, child._key)
+            if found[0] is not None and self._registry.identity_of(found[0][0]) != found[0]:
+                return Again(LEADER_DELAY)  # the leader has another view, and may not know of the loss yet
             return AT_ONCE if child in unfinished else found
 
         host, reason = await self._system.repeat(look_up, RETRY_DELAY)
@@ -618,5 +700,12 @@ def leave_out(parent: Cell, child: ActorRef) -> None:
     """Record that a declared child was stopped permanently, so later starts of its parent skip it."""
     name = child_name(parent.me, child)
     spawn_state = spawn_state_of(parent)
-    if spawn_state is not None and name in spawn_state.declared:
+    if spawn_state is None:
+        return
+    declaration, children = spawn_state.declaration_of(name), children_of(parent)
+    if declaration is None:  # the supervisor may not have got that far since its move
+        is_declared = spawn_state.declared is None and children is not None and children.is_declared(child)
+    else:
+        is_declared = declaration.type_name == child._type_name or spawn_state.is_settled(name, declaration)
+    if is_declared:
         spawn_state.set_removed(name, is_removed=True)

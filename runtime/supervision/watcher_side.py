@@ -10,7 +10,7 @@ after a move, or by a backup if this node is lost (`WatchHandover`).
 Two nodes may hand over the same watch, and the actor may have started a new watch by then. There is only one watch per
 watcher and target, and a notice ends all watches that began before it. To detect duplicates, a watch records the view
 in which it began, and the owner records the view of the last notice. A watch ends when `on_terminated` starts; a notice
-that is still in a mailbox moves with the watch.
+that is still in a mailbox moves with the watch. Until then, watching the next actor of that name renews the watch.
 
 A watch that has followed a keyed target asks whether that was stopped before it arrived (`RecentStops`). A watch of
 application code stays on its node. If the cluster removes that node, the watch asks all members once it has rejoined.
@@ -82,6 +82,7 @@ class Watch:
         unasked: The nodes that have owned a keyed target while the watch was not registered there.
         seeking: The lookup task, while it runs.
         reason: The reason why the target ended, once known.
+        owed: The reasons of earlier actors of the target's name, whose notices are still in the mailbox.
         is_handed: Whether a handover to the watcher's new owner is in progress.
         is_resumed: Whether the watch was restored from the row of a spawned watcher.
     """
@@ -96,6 +97,7 @@ class Watch:
     unasked: tuple[str, ...] = ()
     seeking: asyncio.Task[None] | None = None
     reason: str | None = None
+    owed: tuple[str, ...] = ()
     is_handed: bool = False
     is_resumed: bool = False
 
@@ -143,6 +145,8 @@ class WatcherSide:
         """Call the `on_terminated` of `cell`'s actor when `ref` ends, even if the watcher has moved by then."""
         target, watcher = require_ref(ref, "watch"), (cell.kind.name, cell.key)
         watched = target._type_name, target._key
+        if (known := self._watch_of(watcher, watched)) is not None and await self._has_successor(known):
+            await self._watch_again(known)
         if self._watch_of(watcher, watched) is None:
             await self._begin(self._add(Watch(next(self._numbers), target, watcher=watcher)))
         spawn_state = spawn_state_of(cell)
@@ -150,6 +154,25 @@ class WatcherSide:
             spawn_state.watching = spawn_state.watching or {}
             spawn_state.watching[watched] = target._node
             await self._lifecycle.notes.write(spawn_state)
+
+    async def _has_successor(self, watch: Watch) -> bool:
+        """Return whether a watch has fired, and another actor has its target's name now."""
+        with contextlib.suppress(CallError):
+            if watch.reason is None and watch.host is not None:
+                await self._system.call(watch.host[0], verbs.LOAD())  # any call would do: its reply follows the notice
+                await asyncio.sleep(0)
+            if watch.reason is not None:
+                return watch.ref._node is None or (await self._registry.find(*watch.target))[0] is not None
+        return False
+
+    async def _watch_again(self, watch: Watch) -> None:
+        """Turn a watch whose notice is still in the mailbox to the next actor of that name."""
+        if self._is_current(watch) and watch.reason is not None and not watch.is_handed:
+            self._end_fired(watch)
+            watch.owed += (watch.reason,)
+            watch.number, watch.since, watch.is_resumed = next(self._numbers), 0, False
+            watch.reason, watch.host, watch.former_hosts, watch.unasked = None, None, (), ()
+            await self._begin(self._add(watch))
 
     async def unwatch_for(self, cell: Cell, ref: Any) -> None:
         """End the watch that `cell`'s actor has on `ref`, even one that is still on its way from a former node."""
@@ -334,10 +357,15 @@ class WatcherSide:
         hook = kind.hooks["on_terminated"]
 
         async def on_terminated(actor: Any, ref: Any, reason: str) -> None:
-            if not watch.is_handed and watch.number in self._watches:
+            if watch.is_handed or watch.number not in self._watches or not (watch.owed or watch.reason):
+                return
+            if watch.owed:
+                reason, watch.owed = watch.owed[0], watch.owed[1:]
+            else:
+                reason = watch.reason or reason
                 self._end_fired(watch)
                 self._finish(cell, watch)
-                await hook.function(actor, ref, reason)  # type: ignore[misc]
+            await hook.function(actor, ref, reason)  # type: ignore[misc]
 
         cell.run_hook(replace(hook, function=on_terminated), watch.ref, reason)
 
@@ -345,7 +373,7 @@ class WatcherSide:
         """Deliver a notice again that has left the mailbox without a turn. Return False if its watch has ended."""
         ref = envelope.args[0]
         watch = self._watch_of((cell.kind.name, cell.key), (ref._type_name, ref._key))
-        if watch is None or (reason := watch.reason) is None:
+        if watch is None or (reason := watch.owed[0] if watch.owed else watch.reason) is None:
             return False
 
         def notify() -> None:

@@ -68,6 +68,9 @@ def reads_batches(member: Member | None) -> bool:
     return member is not None and BATCHES in member.features
 
 
+TREES = "trees"
+"""The feature of members whose spawned actors take new declarations, and wait for their supervisors after a move."""
+
 TASKS = "tasks"
 """The feature of members that take part in tasks. It holds `Hello.summary`."""
 
@@ -86,7 +89,7 @@ Parts: TypeAlias = list[Any]
 WireReply: TypeAlias = list[Any] | None
 """A registry leader's reply. None tells the caller to retry, and an empty list means that there is no reply yet."""
 
-# ---- to a spawned actor's node: `supervision.child_side` and `supervision.spawning` --------------------------------
+# ---- to a spawned actor's node: `supervision.child_side`, `spawning`, `declaring` and `first_starts` ---------------
 
 START: Verb[[str, Key, float, ActorRef | None, int, bool], bool | None] = Verb("start")
 START_RUN: Verb[[list[str], list[str], list[str] | None, int], list[int]] = Verb("start_run", feature=BATCHES)
@@ -98,13 +101,17 @@ STOP: Verb[[str, Key], bool | None] = Verb("stop")
 STOP_CHILD: Verb[[str, Key, str, bool], bool | None] = Verb("stop")
 """`STOP` with the two further arguments that a supervisor gives."""
 RENEW: Verb[[str, Key, list[Any], dict[str, Any]], bool] = Verb("renew")
+REDECLARE: Verb[[str, Key, bytes, str, list[str]], list[bytes] | None] = Verb("redeclare", feature=TREES)
+RESPAWN: Verb[[str, Key, bytes], str | None] = Verb("respawn", feature=TREES)
+FIRST_START: Verb[[str, Key], list[Exception] | None] = Verb("first_start", feature=TREES)
 HAS: Verb[[str, Key], bool | None] = Verb("has")
 LOAD: Verb[[], int] = Verb("load")
 
-# ---- to a supervisor's node: `supervision.supervisor_side` ---------------------------------------------------------
+# ---- to a supervisor's node: `supervision.supervisor_side` and `supervision.returns` -------------------------------
 
 REPORT: Verb[[str, Key, ActorRef, str, str], bool | None] = Verb("report")
 REPORT_UP: Verb[[str, Key, str, list[str], list[str]], bool] = Verb("report_up", feature=BATCHES)
+RETURNED: Verb[[str, Key, ActorRef, int], str | None] = Verb("returned", feature=TREES)
 
 # ---- to a watched actor's node: `supervision.watched_side` and `supervision.recent_stops` --------------------------
 
@@ -128,8 +135,10 @@ WHERE: Verb[[Parts, bool], WireReply] = Verb("where")
 ROW_ENDED: Verb[[Parts, Parts, str], WireReply] = Verb("row_ended")
 ROW_RELEASED: Verb[[Parts, Parts], WireReply] = Verb("row_released")
 ROW_NOTED: Verb[[Parts, Parts, Parts | None], WireReply] = Verb("row_noted")
+ROW_REDECLARED: Verb[[Parts, Parts, Parts | None, bytes, str], WireReply] = Verb("row_noted", feature=BATCHES)
+"""`ROW_NOTED` with the row's spec and restart policy, which a leader without the feature `TREES` ignores."""
 ROW_REQUESTS: Verb[[str, str, str, list[Any]], list[WireReply]] = Verb("row_requests", feature=BATCHES)
-"""Several requests of one of the five verbs above."""
+"""Several requests of one of the verbs above."""
 ROW_AWAITS: Verb[[list[str]], Parts] = Verb("row_awaits")
 
 # ---- the rest of `registry` ----------------------------------------------------------------------------------------

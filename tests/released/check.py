@@ -10,8 +10,8 @@ store     stores that an application wrote against the documented interface stil
 upgrade   a cluster of the release's nodes is replaced, one by one, by nodes of this checkout, under calls: none fails,
           durable state goes on, and from e849f8e on so do shared objects, streams, tasks and clients; from c998b3c on
           also sent messages, stored collections and background calls; from 973eae86 on also runs, indexes, actors that
-          keep running, and the cluster's row. The release's code is taken from this checkout's history, so a shallow
-          clone does not do.
+          keep running, the cluster's row and a supervision tree. The release's code is taken from this checkout's
+          history, so a shallow clone does not do.
 
 It exits with 1 for what falls short. `tests.servers` installs the servers that are missing. Two parts run at a time.
 Nothing is written to this folder, and several checks may run at once. The files in programs/ stand for users' programs:
@@ -159,7 +159,14 @@ def upgrade(releases: list[str]) -> list[Job]:
             work = {FIRST: "actors", SECOND: "objects", THIRD: "sends"}.get(commit, "runs")
             program("rolling.py", folder, CHECKOUT, work)
 
-    return [(f"upgrade from {commit}", partial(roll, commit)) for commit in releases]
+    def roll_trees(commit: str) -> None:
+        with tempfile.TemporaryDirectory() as folder:
+            program("rolling_trees.py", extract(commit, Path(folder)), CHECKOUT)
+
+    trees: list[Job] = [
+        (f"trees from {commit}", partial(roll_trees, commit)) for commit in releases if commit == "973eae86"
+    ]
+    return [*trees, *((f"upgrade from {commit}", partial(roll, commit)) for commit in releases)]
 
 
 CHECKS: dict[str, Callable[[list[str]], list[Job]]] = {

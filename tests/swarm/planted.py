@@ -462,8 +462,8 @@ bug("watcher-not-told", "watches", around(Context, "watch"))(nothing)
 
 
 @bug("child-count", "trees", around(supervision, "ChildSpec"))
-def added_child_gets_another_name(real: Method, props: object, name: str) -> Any:
-    return real(props, name=f"{name}-renamed")
+def added_child_gets_another_name(real: Method, props: object, name: str, shutdown: float) -> Any:
+    return real(props, name=f"{name}-renamed", shutdown=shutdown)
 
 
 @bug("watcher-told-of-living", "watches", around(actors.Recording, "_watch"))

@@ -288,7 +288,7 @@ class Child(Plain, mailbox=30):
         self._life.beat = record.now
 
 
-class All(Supervisor, supervision=OneForAll(max_restarts=10_000, backoff=QUICK)):
+class All(Supervisor, supervision=OneForAll(max_restarts=10_000, backoff=QUICK, restart_on_loss=True)):
     def children(self) -> list[ChildSpec]:
         return [ChildSpec(props(Child), name=f"all{number}") for number in range(2)]
 

@@ -43,7 +43,7 @@ async def change_tree(node: Node, rng: Random) -> None:
         return
     name = f"extra{len(record.children)}"
     record.children[name] = None
-    await parent.add_child(ChildSpec(props(Child), name=name))
+    await parent.add_child(ChildSpec(props(Child), name=name, shutdown=3), wait=len(record.children) % 2 == 0)
     record.children[name] = True
     if rng.random() < 0.5:
         await asyncio.sleep(rng.uniform(0, 3))

@@ -625,3 +625,26 @@ def test_a_fetching_leader_names_the_nodes_that_it_waits_for() -> None:
         world.wires = [wire for wire in world.wires if not isinstance(wire[2], Fetch)]
         seen |= {world.members["e"].awaited(row_id)[0] for row_id in led}
     assert any(len(nodes) == 1 for nodes in seen)
+
+
+def test_a_supervisor_gives_a_child_without_a_host_its_new_spec() -> None:
+    world = World(FIVE)
+    world.claim(A)
+    world.homeless.add(A.id)
+    world.lose(str(world.host_of(A.id)))
+    world.claim(replace(A, spec=b"spawned again"))
+    world.claim(replace(A, spec=b"declared"), is_held=True)
+    world.homeless.clear()
+    world.settle()
+    assert world.running[str(world.host_of(A.id))][A.id].spec == b"declared"
+
+
+def test_an_inner_supervisor_that_is_stopped_without_a_host_takes_its_children_along() -> None:
+    world = World(FIVE)
+    inner, below = a_row("/s/t"), a_row("/s/t/x")
+    for row in (a_row("/s"), inner, below):
+        world.claim(row)
+    world.homeless.add(inner.id)
+    world.lose(str(world.host_of(inner.id)))
+    assert world.where(inner.id, or_end=True) == Gone("stopped")
+    assert world.stopped == [below.id] or world.where(below.id) == Gone(None)

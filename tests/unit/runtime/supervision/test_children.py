@@ -434,3 +434,88 @@ def test_abandoned_children_get_no_more_orders() -> None:
     assert one.halted("c") == one.failed("b", 2.0) == one.resume() == []
     assert len(one) == 0
     assert len(list(steps)) >= 3
+
+
+# ---- children that move, and declarations that change ----------------------------------------------
+
+
+def away(one: Children, *children: str) -> None:
+    for child in children:
+        one.expect(child)
+        assert one.moved(child) == []
+
+
+def test_children_that_have_moved_start_in_order_whichever_returns_first() -> None:
+    one = family(OneForOne(), "a", "b", "c")
+    away(one, "a", "c", "c", "stranger")
+    assert one.is_lost("a")
+    assert one.returned("c") == one.returned("stranger") == []
+    assert one.returned("a") == [Start("a", 0.0, None, 0)]
+    assert one.up("a", 1.0) == [Start("c", 0.0, None, 0)]
+    assert one.expect_no_more("a") == []
+
+
+def test_a_child_that_comes_late_is_not_waited_for_and_does_not_wait_for_a_later_one() -> None:
+    one = family(OneForOne(), "a", "b")
+    away(one, "a", "b")
+    assert one.returned("b") == []
+    assert one.expect_no_more("a") == [Start("b", 0.0, None, 0)]
+    assert one.returned("a") == [Start("a", 0.0, None, 0)]
+
+
+def test_a_stop_follows_a_child_that_returns() -> None:
+    one = family(OneForOne(), "a", "b")
+    assert one.close(is_final=False) == [Stop("b", False)]
+    assert one.returned("b") == one.returned("a") == one.outdated("a") == []
+    assert one.halted("b") == [Closed()]
+
+
+def test_a_loss_restarts_the_group_once_and_counts_nothing() -> None:
+    one = family(RestForOne(max_restarts=0, restart_on_loss=True), "a", "b", "c", "d")
+    away(one, "b", "c")
+    assert one.returned("b") == [Stop("d", False)]
+    assert one.halted("d") == [Start("b", 0.0, "b", 0)]
+    assert one.returned("c") == []
+    assert one.up("b", 1.0) == [Start("c", 0.0, "b", 0)]
+    assert one.up("c", 1.0) == [Start("d", 0.0, "b", 0)]
+
+
+def test_a_loss_that_a_new_supervisor_finds_restarts_the_group() -> None:
+    one = found(OneForAll(restart_on_loss=True), "a", "b")
+    assert one.halted("b") == one.halted("b") == []
+    assert one.declare(ABC[:2], 0.0) == [Stop("a", False)]
+
+
+def test_an_outdated_child_restarts_alone() -> None:
+    one = family(OneForAll(max_restarts=0), "a", "b", "c")
+    assert one.outdated("stranger") == []
+    assert one.outdated("b") == [Stop("b", False)]
+    assert one.returned("c") == one.outdated("c") == []
+    assert one.halted("b") == [Stop("c", False)]
+    assert one.halted("c") == [Start("b", 0.0, None, 0)]
+
+
+def test_what_is_no_longer_declared_stops_first_and_what_was_added_stays_in_order() -> None:
+    one = Children(OneForOne(), random.Random(5), declares=True, name_of=str.lower)
+    for rank, (child, is_declared) in enumerate([("dropped", True), ("A", None), ("old", None), ("added", False)]):
+        one.inherit(child, PERMANENT, is_declared=is_declared, rank=10 * rank)
+    one.inherit("early", PERMANENT, is_declared=False, rank=50)
+    one.reopen()
+    one.add("early", PERMANENT)
+    assert one.is_declared("dropped")
+    assert one.declare(ABC[:1], 0.0) == [Stop("A", True)]
+    assert one.gone("A") == [Stop("dropped", True)]
+    assert one.gone("dropped") == [Start("a", 0.0, None, 0)]
+    assert list(one.by_name.values()) == ["early", "a", "old", "added"]
+    assert one.rank_of("added") > 50
+
+
+def test_names_are_found_until_a_close_is_over() -> None:
+    one = Children(OneForOne(), random.Random(5), name_of=str.lower)
+    for child in "ab":
+        one.add(child, PERMANENT, is_up=True)
+    one.close(is_final=True)
+    one.gone("b")
+    assert list(one.by_name) == ["a", "b"]
+    assert one.gone("a") == [Closed()]
+    assert one.by_name == {}

@@ -1,0 +1,14 @@
+"""The first seeds of generated trees. ``python -m tests.trees`` runs a thousand."""
+
+from __future__ import annotations
+
+import pytest
+
+from .story import check
+
+pytestmark = [pytest.mark.slow, pytest.mark.smoke]
+
+
+@pytest.mark.parametrize("seed", [*range(12), 23, 47, 146])
+def test_a_tree_is_what_the_model_says_after_each_healing(seed: int) -> None:
+    check(seed)
