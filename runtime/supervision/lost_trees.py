@@ -34,6 +34,9 @@ if TYPE_CHECKING:
 FIRST_RETRY, LAST_RETRY = 0.5, 30.0
 """The shortest and the longest pause, in seconds, while a tree cannot be started. A new view ends it early."""
 
+MERGED = " merged"
+"""Ends the claim of an actor that goes on in another lineage."""
+
 HEIR_SECONDS = 10.0
 """How long after a takeover a joining node still counts as one of its survivors."""
 
@@ -85,7 +88,7 @@ class LostTrees:
                 return Again()
             if view.lineage == lineage:
                 return None
-            claim = replace(row, claim=f"{me[0]} {me[1]:x} merged", host=None, version=(0, 0))
+            claim = replace(row, claim=f"{me[0]} {me[1]:x}{MERGED}", host=None, version=(0, 0))
             try:
                 _, is_new = await registry.claim(claim, is_held=False)
             except CallError as error:

@@ -19,7 +19,9 @@ from ...actors.ref import is_spawned
 from ...discovery.member import Identity, View
 from ..flow.slices import CHECK, TASK, Job, consume
 from ..transport import verbs
+from .lost_trees import MERGED
 from .recent_stops import Target
+from .spawn_state import spawn_state_of
 
 if TYPE_CHECKING:
     from ..activation.background import Background
@@ -45,6 +47,7 @@ class WatchedSide:
         self._polled_ends: dict[tuple[str, int], asyncio.Future[str]] = {}
         """On a limited node: the end reason for each watch, until the watcher's node polls for it."""
         system.serve(verbs.WATCH, self._on_watch)
+        system.serve(verbs.WATCH_SPAWNED, self._on_watch_spawned)
         system.serve(verbs.UNWATCH, self._on_unwatch)
         system.serve(verbs.END_OF, self._on_end_of)
 
@@ -59,6 +62,13 @@ class WatchedSide:
                 return "ended"
         self._watchers.setdefault((name, key), {})[node, number] = identity
         return None
+
+    async def _on_watch_spawned(self, name: str, key: Any, node: str, number: int, run: list[Any] | None) -> list[Any]:
+        """Do as `_on_watch`, and also return the claim that tells the actor from others of its name, if it has one."""
+        reason = await self._on_watch(name, key, node, number, run)
+        state = spawn_state_of(self._host.kinds.named(name).cells.get(key))
+        claim = "" if state is None or state.row is None else state.row.claim
+        return [reason, "" if claim.endswith(MERGED) else claim]
 
     async def _wait_for_member(self, node: str, run: Identity | None) -> None:
         """Wait for the view in which a watcher's node has joined, because an earlier view would drop its watch.

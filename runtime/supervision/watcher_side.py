@@ -82,6 +82,7 @@ class Watch:
         unasked: The nodes that have owned a keyed target while the watch was not registered there.
         seeking: The lookup task, while it runs.
         reason: The reason why the target ended, once known.
+        claim: The id of the spawn that created the target, once it is known.
         owed: The reasons of earlier actors of the target's name, whose notices are still in the mailbox.
         is_handed: Whether a handover to the watcher's new owner is in progress.
         is_resumed: Whether the watch was restored from the row of a spawned watcher.
@@ -97,6 +98,7 @@ class Watch:
     unasked: tuple[str, ...] = ()
     seeking: asyncio.Task[None] | None = None
     reason: str | None = None
+    claim: str = ""
     owed: tuple[str, ...] = ()
     is_handed: bool = False
     is_resumed: bool = False
@@ -170,7 +172,7 @@ class WatcherSide:
         if self._is_current(watch) and watch.reason is not None and not watch.is_handed:
             self._end_fired(watch)
             watch.owed += (watch.reason,)
-            watch.number, watch.since, watch.is_resumed = next(self._numbers), 0, False
+            watch.number, watch.since, watch.is_resumed, watch.claim = next(self._numbers), 0, False, ""
             watch.reason, watch.host, watch.former_hosts, watch.unasked = None, None, (), ()
             await self._begin(self._add(watch))
 
@@ -242,7 +244,15 @@ class WatcherSide:
             watch.host = host = self._registry.identity_of(where)
             me = self._registry.me
             run = None if watch.watcher is None or me is None else [*me]
-            reason = await self._system.call(where, verbs.WATCH(name, key, self._host.node_id, watch.number, run))
+            arguments, claim = (name, key, self._host.node_id, watch.number, run), ""
+            if hint is not None and self._system.can_call(where, verbs.WATCH_SPAWNED):
+                reason, claim = await self._system.call(where, verbs.WATCH_SPAWNED(*arguments))
+            else:
+                reason = await self._system.call(where, verbs.WATCH(*arguments))
+            if claim and watch.claim not in ("", claim):  # it has ended after a move, and this is its namesake
+                self._fire_from_afar(watch, "ended")
+                return None
+            watch.claim = watch.claim or claim
             await self._back_up(watch)
             if hint is None and self._owner(watch.target) not in (None, where):  # a review skips a watch in this state
                 watch.former_hosts += (where,)

@@ -116,6 +116,7 @@ RETURNED: Verb[[str, Key, ActorRef, int], str | None] = Verb("returned", feature
 # ---- to a watched actor's node: `supervision.watched_side` and `supervision.recent_stops` --------------------------
 
 WATCH: Verb[[str, Key, str, int, Parts | None], str | None] = Verb("watch")
+WATCH_SPAWNED: Verb[[str, Key, str, int, Parts | None], Parts] = Verb("watch_spawned", feature=TREES)
 UNWATCH: Verb[[str, Key, str, int], None] = Verb("unwatch")
 END_OF: Verb[[str, int], str | None] = Verb("end_of")
 MISSED_STOPS: Verb[[Parts | None, int, list[Target]], list[str | None]] = Verb("missed_stops")

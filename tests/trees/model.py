@@ -36,6 +36,8 @@ class Kid:
         has_memory: Whether it is still the activation that was seen at the last check.
         has_moved: Whether it has lost its node since then.
         is_watched: Whether it has been watched since it was created.
+        next_word: The word of its next start, if that is another.
+        words: The words with which it has run on its present node.
         lines: What it has declared at its last start.
         removed: The names of declared children that were stopped.
         settled: The declarations that have had their run, or were replaced, since its last restart.
@@ -50,6 +52,8 @@ class Kid:
     has_moved: bool = False
     is_watched: bool = False
     kids: list[Kid] = field(default_factory=list["Kid"])
+    next_word: str = ""
+    words: set[str] = field(default_factory=set[str])
     lines: tuple[Line, ...] = ()
     removed: set[str] = field(default_factory=set[str])
     settled: set[tuple[str, str, Restart]] = field(default_factory=set[tuple[str, str, Restart]])
@@ -71,12 +75,13 @@ class Tree:
         top: The supervisor under the root.
         notices: The paths of the watched actors that have ended since the last check.
         release_at: Gives the release of the node on which the supervisor of a path runs.
+        word_at: Gives the word with which an actor runs, for the one case in which the manual allows two.
     """
 
-    def __init__(self, cls: str, release_at: Callable[[str], Release]) -> None:
+    def __init__(self, cls: str, release_at: Callable[[str], Release], word_at: Callable[[str], str]) -> None:
         self.top = Kid("top", cls, "", PERMANENT, False)
         self.notices: list[str] = []
-        self.release_at = release_at
+        self.release_at, self.word_at = release_at, word_at
         self._outdated: list[Kid] = []
 
     def find(self, path: str) -> Kid:
@@ -119,7 +124,8 @@ class Tree:
             if kid.path in paths and kid.restart is TEMPORARY:
                 self.end(kid)
             elif kid.path in paths:
-                kid.has_memory, kid.has_moved = False, True
+                kid.has_memory, kid.has_moved, kid.words = False, True, set()
+                kid.word, kid.next_word = kid.next_word or kid.word, ""
         self._move(self.top)
         while self._outdated:
             kid = self._outdated.pop(0)
@@ -150,7 +156,8 @@ class Tree:
             self.end(one) if one.restart is TEMPORARY else self._restart(one)
 
     def _restart(self, kid: Kid, *, keeps_settled: bool = False) -> None:
-        kid.has_memory = False
+        kid.words |= {kid.word} if kid.has_memory else set()
+        kid.has_memory, kid.word, kid.next_word = False, kid.next_word or kid.word, ""
         if kid.cls in LEAVES:
             return
         if not keeps_settled:
@@ -158,6 +165,16 @@ class Tree:
         for below in list(kid.kids):
             self.end(below) if below.restart is TEMPORARY else self._restart(below)
         self._declare(kid)
+
+    def _redeclare(self, kid: Kid, word: str) -> None:
+        kid.next_word = ""
+        if kid.has_memory and kid.word != word:
+            kid.words.add(kid.word)
+            if len(kid.words | {word}) > 2 and self.word_at(kid.path) == kid.word:  # a third value may wait
+                kid.next_word = word
+                return
+            self._outdated.append(kid)
+        kid.word = word
 
     def _declare(self, parent: Kid) -> None:
         parent.lines = self.release_at(parent.path).get(parent.path, ())
@@ -169,9 +186,8 @@ class Tree:
                 continue
             if kid is None:
                 new.append(kid := Kid(f"{parent.path}/{line.name}", line.cls, line.word, line.restart, True))
-            elif kid.word != line.word and line.restart is not TEMPORARY:
-                kid.word = line.word
-                self._outdated += [kid] if kid.has_memory else []
+            elif line.restart is not TEMPORARY:
+                self._redeclare(kid, line.word)
             kid.is_declared, kid.restart = True, line.restart
             parent.settled |= {_mark(line)} if line.restart is TEMPORARY else set()
             declared.append(kid)

@@ -44,7 +44,8 @@ class Story:
         self._cls = rng.choice(SUPERVISORS)
         self._release = self._author.first(self._cls)
         self._stage.releases = {node.name: self._release for node in c.nodes}
-        self._tree = Tree(self._cls, lambda path: self._stage.releases[self._stage.live[path].node])
+        stage = self._stage
+        self._tree = Tree(self._cls, lambda at: stage.releases[stage.live[at].node], lambda at: stage.live[at].word)
         self._seen: dict[str, Life] = {}
         STAGES[:] = [self._stage]
 
@@ -215,7 +216,7 @@ class Story:
         try:
             event(tree)
         except KeyError as error:
-            return f"the supervisor {error} does not run"
+            return f"{error} does not run"
         expected = {(kid.path, kid.cls, kid.word) for kid in tree.top.walk()}
         found = {(life.path, life.cls, life.word) for life in live.values()}
         if expected != found:
