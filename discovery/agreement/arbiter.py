@@ -6,7 +6,8 @@ is a read too. With any row:
 * *Beat.* A member with a lease replaces the row of its lineage, with a new nonce and its view.
 * *Found.* A lineage is founded only by the swap that takes the row. An empty row is free at once, another once it is
   stale (`RowWatch`) or its only member is known to have ended. The last member to leave empties the row.
-* *Stand by.* A node that sees a live row and reaches none of its addresses waits, and says why.
+* *Stand by.* A node that sees a live row and reaches none of its addresses waits, and says why. So does one that must
+  wait long for a row to go stale.
 * *Yield.* A member that sees a live row of another lineage ends its run, and joins that lineage or stands by.
 * *Count on.* A new lineage's view numbers lie above all that the row has had.
 
@@ -56,6 +57,9 @@ _DIALS_MAX = 8
 
 _STAND_BY_WINDOWS = 2
 """Discovery windows after which a node that reaches no member of a live row stands by."""
+
+_START_MAX = 7.0
+"""The longest T for which a start waits for a row to go stale. A platform ends a process that takes long to start."""
 
 _ALONE = 0.6
 """The share of T for which others must serve while this member cannot. Anchors differ by at most two requests."""
@@ -264,7 +268,8 @@ class Arbiter:
         has_waited = now >= self._started_at + _STAND_BY_WINDOWS * self._profile.discovery_window
         if self._has_started or not has_waited or joiner.lineage is not None or not self.holds_back(joiner.me, now):
             return []
-        if not self.watch.is_live(now):
+        is_slow = self.watch.patience > _START_MAX and not self._is_free(joiner, now)
+        if not (self.watch.is_live(now) or is_slow):
             return []
         self._has_started = True
         return [StandBy()]

@@ -12,6 +12,7 @@ import asyncio
 import contextlib
 import functools
 import json
+import os
 import random
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -96,6 +97,8 @@ FIRST_PRUNE = 10.0, 60.0
 
 ITEMS_RETRY = 600.0
 """Seconds before a store that could not read items is tried again for pages of reminders."""
+
+_PROBE_ROW = '["ringcast:probe"]'
 
 _FIRST_WAIT, _LONGEST_WAIT = 0.1, 2.0
 
@@ -715,6 +718,8 @@ class NodeStore:
         prune_at = monotonic() + random.Random(self._host.node_id).uniform(*FIRST_PRUNE)
         while True:
             self._look_again.clear()
+            if self.failures.loss == "replaced":
+                await self._look_for_return(store)
             try:
                 await self._date_mark.update(store)
             except StoreError as error:
@@ -729,6 +734,12 @@ class NodeStore:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(POLL_INTERVAL):
                     await self._look_again.wait()
+
+    async def _look_for_return(self, store: Store) -> None:
+        """Find out whether a store that was replaced is back. A node that is not ready gets no call that would."""
+        with contextlib.suppress(StoreError):
+            await store.claim(Claim(_PROBE_ROW, os.urandom(16).hex(), 0, self._host.node_id))
+            self._counts["state_claims"] += 1
 
     async def _prune(self, store: Store) -> None:
         try:

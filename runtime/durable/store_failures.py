@@ -7,6 +7,8 @@ from collections.abc import Callable
 from ringcast.clock import monotonic
 from ringcast.errors import StaleActivation, StoreError, VersionConflict
 
+from ..stores.interfaces import Loss, loss_behind
+
 
 class StoreFailures:
     """Tells conflicts, in which another activation won the row, from errors of the store itself.
@@ -20,6 +22,15 @@ class StoreFailures:
         self.errors = self.conflicts = 0
         self.last, self.at, self.successes = "", 0.0, 0
         """The last error, its monotonic time, and the number of successful operations before it."""
+        self.on_loss: Callable[[Loss, StoreError], None] = lambda loss, error: None
+        """Called when the store is found to have been replaced or rolled back."""
+        self._loss: tuple[Loss, int] | None = None
+
+    @property
+    def loss(self) -> Loss | None:
+        """Why the node can save nothing. A store that was replaced may come back."""
+        loss, successes = self._loss or (None, 0)
+        return None if loss == "replaced" and successes != self._count_successes() else loss
 
     def __enter__(self) -> None:
         """Begin a block."""
@@ -39,5 +50,8 @@ class StoreFailures:
         if isinstance(error, StaleActivation | VersionConflict):
             self.conflicts += 1
         else:
+            if (loss := loss_behind(error)) is not None and self.loss not in (loss, "rolled back"):
+                self._loss = loss, self._count_successes()
+                self.on_loss(loss, error)
             self.errors += 1
             self.last, self.at, self.successes = str(error), monotonic(), self._count_successes()

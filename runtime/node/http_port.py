@@ -33,6 +33,8 @@ def vitals_of(run: Run) -> Vitals:
     reasons = [] if is_alive else ["the node has given itself up"]
     if state != "running":
         reasons.append(_NOT_RUNNING[state])
+    elif (loss := run.parts.store.failures.loss) is not None:
+        reasons.append(f"the node's store was {loss}, so it can save nothing")
     elif not run.is_ready:
         reasons.append(_FOR_STORE if run.membership.waiting_reason.is_for_row else _FOR_MAJORITY)
     loop = run.loop if state in ("running", "leaving") else None

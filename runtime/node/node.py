@@ -445,7 +445,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
 
     @property
     def ready(self) -> bool:
-        """Whether the node is running and holds a lease, so that it can serve calls. Use it for readiness probes."""
+        """Whether the node runs, holds a lease, and has not lost its store's data. Use it for readiness probes."""
         return self._run.is_ready
 
     @property

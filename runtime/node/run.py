@@ -17,10 +17,11 @@ import os
 import socket
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextvars import Context
 from typing import TYPE_CHECKING, Literal
 
 from ringcast.clock import real_time
-from ringcast.errors import NOT_SENT, NodeStopped
+from ringcast.errors import NOT_SENT, NodeStopped, StoreError
 from ringcast.logger import get_logger
 from ringcast.repeated_lines import repeated_lines
 
@@ -35,6 +36,7 @@ from ..activation.kinds import hosting_features
 from ..durable.early_release import release_idle
 from ..reports.reports import Reports
 from ..reports.stalls import StallServer
+from ..stores.interfaces import Loss
 from .assembly import Parts
 from .cluster_events import ClusterEvents
 from .control import Control, ControlledNode
@@ -56,6 +58,9 @@ State = Literal["new", "starting", "running", "leaving", "stopped", "inherited"]
 
 STOP_NOTICE_TIMEOUT = 1.0
 """Seconds a leaving node waits for its peers to acknowledge which of its actors have stopped."""
+
+ROLLBACK_GRACE = 30.0
+"""Seconds between finding the store rolled back and leaving, in which a platform can turn the traffic away."""
 
 EXIT_TIMEOUT = 3.0
 """Seconds for the handover of a node that is still running when its event loop shuts down."""
@@ -120,6 +125,7 @@ class Run:
             is_wanted=lambda actor: self.is_running and actor.name in self._hosted(),
         )
         self._host = parts.host
+        parts.store.failures.on_loss = self._store_lost
         self.watchdog = Watchdog(self.id, self._config.slow_turn, self._config.stuck_after, self.give_up)
         self.cluster_events = ClusterEvents(
             parts,
@@ -141,7 +147,7 @@ class Run:
     @property
     def is_ready(self) -> bool:
         """See `Node.ready`."""
-        return self.is_running and self.parts.gate.is_open
+        return self.is_running and self.parts.gate.is_open and self.parts.store.failures.loss is None
 
     # ---- starting and leaving --------------------------------------------------------------------
 
@@ -373,6 +379,14 @@ class Run:
         elif self.state == "running":
             self.log.critical("a provider has ended while its value was in use, so this node stops")
             self._fail()
+
+    def _store_lost(self, loss: Loss, error: StoreError) -> None:
+        if loss == "replaced":  # after a restart, all nodes would serve an empty store as if nothing had happened
+            self.log.critical("the store is another one, so this node is not ready", error=error.args[0])
+            return
+        what = f"the store has lost saves, so this node is not ready, and stops in {ROLLBACK_GRACE:.0f} s"
+        self.log.critical(what, error=error.args[0])
+        self.loop.call_later(ROLLBACK_GRACE, self._fail, context=Context())
 
     def _fail(self) -> None:
         if self.state == "running":

@@ -28,6 +28,9 @@ __all__ = ["ConnectionPool"]
 PAUSE = 1.0
 """Seconds to wait before growing a non-empty pool again after a failed connection attempt."""
 
+SURPLUS_IDLE = 6.0
+"""Seconds after which an unused connection is closed, unless it is the last. Other nodes may need its place."""
+
 LAST_WAIT = 1.0
 """Seconds that closing the pool waits for its connections to close gracefully, before it cuts them."""
 
@@ -49,7 +52,7 @@ class ConnectionPool:
         self._most = most
         self._close_timeout = close_timeout
         self._idle: list[tuple[Any, float]] = []
-        """Unused connections and their idle deadlines."""
+        """Unused connections and the times of their release."""
         self._made: dict[Any, tuple[int, float]] = {}
         """Maps each open connection to its pool generation and the end of its lifetime."""
         self._waiting: deque[asyncio.Future[Any]] = deque()
@@ -99,7 +102,7 @@ class ConnectionPool:
             if not waiter.done():
                 waiter.set_result(connection)
                 return
-        self._idle.append((connection, asyncio.get_running_loop().time() + connection.idle))
+        self._idle.append((connection, asyncio.get_running_loop().time()))
         if self._sweep is None:
             self._end_idle()
 
@@ -200,8 +203,12 @@ class ConnectionPool:
         """Close connections that are past their idle deadline, and schedule the next sweep."""
         loop = asyncio.get_running_loop()
         now = loop.time()
-        for connection, until in self._idle:
+        idle, self._idle, soonest = self._idle, [], now + SURPLUS_IDLE  # by then there may be a surplus
+        for number, (connection, since) in enumerate(idle, 1):
+            until = since + (connection.idle if number == len(idle) else min(connection.idle, SURPLUS_IDLE))
             if until <= now:
                 self._forget(connection)
-        self._idle = [(connection, until) for connection, until in self._idle if until > now]
-        self._sweep = loop.call_at(min(until for _, until in self._idle), self._end_idle) if self._idle else None
+            else:
+                self._idle.append((connection, since))
+                soonest = min(soonest, until)
+        self._sweep = loop.call_at(soonest, self._end_idle) if self._idle else None

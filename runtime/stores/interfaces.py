@@ -40,7 +40,7 @@ import asyncio
 import enum
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar, cast
+from typing import Any, Literal, NamedTuple, Protocol, TypeAlias, TypeVar, cast
 
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 
@@ -235,6 +235,22 @@ def require_finished(name: str, store_id: str) -> str:
     return store_id
 
 
+Loss = Literal["replaced", "rolled back"]
+
+_LOSS = "_loss"
+
+
+def loss_behind(error: StoreError) -> Loss | None:
+    """Return what has happened to the store, if an error comes from `replaced_error` or `rolled_back_error`."""
+    return cast("Loss | None", vars(error).get(_LOSS))
+
+
+def _lost(loss: Loss, what: str) -> StoreError:
+    error = StoreError(what, certainty=NOT_SENT)
+    vars(error)[_LOSS] = loss
+    return error
+
+
 def replaced_error(name: str, found: str, opened: str) -> StoreError:
     """Return the error for a store that was replaced after it was opened.
 
@@ -243,10 +259,10 @@ def replaced_error(name: str, found: str, opened: str) -> StoreError:
         found: The current id, or an empty string if there is none.
         opened: The id at the time of opening.
     """
-    return StoreError(
+    return _lost(
+        "replaced",
         f"{name} is not the store that was opened: its id is {found or 'none'}, and was {opened}. If its data is lost, "
         f"restore it; to continue with the current data, stop all nodes and start them again",
-        certainty=NOT_SENT,
     )
 
 
@@ -257,10 +273,10 @@ def rolled_back_error(name: str, why: str) -> StoreError:
         name: The store's display name.
         why: The evidence of the rollback.
     """
-    return StoreError(
+    return _lost(
+        "rolled back",
         f"{name} has come back in an older state: {why}. Restore its latest data and restart this node; or "
         f"just restart the node to continue with the older data",
-        certainty=NOT_SENT,
     )
 
 

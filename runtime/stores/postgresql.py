@@ -54,7 +54,7 @@ from .interfaces import (
     rolled_back_error,
 )
 from .postgresql_address import PostgreSQLAddress
-from .postgresql_floor import guard_floor
+from .postgresql_floor import guard_floor, renew_guard
 from .postgresql_register import PostgreSQLRegister
 from .postgresql_server import FAILURES, TIMEOUT, PostgreSQLServer, Verdict, verdict
 from .postgresql_tables import prepare, prepare_items, require_visible, warnings
@@ -107,7 +107,8 @@ class PostgreSQLStore:
 
         Args:
             address: A libpq URL, such as ``postgresql://user:password@host:port/database?sslmode=verify-full``.
-            connections: Maximum number of open connections.
+            connections: Maximum number of open connections, beside that for the cluster's row. The address's
+                ``max_connections`` replaces it, and counts that one too.
 
         Raises:
             ConfigError: If the address is invalid or has an unsupported parameter.
@@ -115,7 +116,7 @@ class PostgreSQLStore:
         place = PostgreSQLAddress(address)
         self.name = place.name
         self._server = PostgreSQLServer(place)
-        self._most = connections
+        self._most = connections if place.max_connections is None else place.max_connections - 1
         self._connections: ConnectionPool | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._id = ""
@@ -150,7 +151,10 @@ class PostgreSQLStore:
 
                 async def ready(connection: Any) -> tuple[str, list[str]]:
                     store_id, self.is_new = await prepare(connection, self.name)
-                    return require_finished(self.name, store_id), await warnings(connection)
+                    return require_finished(self.name, store_id), [
+                        *await warnings(connection),
+                        *await renew_guard(connection),
+                    ]
 
                 try:
                     self._id, found = await self._repeatable(ready, connections)
@@ -479,7 +483,7 @@ class PostgreSQLStore:
             connection = connections.take_idle() or await self._acquire(connections)
             try:
                 if connection.is_strict:
-                    async with connection.transaction(isolation="read_committed"):
+                    async with connection.read_committed(TIMEOUT):
                         done = await work(connection)
                 else:
                     done = await work(connection)

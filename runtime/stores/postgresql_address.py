@@ -112,6 +112,7 @@ class PostgreSQLAddress:
         settings: Session settings.
         begin_within: The connection timeout in seconds, if given.
         cache: The size of each connection's prepared statement cache, if given.
+        max_connections: The most connections of a node, if given.
     """
 
     def __init__(self, address: str) -> None:
@@ -138,6 +139,9 @@ class PostgreSQLAddress:
         self.connect_timeout = _number(params, "connect_timeout") or None
         cache = _number(params, "statement_cache_size")
         self.cache = 0 if params.pop("pgbouncer", "") == "true" else cache
+        self.max_connections = _number(params, "max_connections")
+        if self.max_connections is not None and self.max_connections < 2:
+            raise _refusal("max_connections", ("a whole number, at least 2: one is for the cluster's row",))
         verified = params.pop("channel_binding", "") == "require"
         driver = {name: params.pop(name) for name in _DRIVERS & params.keys()}
         self.files = {name: driver[name] for name in _FILES & driver.keys() if driver[name] != "system"}

@@ -38,6 +38,9 @@ _ATTEMPTS = 2
 
 _CLOSE_TIMEOUT = 0.5
 
+_SILENCE_MAX = 2.0
+"""Seconds for which a node that falls silent inside a transaction keeps the row from all others."""
+
 _TOO_MANY_CONNECTIONS = "53300"
 
 _ERRORS: tuple[type[Exception], ...] = (*FAILURES, ConfigError)
@@ -85,7 +88,7 @@ class PostgreSQLRegister:
     async def _fetch(self, connection: Any, statement: object, parts: list[Any]) -> tuple[bool, bytes | None]:
         try:
             if connection.is_strict:
-                async with connection.transaction(isolation="read_committed"):
+                async with connection.read_committed(_SILENCE_MAX):
                     is_swapped, found = await connection.fetchrow(statement, self._row, *parts)
             else:
                 is_swapped, found = await connection.fetchrow(statement, self._row, *parts)

@@ -20,11 +20,13 @@ References:
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import enum
 import functools
 import math
 import os
 import re
+from collections.abc import AsyncGenerator
 from typing import Any, cast
 
 import asyncpg
@@ -140,6 +142,14 @@ class _Connection(asyncpg.Connection):  # type: ignore[misc]
     def qualified(self, text: str) -> str:
         """Return a statement or a name, with `schema` before the name of each of the store's tables."""
         return _qualified(text, self.schema) if self.schema else text
+
+    @contextlib.asynccontextmanager
+    async def read_committed(self, silence: float) -> AsyncGenerator[None]:
+        """Run a block as a transaction of that level, whose locks go if this client is silent for `silence` seconds."""
+        connection: Any = self
+        async with connection.transaction(isolation="read_committed"):
+            await connection.execute(f"SET LOCAL idle_in_transaction_session_timeout = {int(silence * 1000)}")
+            yield
 
     def on_notice(self, _: object, message: Any) -> None:
         """Handle a notice from the server."""
@@ -262,7 +272,7 @@ class PostgreSQLServer:
             try:
                 return await self._connect(place, SESSION)
             except ServerError as error:
-                if not _is_setting_error(error):
+                if not _may_be_about_settings(error):
                     raise
         try:
             connection = await self._connect(place, {})
@@ -297,7 +307,12 @@ class PostgreSQLServer:
 
 def _is_setting_error(error: Exception) -> bool:
     """Return whether the server or a pooler rejected a session setting as unknown, invalid or forbidden."""
-    return str(cast("Any", error).sqlstate) in ("08P01", "42704", "22023", "42501", "55P02")
+    return str(cast("Any", error).sqlstate) in ("08P01", "0A000", "42704", "22023", "42501", "55P02")
+
+
+def _may_be_about_settings(error: Exception) -> bool:
+    """Return whether a refusal may be a proxy's of `SESSION`. Login, limits, shutdown and the database are not."""
+    return _is_setting_error(error) or str(cast("Any", error).sqlstate)[:2] not in ("08", "28", "3D", "53", "57")
 
 
 def _texts(errors: list[Exception]) -> str:

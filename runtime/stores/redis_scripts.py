@@ -242,8 +242,10 @@ return found
 HEADS = f"""{_SAME}
 local found = {{}}
 for at = 2, #KEYS do
-  local row = redis.call('HMGET', KEYS[at], 'ver', 'owner', 'op_id', 'payload')
-  if row[1] then found[#found + 1] = {{KEYS[at], row[1], row[2], row[3], #(row[4] or '')}} end
+  local row = redis.call('HMGET', KEYS[at], 'ver', 'owner', 'op_id')
+  if row[1] then
+    found[#found + 1] = {{KEYS[at], row[1], row[2], row[3], redis.call('HSTRLEN', KEYS[at], 'payload')}}
+  end
 end
 return found
 """

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
+from typing import Any
 
 import pytest
 from redis.asyncio import Redis
 
 from ringcast.errors import NOT_SENT, StoreError
+from ringcast.runtime.stores import redis_pool
 from ringcast.stores import Claim, Store, store_at
 from tests.servers import Server
 from tests.unit.runtime.stores.conftest import empty
@@ -58,3 +60,20 @@ async def test_callers_that_give_up_send_nothing_and_keep_no_connection(redis: S
         await admin.client_unpause()  # pyright: ignore[reportUnknownMemberType]
         assert caught.value.certainty == NOT_SENT
         assert [claimed and claimed.ver for claimed in (await first, await store.claim(CLAIM))] == [1, 2]
+
+
+async def test_callers_wait_at_the_servers_limit_and_idle_connections_go(
+    redis: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(redis_pool, "SURPLUS_IDLE", 0.05)
+    await empty(redis.address)
+    admin: Any = Redis(host="127.0.0.1", port=redis.port)
+    async with admin, opened(store_at(redis.address)) as store:
+        before = (await admin.info("clients"))["connected_clients"]
+        await admin.config_set("maxclients", before + 3)
+        try:
+            assert all(await asyncio.gather(*(store.claim(Claim(str(n), "one", 1, "node")) for n in range(100))))
+        finally:
+            await admin.config_set("maxclients", 1000)
+        while (await admin.info("clients"))["connected_clients"] > before:
+            pass

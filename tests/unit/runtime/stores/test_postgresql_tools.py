@@ -1,0 +1,141 @@
+"""PostgreSQL's ordinary tools and limits, against a store from which a row was removed."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any, cast
+
+import asyncpg
+import pytest
+import pytest_asyncio
+
+from ringcast import ConfigError, DurableActor, Node, StoreError
+from ringcast.runtime.node import run
+from ringcast.runtime.stores import connections
+from ringcast.stores import Claim, RemovingStore, Write, store_at
+from tests.servers import Server
+from tests.unit.runtime.stores.conftest import empty
+
+ROWS = "SELECT id, ver, payload FROM {}ringcast_state WHERE payload IS NOT NULL ORDER BY id"
+RELEASED_FUNCTION = Path(__file__).parents[3].joinpath("released", "data-973eae86", "postgresql.sql")
+
+
+@pytest_asyncio.fixture
+async def admin(postgresql: Server) -> AsyncIterator[Any]:
+    await empty(postgresql.address)
+    connection: Any = await cast("Any", asyncpg).connect(postgresql.address)
+    yield connection
+    await connection.execute("DROP SCHEMA IF EXISTS moved CASCADE")
+    await connection.close()
+
+
+async def fill(address: str) -> None:
+    """Save rows in an early view, remove one in a later view, and save the others again."""
+    store = cast("RemovingStore", store_at(address))
+    await store.open()
+    try:
+        for id, view in (("a", 1), ("b", 1), ("gone", 2)):
+            await store.claim(Claim(id, "one", view, "node"))
+        assert await store.remove_rows([("gone", 1)]) == ["gone"]
+        for id in "ab":
+            await store.write(Write(id, 1, os.urandom(16), 1, id.encode()))
+    finally:
+        await store.close()
+
+
+@pytest.mark.slow
+@pytest.mark.smoke
+@pytest.mark.parametrize("dumps", [[[]], [["--schema-only"], ["--data-only"]], [["-s"], ["-a", "--inserts"]]])
+async def test_a_dump_is_loaded_whole(postgresql: Server, admin: Any, dumps: list[list[str]]) -> None:
+    def tool(name: str, *words: str, given: bytes | None = None) -> bytes:
+        command = [str(Path(postgresql.command[0]).with_name(name)), *words]
+        return subprocess.run(command, input=given, capture_output=True, check=True).stdout
+
+    await fill(postgresql.address)
+    await admin.execute("CREATE DATABASE loaded")
+    target = postgresql.address.rpartition("/")[0] + "/loaded"
+    try:
+        for options in dumps:
+            tool("psql", target, "-v", "ON_ERROR_STOP=1", given=tool("pg_dump", *options, postgresql.address))
+        found = tool("psql", target, "-Atc", ROWS.format(""))
+        assert found == tool("psql", postgresql.address, "-Atc", ROWS.format("")) == b"a|2|\\x61\nb|2|\\x62\n"
+    finally:
+        await admin.execute("DROP DATABASE loaded")
+
+
+async def test_the_tables_can_move_to_another_schema_after_the_released_function_is_renewed(
+    postgresql: Server, admin: Any
+) -> None:
+    await fill(postgresql.address)
+    released = RELEASED_FUNCTION.read_text()
+    await admin.execute(released[: released.index("$$;") + 3].replace("CREATE", "CREATE OR REPLACE", 1))
+    await admin.execute("CREATE SCHEMA moved")
+    for table in ("state", "store", "reply", "item"):
+        await admin.execute(f"ALTER TABLE ringcast_{table} SET SCHEMA moved")
+    store = store_at(f"{postgresql.address}?schema=moved")
+    await store.open()
+    try:
+        assert await store.claim(Claim("late", "one", 1, "node")) is None, "the trigger still refuses an earlier view"
+        claimed = await store.claim(Claim("new", "one", 2, "node"))
+        assert (claimed and claimed.ver) == 2
+    finally:
+        await store.close()
+
+
+async def test_one_setting_bounds_the_connections_and_idle_ones_go(
+    postgresql: Server, admin: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def count() -> int:
+        return cast("int", await admin.fetchval("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'few'"))
+
+    with pytest.raises(ConfigError, match="at least 2"):
+        store_at(f"{postgresql.address}?max_connections=1")
+    monkeypatch.setattr(connections, "SURPLUS_IDLE", 0.05)
+    store = store_at(f"{postgresql.address}?max_connections=3&application_name=few")
+    await store.open()
+    try:
+        async with admin.transaction():
+            await admin.execute("LOCK TABLE ringcast_state")
+            reads = asyncio.gather(*(store.due(0, None, 1) for _ in range(8)))
+            while await admin.fetchval("SELECT count(*) FROM pg_locks WHERE NOT granted") < 2:
+                pass
+        await reads
+        assert await count() <= 2, "the third is for the cluster's row"
+        while await count() > 1:
+            pass
+    finally:
+        await store.close()
+
+
+class Account(DurableActor[int], name="tools.Account"):
+    async def add(self) -> None:
+        self.state += 1
+
+
+@pytest.mark.slow
+@pytest.mark.smoke
+async def test_a_node_that_can_save_no_more_is_not_ready_and_ends_after_a_rollback(
+    postgresql: Server, admin: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(run, "ROLLBACK_GRACE", 0.2)
+    async with Node(discovery=[], secret=os.urandom(32), store=postgresql.address) as node:
+        account, id = node.ref(Account, 1), await admin.fetchval("SELECT id FROM ringcast_store")
+        await account.add()
+        await admin.execute("UPDATE ringcast_store SET id = 'another'")
+        with pytest.raises(StoreError, match="not the store that was opened"):
+            await account.add()
+        assert not node.ready
+        await admin.execute("UPDATE ringcast_store SET id = $1", id)
+        while not node.ready:  # noqa: ASYNC110  # without a call, as no platform sends one any more
+            await asyncio.sleep(0.05)
+        await account.add()
+        await admin.execute("UPDATE ringcast_state SET ver = 1, op_id = NULL WHERE id LIKE '%tools.Account%'")
+        with pytest.raises(StoreError, match="older state"):
+            await account.add()
+        assert not node.ready
+        async for _ in node.events():
+            pass
