@@ -5,8 +5,8 @@ same records, whatever the handler does with tasks, locks and queues of asyncio.
 
 After a release the next outcome may be one that no task has reached, and the replay *stalls*. Then:
 
-1. Steps without a record may be new, and stand in its way. If the run had begun further steps after that outcome, it
-   may have built on the order. Then the new steps run, and their outcomes are inserted before it.
+1. Steps without a record may be new, and stand in its way. If the run has recorded further steps after that outcome,
+   the new steps run, and their outcomes are inserted before it.
 2. A new `asyncio.sleep`, and a task that waits for something outside the run, get some seconds.
 3. Otherwise the code has dropped that step, and its outcome is passed over.
 """
@@ -95,12 +95,13 @@ class Gate:
         self._replayed_at = max((record.order for record in saved), default=0.0)
         self._ahead = sorted((one.order, one.name) for one in records.values() if not one.name.startswith(OWN))
         """The steps of earlier passes that this one may not have reached."""
+        self._last_step, self._last_cancellation = self._ahead[-1][0] if self._ahead else 0.0, 0.0
         self._patience: asyncio.TimerHandle | None = None
         self._stalled_at = math.inf
         self._is_tired_of_waits = False
         for record in saved:
             if record.kind == CANCEL:
-                self._offer(record, self._cancel)
+                self._offer_cancellation(record)
 
     # ---- for the pass ----------------------------------------------------------------------------
 
@@ -159,7 +160,7 @@ class Gate:
             self._coming.add(record.name)
             self._inserted.pop(step, None)
         elif record.kind == CANCEL:
-            self._offer(record, self._cancel)
+            self._offer_cancellation(record)
 
     def close(self) -> None:
         """Keep nothing back any more, because the pass is over."""
@@ -178,6 +179,10 @@ class Gate:
         self._takers[record.name] = give
         self.order.offer(record.order, record.name)
         self.reactions.look_soon()
+
+    def _offer_cancellation(self, record: Record) -> None:
+        self._last_cancellation = max(self._last_cancellation, record.order)
+        self._offer(record, self._cancel)
 
     def _cancel(self) -> None:
         self.branches.cancel()
@@ -213,15 +218,21 @@ class Gate:
             step.give()
         return bool(steps)
 
-    def _has_steps_after(self, number: float) -> bool:
+    def _may_insert_before(self, number: float) -> bool:
+        """Return whether steps without a record may go before an outcome that no task has reached.
+
+        If its step was dropped, they are simply the next ones. So they get ahead of a cancellation only if the run had
+        gone further than it has come now.
+        """
         while self._ahead and self._owner.has_reached(self._ahead[-1][1]):
             self._ahead.pop()
-        return bool(self._ahead) and self._ahead[-1][0] > number
+        has_gone_further = bool(self._ahead) and self._ahead[-1][0] > number
+        return has_gone_further or self._last_cancellation < number < self._last_step
 
     def _stall(self, number: float) -> bool:
         now = self._loop.time()
         self._stalled_at = min(self._stalled_at, now)
-        if self._new and now < self._stalled_at + STALL_MAX and self._has_steps_after(number):
+        if self._new and now < self._stalled_at + STALL_MAX and self._may_insert_before(number):
             steps, self._new = self._new, []
             for step in steps:
                 self._inserted[step] = None
