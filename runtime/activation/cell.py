@@ -21,7 +21,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import boot_time, monotonic
-from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, WrongArguments
+from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, MailboxFull, WrongArguments
 
 from ...actors.actor import Actor
 from ...actors.blame import Blame, blame
@@ -632,10 +632,8 @@ class Cell(Mailbox):
     def raised(self, envelope: Envelope, error: BaseException) -> bool:
         """Pass a turn's error to the caller, the supervisor or the dead letters; return whether the actor failed."""
         sink, number = envelope.sink, envelope.number
-        not_called = isinstance(error, WrongArguments) and (error.actor, error.method) == (
-            self.name,
-            envelope.message.name,
-        )
+        refusals = (WrongArguments, MailboxFull) if envelope.message.options.resumable else (WrongArguments,)
+        not_called = isinstance(error, refusals) and (error.actor, error.method) == (self.name, envelope.message.name)
         self.kind.handler_errors += 1
         whose = blame(error, is_asked=sink is not None, has_run=not not_called, failures=self.kind.actor.failures)
         if sink is not None:

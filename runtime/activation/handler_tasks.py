@@ -39,6 +39,8 @@ UNAWAITED = 1.0
 
 _ABSENT = ()
 """A false default for `eager_start`. From Python 3.14, uvloop passes None for every task."""
+_EAGER = getattr(asyncio, "eager_task_factory", _ABSENT)
+"""Python 3.12 and later. Unlike with any other factory, it is known how to make a run's own task in its way."""
 
 
 class HandlerTasks:
@@ -151,7 +153,8 @@ def _track(cell: Cell, task: Task) -> None:
         cell.tasks = {}
     if task not in cell.tasks:  # the application's factory may lie between two of these
         cell.tasks[task] = None
-        task.add_done_callback(partial(_forget, cell))
+        # The running context would keep its turn's arguments alive.
+        task.add_done_callback(partial(_forget, cell), context=contextvars.Context())
 
 
 def _forget(cell: Cell, task: Task) -> None:
@@ -198,14 +201,21 @@ def _tracking(inner: Any) -> Callable[..., Any]:
         turn = running_turn() if context is None else context.get(current_turn)
         if turn is None and inner is None and not options and not eager_start:
             return asyncio.Task(coro, loop=loop, context=context)
+        branch: Any = None
         if turn is not None and type(coro) is CoroutineType:
-            own = cast("Any", turn.steps.branch(coro) if type(turn) is BetweenSteps else coro)
+            branch = turn.steps.branch(coro) if type(turn) is BetweenSteps else None
+            own = cast("Any", branch or coro)
             coro = GuardedCoroutine(own, turn.cell, is_writing=not turn.envelope.message.options.read_only)
         if context is not None:
             options["context"] = context
         if eager_start is not _ABSENT:
             options["eager_start"] = eager_start
-        task = asyncio.Task(coro, loop=loop, **options) if inner is None else inner(loop, coro, **options)
+        if branch is not None and (inner is None or inner is _EAGER):
+            if inner is _EAGER:
+                options["eager_start"] = options.get("eager_start") is not False
+            task = branch.create_task(coro, loop=loop, **options)
+        else:
+            task = asyncio.Task(coro, loop=loop, **options) if inner is None else inner(loop, coro, **options)
         if turn is not None:
             _track(turn.cell, task)
         return task

@@ -43,6 +43,7 @@ OWNERS: dict[str, Callable[[], object]] = {
     "_fut_waiter": lambda: asyncio.Task,
     "_run": lambda: asyncio.Handle,
     "_set_result_unless_cancelled": module("asyncio.futures"),
+    "_timeout": lambda: importlib.import_module("anyio._backends._asyncio").CancelScope,
     "_inline_cache_entries": module("opcode"),
     "_dataclass_getstate": module("dataclasses"),
     "_str": lambda: traceback.TracebackException(ValueError, ValueError(), None),

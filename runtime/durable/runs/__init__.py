@@ -6,6 +6,6 @@
   `aside` shows operators those that do not go on.
 * **One run.** `steps` takes it through its handler. `calls`, `waits` and `locks` are the kinds of steps.
 * **The order of outcomes.** `order` has the rule and `gate` applies it. `reactions` tells when the run's tasks have
-  gone as far as they can, and `branches` follows those tasks.
+  gone as far as they can, `branches` follows those tasks, and `task_order` fixes their order in sets.
 * **Steps at other actors.** `step_asks` makes them take effect once, and `parents` wakes a run whose child ends.
 """

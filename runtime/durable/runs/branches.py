@@ -8,6 +8,7 @@ with it. Until then its next step raises it, and does not begin. Afterwards its 
 from __future__ import annotations
 
 import asyncio
+import zlib
 from collections.abc import Callable, Generator, Iterator
 from types import TracebackType
 from typing import Any, cast
@@ -16,6 +17,7 @@ from ringcast.errors import RunCancelled
 
 from .failures import leaves
 from .reactions import Window
+from .task_order import RunTask, start_coroutines_in_order
 
 _JOINING_MODULES = ("asyncio.tasks", "asyncio.taskgroups")
 """Where `sleep`, `wait`, `as_completed` and task groups wait."""
@@ -64,6 +66,10 @@ class Branch(Generator[Any, Any, Any]):
     def name_next(self, what: str) -> str:
         """Return a name for the next thing of a kind that the task makes."""
         return f"{what} {self._count(what)} of task {self._path:x}"
+
+    def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
+        """Return the task for this branch, given the coroutine that wraps it."""
+        return RunTask(coro, self._family.seed + self._path, **options)
 
     # ---- the debt --------------------------------------------------------------------------------
 
@@ -164,11 +170,13 @@ class Branches:
 
     Attributes:
         is_cancelled: Whether the pass has got a cancellation.
+        seed: Keeps the hashes of its tasks apart from those of other runs.
     """
 
-    def __init__(self, window: Window) -> None:
-        """Start with none."""
-        self.window, self.is_cancelled = window, False
+    def __init__(self, window: Window, run: str) -> None:
+        """Start with none, for the run of this id."""
+        start_coroutines_in_order()
+        self.window, self.is_cancelled, self.seed = window, False, zlib.crc32(run.encode())
         self.alive: dict[Branch, None] = {}
         self.by_task: dict[object, Branch] = {}
 

@@ -9,11 +9,16 @@ After a release the next outcome may be one that no task has reached, and the re
    the new steps run, and their outcomes are inserted before it.
 2. A new `asyncio.sleep`, and a task that waits for something outside the run, get some seconds.
 3. Otherwise the code has dropped that step, and its outcome is passed over.
+
+A timeout that has fired stalls the replay too if it now has another delay, or another number in its task. That needs no
+release, only a deadline that was fixed before some steps. If the handler is back at the step that it has cut off,
+it fires at its place all the same.
 """
 
 from __future__ import annotations
 
 import asyncio
+import bisect
 import math
 from collections.abc import Callable
 from contextvars import Context
@@ -69,12 +74,12 @@ class Gate:
         timers: The timers that the run has set, and that have not fired.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, owner: Owner, records: dict[str, Record]) -> None:
-        """Expect the outcomes among the `records` of a run."""
+    def __init__(self, loop: asyncio.AbstractEventLoop, owner: Owner, run: str, records: dict[str, Record]) -> None:
+        """Expect the outcomes among the `records` of the run of this id."""
         saved = [one for one in records.values() if not one.is_open and one.kind != PARENT]
         self.order = Order((record.order, record.name) for record in saved)
         self.reactions = Reactions(loop, self)
-        self.branches = Branches(self.reactions.window)
+        self.branches = Branches(self.reactions.window, run)
         self.holds = self.locks_awaited = 0
         self.timers: dict[Timer, None] = {}
         self._loop, self._owner, self._records = loop, owner, records
@@ -96,6 +101,7 @@ class Gate:
         self._ahead = sorted((one.order, one.name) for one in records.values() if not one.name.startswith(OWN))
         """The steps of earlier passes that this one may not have reached."""
         self._last_step, self._last_cancellation = self._ahead[-1][0] if self._ahead else 0.0, 0.0
+        self._abandoned = sorted((one.order, one.name) for one in saved if one.status == Status.ABANDONED)
         self._patience: asyncio.TimerHandle | None = None
         self._stalled_at = math.inf
         self._is_tired_of_waits = False
@@ -209,7 +215,7 @@ class Gate:
             return True
         if self.holds or ((head := order.head) is not None and head[1] in self._coming):
             return False
-        return self._begin_all() if head is None else self._stall(head[0])
+        return self._begin_all() if head is None else self._stall(*head)
 
     def _begin_all(self) -> bool:
         steps, self._held, self._new = [*self._held, *self._new], [], []
@@ -229,7 +235,7 @@ class Gate:
         has_gone_further = bool(self._ahead) and self._ahead[-1][0] > number
         return has_gone_further or self._last_cancellation < number < self._last_step
 
-    def _stall(self, number: float) -> bool:
+    def _stall(self, number: float, name: str) -> bool:
         now = self._loop.time()
         self._stalled_at = min(self._stalled_at, now)
         if self._new and now < self._stalled_at + STALL_MAX and self._may_insert_before(number):
@@ -248,6 +254,11 @@ class Gate:
             return False
         if any(step.wait is None for step in self._inserted):
             return False
+        if not self._inserted and (timer := self._changed_timeout(name)) is not None:
+            self.order.pass_over()
+            self._stalled_at = math.inf
+            self._give(timer)
+            return True
         self._is_tired_of_waits |= now > self._stalled_at + REPLAY_PATIENCE and not self._inserted
         waiting, self._inserted = self._inserted, {}
         for step in waiting:  # or each later pass would wait for it as well
@@ -273,7 +284,7 @@ class Gate:
             timer.name = f"{OWN}{TIMER} {self.branches.name_next('sleep' if timer.is_sleep else 'timeout')}"
             record = self._records.get(timer.name)
         # A release may have added or removed a timer, and then the record is that of another.
-        if record is None or not (timer.is_sleep or math.isclose(record.ran, timer.delay, rel_tol=0.1, abs_tol=0.05)):
+        if record is None or not (timer.is_sleep or _has_delay_of(record, timer)):
             self._new_timers[timer] = None
             if timer.name and record is None:
                 self._unrecorded_timers[timer] = None
@@ -281,6 +292,18 @@ class Gate:
             self._offer(record, lambda: self._give(timer))
         elif not record.is_open:
             self._new_timers[timer] = None
+
+    def _changed_timeout(self, name: str) -> Timer | None:
+        """Return the timeout, if any, that today's code has set in place of the one whose record has this name."""
+        record, task = self._records.get(name), name.rpartition(" ")[2]
+        if record is None or not name.startswith(f"{OWN}{TIMER} timeout"):
+            return None
+        at = bisect.bisect(self._abandoned, (record.order, name))
+        if at == len(self._abandoned) or self._abandoned[at][1] not in self._takers:  # its block may be gone
+            return None
+        its = [one for one in self._new_timers if not one.is_sleep and one.name.rpartition(" ")[2] == task]
+        found = [one for one in its if _has_delay_of(record, one)] or [one for one in its if one.name == name]
+        return found[-1] if found else None
 
     def take_unrecorded_timers(self) -> list[Record]:
         """Return records which say that timers were set, for those that have none yet."""
@@ -316,3 +339,7 @@ class Gate:
             self.holds += 1  # nothing may build on it meanwhile
             number = self.order.give_timer()
             self._owner.save_timer(Record(timer.name, TIMER, Status.DONE, order=number, ran=timer.delay))
+
+
+def _has_delay_of(record: Record, timer: Timer) -> bool:
+    return math.isclose(record.ran, timer.delay, rel_tol=0.1, abs_tol=0.05)

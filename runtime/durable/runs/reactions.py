@@ -25,6 +25,9 @@ SLICE = 256
 ROUNDS_MAX = 1000
 """The links of a chain after which the run counts as halted, because a task may poll with ``sleep(0)`` for ever."""
 
+BREAK = 0.1
+"""Seconds for which such a chain pauses if it only keeps cancelling a step, as anyio does until the step has ended."""
+
 Callback = Callable[..., object]
 
 
@@ -122,6 +125,8 @@ class Timer:
         """Set the timer."""
         loop = reactions.loop
         self.purpose: str = getattr(callback, "__name__", "")
+        if self.purpose == "_timeout" and hasattr(scope := getattr(callback, "__self__", None), "deadline"):
+            callback, args = _expire, (scope, loop)
         self.delay, self.name = max(when - loop.time(), 0.0), ""
         self._reactions, self._when, self._handle = reactions, when, asyncio.Handle(callback, args, loop, context)
         self._alarm = reactions.window.call_at(when, self._ring, context=Context())
@@ -164,6 +169,7 @@ class Reactions:
         listener: None once the pass is over.
         ready: The callbacks, in order.
         spent: How much of `SLICE` the run has used.
+        is_insisting: Whether the run has lately cancelled a step which it had cancelled already.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, listener: Listener) -> None:
@@ -172,7 +178,7 @@ class Reactions:
         self.listener: Listener | None = listener
         self.ready: deque[asyncio.Handle] = deque()
         self.spent = self._rounds = self._round_left = 0
-        self._is_planned = False
+        self._is_planned = self.is_insisting = False
 
     def add(self, handle: asyncio.Handle) -> asyncio.Handle:
         """Run a callback soon."""
@@ -214,12 +220,23 @@ class Reactions:
         if not self._round_left:
             if not self.ready or self._rounds >= ROUNDS_MAX:
                 self._rounds = 0
-                return self.listener.advance() or bool(self.ready)
+                return self.listener.advance() or (bool(self.ready) and not self._takes_break())
             self._round_left = len(self.ready)
             self._rounds += 1
         self._round_left -= 1
         _run(self.ready.popleft())
         return True
+
+    def _takes_break(self) -> bool:
+        takes, self.is_insisting = self.is_insisting, False
+        if takes:
+            self.loop.call_later(BREAK, self.look_soon, context=Context())
+        return takes
+
+
+def _expire(scope: Any, loop: asyncio.AbstractEventLoop) -> None:
+    """End a cancel scope of anyio. Its own callback would look at the clock, and a recorded timer fires early."""
+    scope.deadline = min(scope.deadline, loop.time())
 
 
 def _run(handle: asyncio.Handle) -> None:

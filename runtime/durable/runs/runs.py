@@ -188,7 +188,7 @@ class Runs:
             return
         run.current = Pass(self, run, Envelope(message, args, kwargs, sink, trace=trace, cause=run.cause))
         run.current.start()
-        run.cause = None
+        run.call, run.cause = b"", None
 
     def block(self, run: Run, why: str) -> None:
         """Leave a run as it is stored, because this code does not fit it."""

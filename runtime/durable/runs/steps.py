@@ -100,7 +100,7 @@ class Pass:
         self.message, self._called = _variants(envelope.message)
         cell.number += 1
         self.turn = _AroundHandler(cell, cell.number, envelope, self)
-        self.gate = Gate(cell.host.loop, self, run.records)
+        self.gate = Gate(cell.host.loop, self, run.id, run.records)
         self.waits, self.locks = Waits(self), RunLocks(self)
         self.steps: dict[str, Step] = {}
         self.is_put_away, self.built_on = False, 0.0
@@ -289,6 +289,7 @@ class Pass:
         if self.is_cut_off:
             self.put_away()
             raise cancelled
+        self.gate.reactions.is_insisting |= step.cancellation is not None
         step.cancellation = cancelled
 
     async def _perform(self, step: Step, work: Work, is_sure: bool) -> None:

@@ -25,7 +25,8 @@ class Run:
     Attributes:
         id: Names it for good.
         head: Its condition as of the last write.
-        call: Its encoded arguments, trace field and caller.
+        call: Its encoded arguments, trace field and caller. They are dropped once a pass has them.
+        call_bytes: The size of that.
         records: Its steps by name, as of the last write. Results are dropped once the handler has them.
         cause: For the span of its first pass; see `Envelope.cause`.
         askers: The asks that wait for its end; see `Askers`.
@@ -43,6 +44,7 @@ class Run:
     current: Pass | None = None
     misfit: str | None = None
     order: int = 0
+    call_bytes: int = 0
 
     @property
     def status(self) -> RunStatus:
@@ -105,19 +107,20 @@ class RunTable:
             self._add(run)
 
     async def reload(self, run: Run) -> None:
-        """Read a run's records again, with the results that have left memory."""
+        """Read a run's call and records again, with the results that have left memory."""
         for stored in await stored_runs(self._items, run.id):
-            run.records = stored.records
+            run.call, run.records = stored.call, stored.records
 
     def _add(self, run: Run) -> None:
         self._runs[run.id] = run
-        self.call_bytes += len(run.call)
+        run.call_bytes = len(run.call)
+        self.call_bytes += run.call_bytes
         if run.head.key is not None:
             self._by_key.setdefault(run.head.key, {})[run.head.method] = run
 
     def _remove(self, run: Run) -> None:
         del self._runs[run.id]
-        self.call_bytes -= len(run.call)
+        self.call_bytes -= run.call_bytes
         if (key := run.head.key) is not None:
             self._by_key[key].pop(run.head.method, None)
             if not self._by_key[key]:
