@@ -32,7 +32,10 @@ _periods: dict[str, tuple[float, int]] = {}
 
 def audit(event: str, **fields: object) -> None:
     """Record an event. Fields that are None are left out, and all but numbers become text. Never raises."""
-    path = variable("RINGCAST_AUDIT_LOG")
+    _record(variable("RINGCAST_AUDIT_LOG"), event, fields)
+
+
+def _record(path: str | None, event: str, fields: dict[str, object]) -> None:
     if path is None and not _logger.handlers:
         return
     entry: dict[str, object] = {"time": datetime.now(UTC).isoformat(timespec="milliseconds"), "event": event}
@@ -55,10 +58,14 @@ def audit(event: str, **fields: object) -> None:
 def audited(action: str, event: str, **fields: object) -> Generator[dict[str, object]]:
     """Record an operator's action before it acts, because it may stop halfway. Then record `event`, or its failure.
 
+    Programs rely on the file having one line for each action on a queue, with the ``count`` that only its end knows. So
+    the beginning of such an action goes to stderr instead of the file.
+
     Yields:
         The fields of `event`, to which the block may add its results.
     """
-    audit("action begun", action=action, **fields)
+    path = variable("RINGCAST_AUDIT_LOG")
+    _record("-" if path is not None and "queue" in fields else path, "action begun", {"action": action, **fields})
     try:
         yield fields
     except BaseException as error:

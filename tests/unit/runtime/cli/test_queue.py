@@ -99,10 +99,5 @@ async def test_deleting_needs_confirmation_and_is_audited(
         assert (await command(*words)).exit_code == 0
         assert await numbers.waiting() + len([one async for one in numbers.failed()]) == count - 1
     entries = [json.loads(line) for line in log.read_text().splitlines()]
-    steps = [(one.get("action", one["event"]), one["queue"], one.get("count")) for one in entries]
-    assert [step for step in steps if "failed items" not in step[0]] == [
-        ("clear queue", "numbers", None),
-        ("queue cleared", "numbers", 1),
-        ("drop items", "numbers", None),
-        ("items dropped", "numbers", 1),
-    ]
+    deletions = [(one["event"], one["queue"], one["count"]) for one in entries if "shown" not in one["event"]]
+    assert deletions == [("queue cleared", "numbers", 1), ("items dropped", "numbers", 1)]

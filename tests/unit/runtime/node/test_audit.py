@@ -106,16 +106,35 @@ ACTIONS = {
 
 @pytest.mark.slow
 @pytest.mark.smoke
-async def test_an_operators_action_is_audited_before_it_acts(log: Path) -> None:
+async def test_an_operators_action_is_audited_before_it_acts(log: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    handler = logging.handlers.BufferingHandler(1000)
+    monkeypatch.setattr(logging.getLogger("ringcast.audit"), "handlers", [handler])
     assert ACTIONS.keys() == {action for action, event in AUDITED.items() if event is not None}
     async with Node(discovery=[], hosts=[__name__], store="memory:") as node:
         await node.queue("numbers", int).put(1)
         await node.ref(Account, "a").add()
         for action, words in ACTIONS.items():
+            before = len(events(log))
             await ringcast(*words.split(), "--node", node.address, "--timeout", 30)
-            begun, ended = events(log)[-2:]
+            begun, ended = (json.loads(record.getMessage()) for record in handler.buffer[-2:])
+            filed = [ended] if words.startswith("queue") else [begun, ended]
+            assert events(log)[before:][-2:] == filed
             assert (begun["event"], begun["action"], ended["event"]) == ("action begun", action, AUDITED[action])
             assert begun["by"].startswith("ann@")
+
+
+def test_an_action_on_a_queue_begins_on_stderr_and_leaves_one_line(
+    log: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with audit.audited("clear queue", "queue cleared", queue="numbers"):
+        assert json.loads(capsys.readouterr().err)["event"] == "action begun"
+    with pytest.raises(TimeoutError), audit.audited("clear queue", "queue cleared", queue="numbers"):
+        raise TimeoutError
+    assert [entry["event"] for entry in events(log)] == ["queue cleared", "action failed"]
+    capsys.readouterr()
+    monkeypatch.delenv("RINGCAST_AUDIT_LOG")
+    with audit.audited("clear queue", "queue cleared", queue="numbers"):
+        assert not capsys.readouterr().err
 
 
 async def test_an_erasure_that_stops_halfway_is_audited(log: Path, monkeypatch: pytest.MonkeyPatch) -> None:
