@@ -94,6 +94,7 @@ class Envelope:
         item_limit: Seconds that each item of a stream may take; None if the caller expects no stream.
         sealed: A client's arguments as it sent them, until the actor's node has decoded them.
         cause: The span that the turn's span follows; only the node's tracer looks into it.
+        teller: The packed identity of the other node that has told the message, for the hook of a later owner.
     """
 
     message: Message
@@ -108,6 +109,7 @@ class Envelope:
     item_limit: float | None = None
     sealed: bytes | None = None
     cause: Any = None
+    teller: bytes | None = None
 
     def copy(self) -> Envelope:
         """Return what `dataclasses.replace` would, without its checks."""

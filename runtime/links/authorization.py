@@ -231,6 +231,8 @@ class HookFilter:
                 kind, message = link.messages[number]
                 if code == wire.REQUEST_X and frame[6][4] not in (None, link.peer, link.node_id):
                     caller = self._origin(link.incoming.asker(link, frame))
+                elif (packed := wire.teller_in(frame)) is not None:
+                    caller = self._teller(packed)
                 self._check_message(caller, kind.name, key, message.name)
             elif code == wire.FOR_CLIENT:
                 caller = self._seals.caller(frame[7][1])
@@ -250,6 +252,11 @@ class HookFilter:
         if shown is not None or member is None or self._caller.name == "*":
             return shown or self._caller
         return replace(self._caller, name=member.id.rpartition(".")[0] or member.id, key=member.key)
+
+    def _teller(self, packed: bytes) -> Identity:
+        """Return the node that has told a forwarded message. As with asks, the hook never sees its own node."""
+        teller = replace(self._seals.caller(packed), role=NODE)
+        return self._caller if teller.speaks_for(self._link.node_id) else teller
 
     def _check_message(self, caller: Identity, class_name: str, key: Any, method: str) -> None:
         self._guard.admit(caller, class_name, key, method)
@@ -301,6 +308,8 @@ class LimitedFilter(HookFilter):
             why = f"{self._credential_name} is limited: it may not {_FOR_CLIENTS}"
             self._refuse(frame, self._caller, link, NotAllowed(why))
             return False
+        if code == wire.TELL_X:  # a limited node could name any teller, so it answers for what it forwards
+            del frame[5:]
         if code == wire.REQUEST_X:
             meta = frame[6]
             if meta[4] not in (None, link.peer):

@@ -73,6 +73,7 @@ class Handshake:
             "dials": dials,
             record_lists.HELLO_KEY: True,
             "receipts": True,
+            "tellers": True,
             "accepts": list(self._trust.accepted),
         }
 

@@ -22,7 +22,7 @@ from ...actors.naming import NAME_MAX
 from ...actors.ref import is_spawned, unknown_messages
 from ...actors.topics import TOPIC_ENDPOINT
 from ...discovery.msgpack_check import SHORT, SMALL, check_msgpack
-from ...security.identity import Identity
+from ...security.identity import NODE, Identity
 from ..activation.cell import NOT_NOW, SUSPENDED, Cell
 from ..activation.envelope import Envelope
 from ..activation.runner import SLICE
@@ -37,6 +37,7 @@ from .calls import Call, Forwarded, is_applications, unencodable
 from .outbound import NO, READ, Outbound
 from .receipts import Receipts, may_be_tell
 from .route import Route
+from .sealed_calls import packed_caller
 
 if TYPE_CHECKING:
     from ..activation.kinds import Kind
@@ -72,6 +73,10 @@ class Link(Outbound):
         """Whether the peer has sent BYE on this connection."""
         self.identity: Identity | None = None
         """The peer's verified identity on the latest connection, or None without TLS."""
+        self.packed_peer: bytes | None = None
+        """The peer's identity in the form in which it travels with a tell that is forwarded."""
+        self.reads_tellers = False
+        """Whether the peer accepts that. Release 0.3.0 and earlier do not."""
         self.frame_filter: FrameFilter | None = None
         """Authorizes the peer's frames, or None if all are allowed. See `Guard`."""
         self.routes: dict[Route, None] = {}
@@ -135,6 +140,7 @@ class Link(Outbound):
     def set_identity(self, identity: Identity | None) -> None:
         """Record the peer's verified identity, and filter its frames accordingly."""
         self.identity = identity
+        self.packed_peer = packed_caller(identity or Identity(NODE, "", self.peer, b""))
         self.frame_filter = self._make_frame_filter()
 
     def _make_frame_filter(self) -> FrameFilter | None:
@@ -349,6 +355,7 @@ class Link(Outbound):
                 else:
                     weight = self.weigh() if self._size else account.light
                     envelope = Envelope(message, frame[4:], None, None, 0, _FOREVER, (), None, weight)
+                    envelope.teller = self.packed_peer
                     cell.host.admit(cell, envelope, None, self)
             elif code == wire.REQUEST_X or code == wire.TELL_X:
                 kind, message = self.messages[frame[2] if code == wire.REQUEST_X else frame[1]]

@@ -459,6 +459,7 @@ class Peers:
         codec = self._codec if self.handshake.uses_pickle(hello, connection.identity) else self._plain_codec
         codec = codec.with_scripts(own=hello.get("script") != main_module_name())
         link.reads_record_lists = hello.get(record_lists.HELLO_KEY) is True
+        link.reads_tellers = hello.get("tellers") is True
         link.up(connection, codec, self.handshake.max_message(hello), has_receipts=hello.get("receipts") is True)
         self.on_up(link.peer)
 

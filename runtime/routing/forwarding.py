@@ -106,7 +106,8 @@ class ForwardedParcel(Forwarded):
         else:
             ttl = None if deadline == math.inf else max(int((deadline - monotonic()) * 1000), 0)
         if sink is None:
-            return [wire.TELL_X, message.number, key, view, [*arguments, ttl, trace, hops]]
+            teller = [envelope.teller] if envelope.teller is not None and self._link.reads_tellers else []
+            return [wire.TELL_X, message.number, key, view, [*arguments, ttl, trace, hops], *teller]
         if isinstance(sink, SealedReplies):
             sealed = sink.seals.seal(arguments) if envelope.sealed is None else envelope.sealed
             meta = [sealed, sink.packed, sink.is_told, trace, sink.peer, hops, self.once]

@@ -88,7 +88,7 @@ class Incoming:
             _, number, _, key, ttl, version, *args = frame
             kwargs, trace, origin, hops, once = {}, None, None, 0, None
         elif code == wire.TELL_X:
-            _, _, key, version, (args, kwargs, ttl, trace, hops) = frame
+            _, _, key, version, (args, kwargs, ttl, trace, hops), *_ = frame
             number, origin, once = 0, None, None
         elif code == wire.TELL:
             _, _, key, version, *args = frame
@@ -105,6 +105,8 @@ class Incoming:
             message = known
         sink = self._sink(link, origin, number) if code in _ASKS else None
         envelope = Envelope(message, args, kwargs or None, sink, number, math.inf, chain, trace)
+        if sink is None and link is not None:
+            envelope.teller = wire.teller_in(frame) or link.packed_peer
         _stamp(envelope, link, ttl)
         self._place(link, kind, key, envelope, version, hops, once)
 

@@ -10,7 +10,7 @@ that a request is packed and unpacked in one step.
     REQUEST     number, message, key, ttl_ms, view, *args
     REQUEST_X   number, message, key, ttl_ms, view, [args, kwargs, chain, trace, origin, hops, idempotency]
     TELL        message, key, view, *args
-    TELL_X      message, key, view, [args, kwargs, ttl_ms, trace, hops]
+    TELL_X      message, key, view, [args, kwargs, ttl_ms, trace, hops], [teller]    who told it, if it is forwarded
     REPLY       number, value
     ERROR       number, error
     ITEM        number, value           one item of a stream
@@ -102,6 +102,11 @@ FOR_CLIENT: Final = 20
 AUTHORITIES: Final = 21
 HOLD: Final = 22
 RECEIPT: Final = 23
+
+
+def teller_in(frame: list[Any]) -> bytes | None:
+    """Return the packed identity of the node that has told a forwarded message, if the frame has one."""
+    return frame[5] if frame[0] == TELL_X and len(frame) > 5 and type(frame[5]) is bytes else None
 
 
 def framed(hello: dict[str, Any]) -> bytes:

@@ -27,6 +27,7 @@ from ringcast import (
     using,
 )
 from ringcast.runtime.links import revocation
+from ringcast.runtime.links.hello import Handshake
 from ringcast.security.credential import issue
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.outside import outside
@@ -67,9 +68,11 @@ class Hook:
     def __init__(self) -> None:
         self.refused = set[str]()
         self.asked = 0
+        self.seen: list[tuple[str, str]] = []
 
     def __call__(self, caller: Identity, actor: ActorName, method: str) -> bool | str:
         self.asked += 1
+        self.seen.append((caller.name, method))
         return "it was stolen" if caller.name in self.refused else True
 
 
@@ -176,6 +179,58 @@ async def test_a_forwarded_ask_is_judged_by_its_caller_who_gets_the_refusal(is_c
         error = await raised(queued)
         assert isinstance(error, NotAllowed)
         assert error.certainty is NOT_SENT
+
+
+@pytest.mark.parametrize(("tls", "moves", "options"), [(True, 1, {}), (False, 2, {"what": "told"})])
+def test_a_forwarded_tell_is_judged_by_its_sender(tls: bool, moves: int, options: dict[str, str]) -> None:
+    async def main() -> None:
+        hook = Hook()
+        async with cluster(1) as c:
+            senders = [await c.add(hosts=[]), await c.add(hosts=[])]
+            for _ in range(moves):
+                await tell(senders[0].ref(Desk, "one").nap, 8)
+            for sender in senders:
+                await tell(sender.ref(Desk, "one").do, *(() if options else ("told",)), **options)
+            await asyncio.sleep(0.1)
+            hook.refused, owner = {senders[0].id}, c.nodes[0]
+            for move in range(moves):
+                hook.refused.add(owner.id)  # the allowed tell must not suffer for its forwarder
+                successor = await c.add(authorize=hook if move == moves - 1 else None)
+                await c.leave(owner)
+                owner = successor
+            await asyncio.sleep(1)
+            assert await senders[1].ref(Desk, "one").done() == ["told"]
+            assert hook.seen.count((senders[0].id, "do")) == hook.seen.count((senders[1].id, "do")) == 1
+
+    simulated(tls=tls)(main)()
+
+
+@simulated(tls=True)
+async def test_a_tell_is_forwarded_to_an_earlier_release_without_its_sender(monkeypatch: pytest.MonkeyPatch) -> None:
+    hello, hook = Handshake.hello, Hook()
+    monkeypatch.setattr(Handshake, "hello", lambda *args: hello(*args) | {"tellers": None})
+    async with cluster(1) as c:
+        sender, forwarder = await c.add(hosts=[]), c.nodes[0].id
+        await tell(sender.ref(Desk, "one").nap, 8)
+        await tell(sender.ref(Desk, "one").do, "told")
+        await c.add(authorize=hook)
+        await c.leave(0)
+        assert await sender.ref(Desk, "one").done() == ["told"]
+        assert (forwarder, "do") in hook.seen
+
+
+@simulated
+async def test_a_nodes_tell_is_checked_only_when_it_arrives() -> None:
+    hook = Hook()
+    async with cluster(1, authorize=hook) as c:
+        sender = await c.add(hosts=[])
+        await tell(sender.ref(Desk, "one").nap, 3)
+        await tell(sender.ref(Desk, "one").do, "early")
+        await asyncio.sleep(0.1)
+        hook.refused = {sender.id}
+        await tell(sender.ref(Desk, "one").do, "late")
+        await asyncio.sleep(4)
+        assert await c.nodes[0].ref(Desk, "one").done() == ["early"]
 
 
 async def test_a_call_that_arrives_during_a_round_gets_another(here: Place) -> None:
