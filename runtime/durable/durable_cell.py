@@ -332,6 +332,7 @@ class DurableCell(Cell):
 
     def collection(self, declared: Stored[Any]) -> object:
         """Return a stored collection; see `stored_list`."""
+        self.state.note_collection_use()
         return open_collection(self, declared)
 
     def open_outbox(self) -> Outbox:

@@ -18,6 +18,7 @@ from ..codec.unknown_fields import carrying
 from ..stores import Claimed
 from .built_attributes import BuiltAttributes
 from .reminder_table import NO_REMINDERS, ReminderTable
+from .start_reads import StartReads
 from .state_parts import NOTED_MAX, StateParts
 from .upkeep import USE_A_TURN
 
@@ -44,6 +45,7 @@ class KeptState:
         "_built",
         "_cell",
         "_may_have_strayed",
+        "_start_reads",
         "_unknown",
         "form",
         "has_unchecked_reads",
@@ -61,6 +63,7 @@ class KeptState:
         self._unknown: dict[str, Any] = {}
         """The stored state's fields that only newer code has. They outlive a replacement of the state."""
         self._built: BuiltAttributes | None = None
+        self._start_reads: StartReads | None = None
         self._may_have_strayed = False
         """Whether the state may have changed outside a transaction since it was last compared or saved."""
         self._background_ver = -1
@@ -85,12 +88,19 @@ class KeptState:
         # A migrated state is not written until it changes. Rollbacks restore this encoding of it.
         self.last_saved = self.pack(actor)
         self.encode_reminders()
+        if cell.spawn_state is None and not cell.kind.name.startswith(BUILT_IN):
+            self._start_reads = StartReads.watch(actor)
+
+    def note_collection_use(self) -> None:
+        """Record that the actor uses a stored collection, which matters only while it starts."""
+        if self._start_reads is not None:
+            self._start_reads.has_any = True
 
     def started(self) -> None:
         """Note the attributes that the actor has after its `on_start`."""
-        cell = self._cell
         self.parts = None  # most actors are idle, and should take little memory
-        if cell.spawn_state is None and not cell.kind.name.startswith(BUILT_IN):
+        reads, self._start_reads = self._start_reads, None
+        if reads is not None and reads.end(self._actor):
             self._built = BuiltAttributes.of(self._actor)
 
     def reset(self) -> bytes | None:
@@ -177,8 +187,8 @@ class KeptState:
         most = NOTED_MAX if has_attributes else 1
         if (self.parts is None or self.parts.most < most) and not self._cell.kind.name.startswith(BUILT_IN):
             self.parts = StateParts(actor.state, most)
-        if self._built is not None and not ((shared := self._cell.shared) and shared.has_unsaved_turns):
-            self._built.note(actor)
+        if self._built and self.parts and not ((shared := self._cell.shared) and shared.has_unsaved_turns):
+            self._built.note(actor, self.parts)
         return before
 
     def roll_back(self, before: bytes | None, *, has_company: bool, has_failed_save: bool) -> None:
@@ -193,8 +203,8 @@ class KeptState:
             self.note_stray_change()
         self.restore(before)
         if self._built and has_failed_save and cell.actor is not None and not cell.row.is_stale:
-            is_restored = (parts or StateParts(None, 1)).is_referred_to_by
-            if (name := self._built.ahead(cell.actor, is_restored)) is not None:
+            name = self._built.ahead(cell.actor, parts or StateParts(None, 1))
+            if name is not None:
                 what = "a save has failed, and an attribute may be ahead of the state: the actor is made anew"
                 advice = "if it is not built from the state, start it as None, and create it at its first use"
                 cell.host.log.warning(what, actor=cell.name, attribute=name, advice=advice)
@@ -217,7 +227,7 @@ class KeptState:
                 actor.state = saved  # by a new object the owner of a queue knows that its memory is outdated
             elif self.snapshot() != payload or parts.have_moved(actor.state):
                 actor.state = parts.restored(saved, cell.store.codec.pack)
-                self._renew_for_holder(parts.holder_of_replaced(vars(actor)))
+                self._renew_for_holder(parts)
             if payload == self.last_saved:
                 self.last_saved = self.pack()  # sets may have another order now
         except (StoreError, CodecError, TypeError) as error:  # the state's class rejects the values that were saved
@@ -225,9 +235,13 @@ class KeptState:
             cell.host.log.error("a state cannot be undone, so its activation ends", actor=cell.name, exc_info=error)
         cell.reminders.arm()
 
-    def _renew_for_holder(self, attribute: str | None) -> None:
-        if attribute is not None:
+    def _renew_for_holder(self, parts: StateParts) -> None:
+        cell, advice = self._cell, "keep a key or an index instead, and look the part up in self.state"
+        attribute, is_certain = parts.holder_of_replaced(self._actor)
+        if is_certain:
             what = "an attribute refers to a part of the state that a rollback has replaced: the actor is made anew"
-            advice = "keep a key or an index instead, and look the part up in self.state"
-            self._cell.host.log.error(what, actor=self._cell.name, attribute=attribute, advice=advice)
-            self._cell.renew()
+            cell.host.log.error(what, actor=cell.name, attribute=attribute, advice=advice)
+            cell.renew()
+        elif attribute is not None:
+            what = "a rollback has replaced a part of the state, and an attribute is too large to be searched for it"
+            cell.host.log.warning(what, actor=cell.name, attribute=attribute, advice=f"if it holds parts, {advice}")

@@ -10,11 +10,13 @@ from __future__ import annotations
 import contextlib
 import functools
 import gc
+import inspect
 import sys
 from collections import deque
 from collections.abc import Callable, Container, Iterable
+from enum import Enum
 from itertools import islice
-from types import CellType, FunctionType, MethodType
+from types import CellType, CodeType, FrameType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 from ringcast.errors import CodecError
@@ -23,24 +25,30 @@ NOTED_MAX = 32
 """The containers whose parts are noted, if the actor has attributes that could refer to them."""
 
 SEARCHED_MAX = 2000
-"""The objects that a search for a reference to a replaced part visits."""
+"""The objects that a search for a reference to the state visits."""
+
+HELD_MAX = 20_000
+"""The objects, without numbers and texts, that a search for a reference to a replaced part visits in one attribute."""
 
 _SCALARS = frozenset({str, int, float, bool, bytes, type(None)})
 _SEQUENCES = frozenset({list, tuple, deque})
 _FOLLOWED = MethodType, CellType, dict, list, tuple, deque
+_NOT_DATA = type, ModuleType, CodeType, FrameType
+_MACHINERY = "ringcast", "asyncio", "_asyncio", "uvloop", "logging"
 _ABSENT = object()
 
 
 class StateParts:
     """The objects that a state consisted of at one moment."""
 
-    __slots__ = ("_noted", "_pack", "_replaced", "_root", "most")
+    __slots__ = ("_ids", "_noted", "_pack", "_replaced", "_root", "most")
 
     def __init__(self, state: object, most: int) -> None:
         """Note the parts of up to `most` containers, from the top."""
         self._root, self.most = state, most
         self._noted: dict[int, tuple[object, Any]] = {}
         """Each container and its parts, by its id."""
+        self._ids: set[int] | None = None
         containers = [state]
         for container in containers:
             if (parts := _parts_of(container)) is not None:
@@ -60,36 +68,56 @@ class StateParts:
         self._replaced: dict[int, object] = {}
         return self._filled(self._root, saved, set())
 
-    def holder_of_replaced(self, attributes: dict[str, Any]) -> str | None:
-        """Return the name of an actor's attribute that refers to a part which `restored` had to replace."""
-        for name, value in attributes.items() if self._replaced else ():
-            if name not in ("context", "state") and self._reaches(value, self._replaced):
-                return name
-        return None
+    def holder_of_replaced(self, actor: object) -> tuple[str | None, bool]:
+        """Return the name of an attribute that may refer to a part which `restored` has replaced, and if it does."""
+        too_large = None
+        for name, value in _attributes_of(actor).items() if self._replaced else ():
+            if name not in ("context", "state"):
+                if holds := self._holds_replaced(value, actor):
+                    return name, True
+                too_large = name if holds is None else too_large
+        return too_large, False
+
+    @property
+    def ids(self) -> Container[int]:
+        """The ids of the noted objects, and of the mutable objects directly in them."""
+        if self._ids is None:
+            parts = (part for _, parts in self._noted.values() for part in _values(parts))
+            self._ids = {*self._noted, *(id(part) for part in parts if type(part).__hash__ is None)}
+        return self._ids
 
     def is_referred_to_by(self, value: object) -> bool:
-        """Return whether a value is a noted part of the state, or refers to one."""
-        parts = (part for _, parts in self._noted.values() for part in _values(parts) if type(part).__hash__ is None)
-        return self._reaches(value, self._noted.keys() | map(id, parts))
-
-    def _reaches(self, value: object, wanted: Container[int]) -> bool:
+        """Return whether a value is a noted part of the state, or refers to one through containers and attributes."""
         found = [value]
         for one in islice(found, SEARCHED_MAX):
-            if id(one) in wanted:
+            if id(one) in self.ids:
                 return True
-            if id(one) not in self._noted and len(found) < SEARCHED_MAX:
+            if len(found) < SEARCHED_MAX:
                 found += islice(_referents(one), SEARCHED_MAX)
         return False
 
+    def _holds_replaced(self, value: object, actor: object) -> bool | None:
+        """Return whether a value refers to a replaced part in any way; None if it is too large to tell."""
+        found, seen = [value], {id(value), id(actor)}
+        for one in islice(found, HELD_MAX):
+            if id(one) in self._replaced:
+                return True
+            if id(one) not in self._noted and len(found) <= HELD_MAX:
+                parts = (part for part in _all_referents(one) if type(part) not in _SCALARS and id(part) not in seen)
+                new = {id(part): part for part in islice(parts, HELD_MAX)}
+                seen.update(new)
+                found += new.values()
+        return None if len(found) > HELD_MAX else False
+
     def _replace(self, old: object) -> None:
         """Note that a part leaves the state, with the mutable parts inside it."""
-        self._replaced[id(old)] = old
-        found = [old]
-        for one in islice(found, SEARCHED_MAX):
-            if type(one).__hash__ is None:
-                self._replaced[id(one)] = one
-            if len(found) < SEARCHED_MAX:
-                found += islice(filter(_is_composite, _values(_parts_of(one) or ())), SEARCHED_MAX)
+        found, seen = [old], set[int]()
+        for one in found:  # grows while it is read
+            if id(one) not in seen:
+                seen.add(id(one))
+                if type(one).__hash__ is None or (one is old and not isinstance(old, Enum)):  # members are shared
+                    self._replaced[id(one)] = one
+                found += filter(_is_composite, _values(_parts_of(one) or ()))
 
     def _filled(self, old: Any, saved: Any, seen: set[int]) -> Any:
         """Return `old`, which was at this place before the turn, with the content of `saved`; or else `saved`."""
@@ -205,3 +233,17 @@ def _referents(value: object) -> Iterable[object]:
     if isinstance(value, type) or type(value).__module__.partition(".")[0] in ("builtins", "ringcast", "asyncio"):
         return ()
     return list(getattr(value, "__dict__", {}).values())
+
+
+def _all_referents(value: object) -> Iterable[object]:
+    """Like `_referents`, but also through slots, sets, partials, iterators and the objects of extensions."""
+    kind = type(value)
+    if type(value) is FunctionType:
+        return value.__closure__, value.__defaults__, value.__kwdefaults__
+    is_machinery = str(kind.__module__).partition(".")[0] in _MACHINERY and not issubclass(kind, _FOLLOWED)
+    return () if is_machinery or issubclass(kind, _NOT_DATA) else gc.get_referents(value)
+
+
+def _attributes_of(actor: object) -> dict[str, object]:
+    members = (item for base in type(actor).__mro__ for item in vars(base).items())
+    return {name: getattr(actor, name, None) for name, one in members if inspect.ismemberdescriptor(one)} | vars(actor)
