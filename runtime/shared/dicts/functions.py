@@ -17,7 +17,7 @@ from ringcast.errors import CodecError, NotAllowed
 from ....actors.naming import find_class, wire_name
 from ...tasks.options import check_function, declared, is_async, name_of, unwrapped
 from ..value_format import ValueFormat
-from .lookups import call_watching
+from .lookups import Origin, call_watching
 
 if TYPE_CHECKING:
     from ..shared import Shared
@@ -93,9 +93,9 @@ def updated(shared: Shared, form: ValueFormat, key: Any, stored: bytes | None, c
     before = form.pack(value, key)
     if method == "update":
         takes_scalars = value.__class__ is dict and any(_replaces(form, value, one) for one in _CONSTANTS)
-        result, is_part = call_watching(fn, value, args, kwargs, takes_scalars=takes_scalars)
+        result, origin = call_watching(fn, value, args, kwargs, takes_scalars=takes_scalars)
     else:
-        result, is_part = fn(value, *args, **kwargs), False
+        result, origin = fn(value, *args, **kwargs), Origin.NEW
     if inspect.iscoroutine(result):
         result.close()
         raise TypeError(f"{form.what}: the function of {method} must not return a coroutine")
@@ -104,7 +104,7 @@ def updated(shared: Shared, form: ValueFormat, key: Any, stored: bytes | None, c
     after = form.pack(value, key)
     if method == "mutate" or result is value:
         return after, result
-    if is_part or not _replaces(form, value, result):
+    if (is_part := origin is Origin.PART) or not _replaces(form, value, result):
         looks_new = _replaces(form, value, result) if is_part else _is_number(value) and _is_number(result)
         if looks_new and after == before and shared.is_news(form.what, name_of(fn)):
             why = "the function only got it out of the value" if is_part else f"it is no {type(value).__name__}"
@@ -121,6 +121,13 @@ def updated(shared: Shared, form: ValueFormat, key: Any, stored: bytes | None, c
         raise TypeError(
             f"{form.what}: the function changed the value of {key!r:.100} in place, and also returned another of the "
             f"dict's type, so neither was stored. Use mutate to store the first, or transform for the second"
+        )
+    if origin is Origin.DOUBTFUL and shared.is_news(form.what, name_of(fn), origin):
+        shared.host.log.warning(
+            "update has replaced a whole value with a result that the function may only have looked up",
+            shared_object=form.what,
+            function=name_of(fn),
+            advice="use mutate if the result is only to be returned, or transform if it is the new value",
         )
     return returned, result
 

@@ -2,7 +2,9 @@
 
 A part of a list or dict is recognised by its identity. The default of ``room.pop("absent", {})`` is not: only a
 subclass of `dict` sees that it came from a lookup. So a function gets such a subclass, unless its bytecode shows that
-it makes no such lookup and calls nothing unknown. In doubt it is watched, which only ``type(value) is dict`` reveals.
+it makes no such lookup and calls nothing unknown, and the value holds no object with code of its own. In doubt it is
+watched, which only ``type(value) is dict`` reveals. Nested dicts are never watched, because recursive functions do test
+for that. A result that may have come out of one is stored, with a warning.
 """
 
 from __future__ import annotations
@@ -12,8 +14,10 @@ import copy
 import dis
 import functools
 import inspect
+import sys
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from enum import Enum, auto
 from itertools import takewhile
 from types import CodeType, FunctionType
 from typing import Any
@@ -36,18 +40,30 @@ _SEARCHED_MAX = 200
 """The functions and values that are looked at before a function counts as unknown."""
 
 
+class Origin(Enum):
+    """Where the result of a function has come from."""
+
+    NEW = auto()
+    PART = auto()
+    """It is a part of the value, or the default of a lookup in it."""
+    DOUBTFUL = auto()
+    """It counts as new, but is a deeper part, or may be the default of a lookup that cannot be watched."""
+
+
 def call_watching(
     fn: Callable[..., Any], value: Any, args: Sequence[Any], kwargs: Mapping[str, Any], *, takes_scalars: bool
-) -> tuple[Any, bool]:
+) -> tuple[Any, Origin]:
     """Return the result of `fn`, and whether that is only something that it got out of the value, a dict or a list.
 
     `takes_scalars` says that a result other than a dict could replace a dict, so that any default matters.
     """
     if value.__class__ is not list and value.__class__ is not dict:
-        return fn(value, *args, **kwargs), False
+        return fn(value, *args, **kwargs), Origin.NEW
     contents = value.values() if value.__class__ is dict else value
     parts = list(contents)
-    if value.__class__ is dict and (takes_scalars or not _makes_no_lookup([fn, *args, *kwargs.values()])):
+    if value.__class__ is dict and (
+        takes_scalars or not _makes_no_lookup([fn, *args, *kwargs.values()]) or _holds_code(value)
+    ):
         watched = _WatchedDict.of(value, parts)
         result = fn(watched, *args, **kwargs)
         value.clear()
@@ -59,7 +75,32 @@ def call_watching(
     is_part = any(result is part for part in (*parts, *contents))
     if reference and (kept := reference()) is not None and not inspect.iscoroutine(result):  # the result may contain it
         result = copy.deepcopy(result, {id(kept): value})
-    return result, is_part
+    if is_part:
+        return result, Origin.PART
+    is_unlike = value.__class__ is result.__class__ is dict and value and value.keys().isdisjoint(result)
+    is_doubtful = is_unlike and (reference or any(result is one for level in _levels(value) for one in level))
+    return result, Origin.DOUBTFUL if is_doubtful else Origin.NEW
+
+
+def _levels(value: object) -> Iterator[list[Any]]:
+    """Yield the parts of a value that are no numbers or texts, a list for each depth. Each is visited once."""
+    level: list[Any] = [value]
+    seen: set[int] = set()
+    while level:
+        yield level
+        parts: list[Any] = []
+        for one in level:
+            if (one.__class__ is dict or one.__class__ in _CONTAINERS) and id(one) not in seen:
+                seen.add(id(one))
+                parts += one
+                parts += one.values() if one.__class__ is dict else ()
+        level = [] if _SCALARS.issuperset(map(type, parts)) else [one for one in parts if type(one) not in _SCALARS]
+
+
+def _holds_code(value: object) -> bool:
+    """Return whether a value holds an application's object, whose method of a harmless name could do anything."""
+    kinds: set[type] = {kind for level in _levels(value) for kind in set(map(type, level))}
+    return any(kind.__module__.partition(".")[0] not in sys.stdlib_module_names for kind in kinds)
 
 
 class _LikeDict(type):

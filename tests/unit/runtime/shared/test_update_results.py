@@ -6,6 +6,7 @@ import copy
 import itertools
 import operator
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -147,3 +148,39 @@ async def test_a_result_that_looks_new_but_is_not_stored_is_warned_of_once() -> 
         assert [one["shared_object"] for one in warned] == ["dict 'documents'", "dict 'hits'", "dict 'hits'"]
         assert warned[0]["function"].endswith("undo")
         assert "transform" in warned[0]["advice"]
+
+
+@dataclass
+class Porter:
+    def remove(self, room: Room) -> Any:
+        return leave(room)
+
+
+@on_one_node
+async def test_a_default_is_not_stored_when_a_stored_record_looks_it_up(node: Node) -> None:
+    rooms: Dict[str, Any] = node.dict("rooms", dict)
+    await rooms.set("k", {"staff": [Porter()]})
+    assert await rooms.update("k", lambda room: room["staff"][0].remove(room)) == {"away": True}
+    assert await rooms.get("k") == {"staff": [Porter()]}
+
+
+@simulated
+async def test_a_result_that_may_have_come_out_of_a_nested_dict_is_warned_of() -> None:
+    doubtful: list[Function] = [
+        lambda room: room["members"].get("bob", {}),
+        lambda room: room["members"]["ann"],
+        lambda room: dict.get(room, "absent", {}),
+    ]
+    plain: list[Function] = [lambda room: {}, lambda room: copy.copy(room) | {"open": type(room["members"]) is dict}]
+
+    async def use(node: Node) -> None:
+        rooms: Dict[str, Any] = node.dict("rooms", dict)
+        for number, fn in enumerate(doubtful + plain):
+            fn.__qualname__ = fn.__name__ = f"function_{number}"
+            await rooms.set("k", {"members": {"ann": {"age": 3}}})
+            await rooms.update("k", fn)
+        assert await rooms.get("k") == {"members": {"ann": {"age": 3}}, "open": True}
+
+    async with cluster(1, hosts=[], config=NodeConfig(pickle=True)) as c:
+        await c.node(0).run(use)
+        assert [entry.values["function"][-1] for entry in c.sim.log if "looked up" in str(entry)] == ["0", "1", "2"]
