@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self, TypedDict, Unpack
 from ringcast.errors import CodecError
 
 from .messages import HOOKS, HandlerOptions, Message, is_timeout
-from .methods import Method, is_sync_descriptor, method_of, refusal, stand_in
+from .methods import Method, is_sync_descriptor, method_of, refusal, stand_in, words_in
 from .naming import NAME_MAX, NAME_RESERVE, find_class, travels_by_value, wire_name
 from .placement import Placement, Ring
 from .resumable import prepare_resumable
@@ -176,8 +176,8 @@ def _check_body(cls: type[Actor]) -> None:
             raise TypeError(f"{where} cannot be awaited: make it a plain `def`, and await in `async def on_start`")
         if name.startswith("_") or isinstance(value, (staticmethod, classmethod)) or name in _PLAIN_ALLOWED:
             continue
-        if name.startswith("on_") and name not in HOOKS and inspect.isfunction(value) and not _is_subscribed(cls, name):
-            raise TypeError(f"{where} is not a hook; the hooks are {', '.join(sorted(HOOKS))}: give it another name")
+        if name.startswith("on_") and name not in HOOKS and inspect.isfunction(value):
+            _check_prefix(cls, name)
         if (reason := refusal(name, value)) is not None:
             if not is_sync_descriptor(value):
                 raise TypeError(f"{where} {reason}")
@@ -191,10 +191,15 @@ def _check_body(cls: type[Actor]) -> None:
                 _check_hook(where, name, method.function)
 
 
-def _is_subscribed(cls: type[Actor], name: str) -> bool:
-    """Return whether a method of the class passes `name` to ``subscribe``, so that it is no misspelled hook."""
-    functions = (value for base in cls.__mro__ for value in vars(base).values() if inspect.isfunction(value))
-    return any({"subscribe", name} <= set(function.__code__.co_names) for function in functions)
+def _check_prefix(cls: type[Actor], name: str) -> None:
+    """Reject a method that looks like a misspelled hook. It may be a topic's handler, so any sign of that admits it."""
+    members = (value for base in cls.__mro__ if base is not Actor for value in vars(base).values())
+    words = {word for value in members for word in words_in(value)}
+    what = f"{cls.__qualname__}.{name} is not a hook; the hooks are {', '.join(sorted(HOOKS))}: give it another name"
+    if words.isdisjoint((name, "subscribe")):
+        raise TypeError(what)
+    if not words.issuperset((name, "subscribe")):
+        warnings.warn(f"{what}, unless it handles a topic", RuntimeWarning, stacklevel=4)
 
 
 def _check_hook(where: str, name: str, function: Callable[..., Any]) -> None:

@@ -13,7 +13,8 @@ import inspect
 import traceback
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
-from types import FunctionType, MethodType
+from itertools import islice
+from types import CodeType, FunctionType, MethodType
 from typing import Any
 
 from .messages import HandlerOptions
@@ -84,13 +85,23 @@ def stand_in(value: Any, *, streams: bool) -> Callable[..., Any]:
     return _adapter(value, None, streams=streams, is_static=False)
 
 
-def is_binding_error(function: Callable[..., Any] | None, error: TypeError) -> bool:
+def is_binding_error(name: str, function: Callable[..., Any] | None, error: TypeError) -> bool:
     """Return whether an error, caught where a handler was called, means that the arguments did not fit."""
     codes = [frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__)]
     if len(codes) <= 1 or function is None:
         return len(codes) == 1
-    inner = inspect.unwrap(function)
+    inner = _written(name, function)
     return _is_async(inner) and inner.__code__ not in codes and str(error).startswith(f"{inner.__qualname__}() ")
+
+
+def _written(name: str, function: Callable[..., Any]) -> Any:
+    """Return the function behind a handler's decorators, also behind those without `functools.wraps`."""
+    found = [inspect.unwrap(function)]
+    for one in islice(found, _LAYERS_MAX):  # grows while it is read
+        if getattr(one, "__name__", None) == name:
+            return one
+        found += (inspect.unwrap(held) for held in _held_by(one) if type(held) is FunctionType)
+    return found[0]
 
 
 def closure_of(function: FunctionType) -> Iterator[Any]:
@@ -98,6 +109,20 @@ def closure_of(function: FunctionType) -> Iterator[Any]:
     for cell in function.__closure__ or ():
         with contextlib.suppress(ValueError):  # the variable is not assigned yet
             yield cell.cell_contents
+
+
+def words_in(value: object) -> Iterator[str]:
+    """Yield the names and texts in a method, its decorators and its inner functions."""
+    layers = _layers("", value)
+    held = [*layers, *(one for layer in layers for one in _held_by(layer))]
+    found: list[Any] = [one.__code__ for one in held if type(one) is FunctionType]
+    for one in found:  # grows while it is read
+        if isinstance(one, CodeType):
+            found += (*one.co_names, *one.co_consts)
+        elif isinstance(one, tuple):
+            found += one  # pyright: ignore[reportUnknownArgumentType]
+        elif isinstance(one, str):
+            yield one
 
 
 def _is_async(layer: Any) -> bool:

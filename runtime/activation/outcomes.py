@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 def classify_error(cell: Cell, message: Message, error: BaseException) -> BaseException:
     """Return `WrongArguments` if the error came from binding the handler's arguments, otherwise the error itself."""
-    if isinstance(error, TypeError) and is_binding_error(message.function, error):
+    if isinstance(error, TypeError) and is_binding_error(message.name, message.function, error):
         return cell.error(WrongArguments, message, f"{cell.name}: {error}")
     return error
 

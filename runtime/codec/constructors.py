@@ -11,6 +11,7 @@ to cents would convert twice. Such records are detected by comparison and reject
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable, Iterable
 from functools import cached_property, partial
 from typing import Any, TypeVar, cast
@@ -35,7 +36,7 @@ from .error_parts import check_fields, content_of_error
 from .extensions import Code
 from .record_kind import RecordKind, check_names, restore_attributes, slot_names
 from .records import kind_of
-from .unknown_fields import is_attribute
+from .unknown_fields import is_attribute, may_set
 
 C = TypeVar("C", bound=type)
 
@@ -77,7 +78,10 @@ def trust_clients(*names: str, ignore: Iterable[str] | None = None) -> Callable[
         known = (*kind.names, *slot_names(cls), *getattr(cls, "__private_attributes__", ())) if names else ()
         for name in names:
             if name not in known and not is_attribute(cls, name):
-                raise TypeError(f"trust_clients({name!r}): {cls.__qualname__} has no such field")
+                what = f"trust_clients({name!r}): {cls.__qualname__} has no such field"
+                if not may_set(cls, name):
+                    raise TypeError(what)
+                warnings.warn(f"{what}, unless other code sets it: declare it", RuntimeWarning, stacklevel=2)
         for name in ignored:
             if name in trusted or kind.arguments().get(name):
                 raise TypeError(f"trust_clients(ignore=[{name!r}]): {cls.__qualname__} takes this field from a client")

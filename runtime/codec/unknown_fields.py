@@ -21,6 +21,7 @@ from typing import Any, NamedTuple, TypeVar
 from ringcast.errors import CodecError
 from ringcast.logger import get_logger
 
+from ...actors.methods import words_in
 from .merged_keys import whole_dict
 
 T = TypeVar("T")
@@ -216,6 +217,7 @@ def _warn_of_renaming(name: str, unknown: str, missing: str) -> None:
     )
 
 
+_LIBRARIES = "builtins", "pydantic", "typing"
 _mentioned: weakref.WeakKeyDictionary[type, frozenset[str]] = weakref.WeakKeyDictionary()
 
 
@@ -227,10 +229,27 @@ def is_attribute(cls: type, name: str) -> bool:
     return name in names or name.startswith("__")
 
 
+def may_set(cls: type, name: str) -> bool:
+    """Return whether a class could set an attribute that `is_attribute` misses: by a computed name, or by a helper."""
+    for base in cls.__mro__ if keeps_them_in_dict(cls) else ():
+        if base.__module__.partition(".")[0] not in _LIBRARIES:
+            words = {word for member in vars(base).values() for word in words_in(member)}
+            module = getattr(sys.modules.get(base.__module__), "__dict__", {})
+            if words & {name, "setattr", "vars", "__dict__"} or any(_is_foreign(module.get(word)) for word in words):
+                return True
+    return False
+
+
+def _is_foreign(value: object) -> bool:
+    """Return whether a value is code from outside the standard library."""
+    module = value.__name__ if inspect.ismodule(value) else callable(value) and getattr(value, "__module__", None)
+    return isinstance(module, str) and module.partition(".")[0] not in sys.stdlib_module_names
+
+
 def _names_in(cls: type) -> Iterator[str]:
     """Yield the attributes that a class's methods assign, its cached properties, and its class attributes."""
     for base in cls.__mro__:
-        if base.__module__.partition(".")[0] in ("builtins", "pydantic", "typing"):
+        if base.__module__.partition(".")[0] in _LIBRARIES:
             continue
         for name, member in vars(base).items():
             if issubclass(type(member), functools.cached_property) or not hasattr(member, "__get__"):

@@ -304,3 +304,28 @@ def test_a_class_that_is_no_actor_has_no_type() -> None:
     for wrong in (int, Actor, 3):
         with pytest.raises(TypeError, match="actor class"):
             actor_type(wrong)  # type: ignore[arg-type]
+
+
+def test_any_sign_of_a_subscription_admits_a_handler_with_an_on_prefix() -> None:
+    async def on_paid(self: Any, amount: int) -> None: ...
+
+    async def on_start(self: Any) -> None:
+        async def listen(topic: Any) -> None:
+            await self.context.subscribe(topic, getattr(self, "on_paid"))  # noqa: B009
+
+        await listen(None)
+
+    @functools.wraps(on_start)
+    async def traced(self: Any) -> None:
+        await on_start(self)
+
+    async def through_a_helper(self: Any) -> None:
+        await as_it_is(self.on_paid)
+
+    async def by_a_table(self: Any) -> None:
+        await self.context.subscribe(*as_it_is(self))
+
+    assert "on_paid" in actor_type(body(on_start=traced, on_paid=on_paid)).messages
+    for start in (through_a_helper, by_a_table):
+        with pytest.warns(RuntimeWarning, match="on_paid is not a hook.*unless it handles a topic"):
+            assert "on_paid" in actor_type(body(on_start=start, on_paid=on_paid)).messages

@@ -172,3 +172,24 @@ async def test_timers_reminders_and_broadcast_take_decorated_methods(ringcast_no
         assert await broadcast([ref], cls.double, 2) == [4], decorate
         await broadcast([ref], cls.second)
         assert ticks.get_nowait() == "second"
+
+
+async def test_wrong_arguments_are_told_from_a_type_error_behind_a_nameless_async_decorator() -> None:
+    def nameless(function: Any) -> Any:
+        async def wrapper(*args: Any) -> Any:
+            return await function(*args)
+
+        return wrapper
+
+    class Hidden(Actor):
+        @nameless
+        @nameless
+        async def twice(self, n: int) -> int:
+            return 2 * n
+
+    async with Node(discovery=[]) as node:
+        with pytest.raises(WrongArguments):
+            await node.ref(Hidden, "a").twice(1, 2)
+        with pytest.raises(TypeError, match="unsupported operand") as caught:
+            await node.ref(Hidden, "a").twice(None)
+        assert type(caught.value) is TypeError

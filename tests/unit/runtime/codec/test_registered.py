@@ -217,3 +217,17 @@ def test_wrong_use_of_trust_clients_fails_at_once() -> None:
     for cls, says in ((Order, "no such field"), (Money, "above @dataclass"), (Pair, "named tuple")):
         with pytest.raises(TypeError, match=says):
             trust_clients("nothing")(cls)
+
+
+def stamp(record: Any) -> None:
+    record.made = uuid4()
+
+
+def test_a_trusted_name_that_a_helper_may_set_is_only_warned_of() -> None:
+    @dataclass
+    class Stamped:
+        def __post_init__(self) -> None:
+            stamp(self)
+
+    with pytest.warns(RuntimeWarning, match="no such field, unless other code sets it"):
+        assert trust_clients("made")(Stamped) is Stamped
