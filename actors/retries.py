@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import ParamSpec, TypeVar
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, CallTimeout, ConfigError, MailboxFull, StoreError, Unreachable
+from ringcast.logger import get_logger
 
 from .messages import Message
 from .ref import ActorRef, display
 from .supervision import Backoff
+from .turn import running_turn
 from .verbs import message_parts
 
 P = ParamSpec("P")
@@ -20,6 +24,9 @@ R = TypeVar("R")
 
 _LEAST_SHARE = 0.6
 """The least share of a refused call's remaining time that is waited. The calls ahead of it take at least as much."""
+
+_LONG_WAIT = 6.0
+"""Seconds of waiting that are warned of, because all other delays together are shorter."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +58,7 @@ class Retry:
             raise TypeError(f"{message.name} streams its reply, and a stream cannot be resumed: iterate over it")
         may_run_twice = self.idempotent or _is_idempotent(ref, message)
         uncertain: Exception | None = None
-        attempt = 1
+        attempt, has_warned = 1, False
         while True:
             try:
                 return await method(*args, **kwargs)
@@ -65,9 +72,30 @@ class Retry:
                         raise
                     raise uncertain from error  # NOT_SENT would be untrue of the attempts as a whole
                 unused = (error.retry_after or 0.0) if isinstance(error, CallError) else 0.0
+                unused = min(unused, _left_of_turn() / (self.attempts - attempt + 1))
+                if unused > _LONG_WAIT and not has_warned and isinstance(error, CallError):
+                    has_warned = True
+                    _warn_of_wait(error)
             rng = random.Random()  # spreads the callers of a burst, so that the actor has work all the while
             await asyncio.sleep(self.backoff.delay(attempt, rng) + unused * rng.uniform(_LEAST_SHARE, 1.0))
             attempt += 1
+
+
+def _warn_of_wait(error: CallError) -> None:
+    get_logger("ringcast").warning(
+        "retry waits for an overloaded actor, for most of the ref's timeout between its attempts",
+        node=error.node,
+        actor=error.actor,
+        advice="to give up sooner, put it in asyncio.timeout(…), or give the ref a shorter timeout",
+    )
+
+
+def _left_of_turn() -> float:
+    """Return the seconds to the deadline of the running handler, which all attempts share."""
+    turn = running_turn()
+    if turn is None or not turn.cell.is_running(turn.number):
+        return math.inf
+    return max(float(turn.envelope.deadline) - monotonic(), 0.0)
 
 
 async def retry(method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:

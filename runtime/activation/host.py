@@ -54,7 +54,7 @@ from .mailbox import Granter, Mailbox
 from .outcomes import stopped
 from .ownership import Ownership
 from .runner import Runners
-from .streams import Outflow
+from .streams import QUIET, Outflow, warn_of_feeds
 from .tracer import NO_SPAN, Step
 
 if TYPE_CHECKING:
@@ -472,7 +472,7 @@ class Host(Background):
     async def drain(self, seconds: float) -> None:
         """Retire all activations and wait up to `seconds` for them, then cancel the remaining turns."""
         end, self._queues_until = monotonic() + seconds, monotonic() + QUEUES_FOR
-        self._refills_until = end - seconds / 2
+        self._refills_until, warn_at = end - seconds / 2, monotonic() + 2 * QUIET
         while True:
             self.lifecycle.refuse_spawns()
             self._retired.clear()
@@ -486,6 +486,9 @@ class Host(Background):
             if left < min(LAST_TURNS, seconds / 2) and not self._has_ended_feeds:
                 self._has_ended_feeds = True
                 self.lingering.check_all()
+            if monotonic() > warn_at and self.serves_feeds:
+                warn_at = math.inf
+                warn_of_feeds(self)
             if left <= 0 or not count:
                 break
             with contextlib.suppress(TimeoutError):

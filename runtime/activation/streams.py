@@ -22,6 +22,7 @@ from .envelope import Envelope
 
 if TYPE_CHECKING:
     from .cell import Cell
+    from .host import Host
 
 WINDOW = 32
 """Maximum number of items in flight to one reader."""
@@ -79,11 +80,24 @@ def end_quiet_feeds(cell: Cell, items: int | None = None) -> None:
         return
     flows = [cell.host.outflows.get(call.sink, {}).get(call.number) for call in calls if call.sink is not None]
     sent = sum(flow.items for flow in flows if flow is not None)
-    are_feeds = all(call.message.streams and (call.message.options.timeout or 0) >= TIMEOUT_MAX for call in calls)
+    are_feeds = all(map(_is_feed, calls))
     if cell.task is None and (cell.is_kept or (are_feeds and sent == items)):
         cell.start()
     else:
         cell.host.loop.call_later(QUIET, end_quiet_feeds, cell, sent, context=Context())
+
+
+def warn_of_feeds(host: Host) -> None:
+    """Say that feeds hold a leaving node, if they do: whatever has stopped the process may not wait that long."""
+    cells = {flow.cell: None for flows in host.outflows.values() for flow in flows.values()}
+    if held := [cell.name for cell in cells if any(_is_feed(envelope) for envelope, *_ in cell.side_turns)]:
+        what = "streams without a time limit hold the leaving node, for up to drain_timeout"
+        advice = "allow the process that long to stop, or lower drain_timeout"
+        host.log.warning(what, actors=len(held), actor=held[0], advice=advice)
+
+
+def _is_feed(call: Envelope) -> bool:
+    return call.message.streams and (call.message.options.timeout or 0) >= TIMEOUT_MAX
 
 
 async def stream_turn(cell: Cell, envelope: Envelope, run: Callable[[Envelope], Awaitable[Any]]) -> None:

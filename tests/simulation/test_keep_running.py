@@ -329,6 +329,7 @@ async def test_a_quiet_feed_has_the_time_of_the_drain_and_keeps_no_caller_waitin
             await asyncio.wait_for(ref.post(), 3)
         await asyncio.gather(leaving, reading)
         assert (got, c.now - begun < 35) == (words, True)
+        assert sum("hold the leaving node" in str(line) for line in c.sim.log) == 1
 
 
 @simulated

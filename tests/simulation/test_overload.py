@@ -375,6 +375,7 @@ async def test_retry_has_the_patience_of_all_its_attempts_although_refusals_come
 
     async with cluster(2) as c:
         assert await c.node(caller).run(burst) == 110
+        assert any("retry waits for an overloaded actor" in str(line) for line in c.sim.log)
 
 
 @pytest.mark.parametrize("way", ["actor", "pool"])
@@ -394,3 +395,27 @@ async def test_a_call_that_outlasts_all_ahead_of_it_is_answered(way: str) -> Non
         outcomes = await c.node(0).run(load)
     assert outcomes[:25] == [None] * 25
     assert any(isinstance(one, CallError) and one.retry_after for one in outcomes[25:])
+
+
+class Front(Actor, name="overload.Front"):
+    async def ask(self) -> str:
+        try:
+            await retry(self.context.ref(Model, 0).work, 1.0)
+        except MailboxFull:
+            return "busy"
+        return "done"
+
+
+@simulated
+async def test_retry_in_a_handler_leaves_it_time_to_answer() -> None:
+    async def after(seconds: float, ask: Ask) -> object:
+        await asyncio.sleep(seconds)
+        return await ask()
+
+    async def load(node: Node) -> list[object]:
+        crowd = [after(n / 10, partial(node.ref(Model, 0).work, 1.0)) for n in range(1200)]
+        fronts = [after(50.03 + 3 * n, using(node.ref(Front, n), timeout=28).ask) for n in range(8)]
+        return list(await asyncio.gather(*fronts, *crowd, return_exceptions=True))
+
+    async with cluster(1) as c:
+        assert set((await c.node(0).run(load))[:8]) <= {"busy", "done"}
