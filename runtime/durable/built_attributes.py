@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable, Container, Iterator
 from itertools import chain, islice, repeat
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
-from typing import Any
+from typing import Any, cast
 
 from ...actors.actor import Actor
 from ...actors.ref import is_ref
@@ -156,8 +156,9 @@ class _Content:
             return [], room
         if kind.__dictoffset__:
             self._records.append(one)
-            values += vars(one).values()
-            room -= 2 * len(vars(one))
+            attributes: dict[str, object] = vars(cast("object", one))
+            values += attributes.values()
+            room -= 2 * len(attributes)
         self._owners += repeat(one, len(slots))
         self._names += slots
         return values + [getattr(one, name, None) for name in slots], room - len(slots)

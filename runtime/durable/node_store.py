@@ -568,7 +568,9 @@ class NodeStore:
         try:
             self.collector = Collector(self._host, self, with_removal(store))
         except ConfigError as error:
-            self._log.info("rows of deleted actors and receipts are kept", reason=str(error))
+            is_withheld = hasattr(store, "remove_rows")  # an earlier release used it, wherever it came from
+            log = self._log.warning if is_withheld else self._log.info
+            log("rows of deleted actors and receipts are kept", reason=str(error))
 
     @functools.cached_property
     def expiry(self) -> Expiry:

@@ -43,7 +43,7 @@ def count_of(actor: Any) -> int:
 READS: dict[str, Callable[[Any], object]] = {
     "helper": count_of,
     "computed name": lambda actor: getattr(actor, "sta" + "te"),
-    "vars": lambda actor: vars(actor)["state"],
+    "vars": lambda actor: actor.__dict__["state"],
     "collection": lambda actor: actor.log,
 }
 
@@ -132,16 +132,23 @@ class Slotted:
     part: object
 
 
+def keeping(tags: list[str]) -> object:
+    def get(kept: list[str] = tags) -> list[str]:
+        return kept
+
+    return get
+
+
 HOLDERS: dict[str, Callable[[list[str]], object]] = {
     "slot": Slotted,
     "partial": lambda tags: functools.partial(print, tags),
     "method of a list": lambda tags: tags.append,
-    "default": lambda tags: lambda kept=tags: kept,
+    "default": keeping,
     "late in a list": lambda tags: [*range(50_000), *([] for _ in range(5000)), tags],
 }
 OTHERS: dict[str, Callable[[list[str]], object]] = {
     "enum": lambda tags: Phase.DONE,
-    "huge": lambda tags: [[] for _ in range(30_000)],
+    "huge": lambda tags: [list[int]() for _ in range(30_000)],
 }
 
 

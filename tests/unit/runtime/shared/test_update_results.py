@@ -169,7 +169,7 @@ async def test_a_result_that_may_have_come_out_of_a_nested_dict_is_warned_of() -
     doubtful: list[Function] = [
         lambda room: room["members"].get("bob", {}),
         lambda room: room["members"]["ann"],
-        lambda room: dict.get(room, "absent", {}),
+        lambda room: dict[str, Any].get(room, "absent", {}),
     ]
     plain: list[Function] = [lambda room: {}, lambda room: copy.copy(room) | {"open": type(room["members"]) is dict}]
 

@@ -127,6 +127,7 @@ async def test_a_feature_that_needs_the_later_methods_says_where_they_belong(kin
         with pytest.raises(ConfigError, match=remedy):
             await c.node(0).erase(c.ref(Account, "ann"))
         assert sum("indexes of a class are not kept" in str(line) for line in c.sim.log) == 1
+        assert [line.level for line in c.sim.log if "receipts are kept" in str(line)] == ["warning"]
 
 
 @simulated
