@@ -59,7 +59,7 @@ MACHINE = "machine"
 """The feature that names the machine on which a member runs."""
 
 FORMER = "former"
-"""The feature that names the address which a member's process had before its present one. Empty if it had none.
+"""The feature that names the run in which a member's process had another address. Empty if it had none.
 
 Members that have it recognize such a process as the successor of its earlier run.
 """
@@ -129,9 +129,17 @@ class Member:
         """The labels and features as they are sent, sorted."""
         return sorted([*self.labels.items(), *((FEATURE + name, value) for name, value in self.features.items())])
 
-    def has_had(self, address: str) -> bool:
-        """Return whether this is the address of the member's process, or was before it changed."""
-        return address in (self.address, self.features.get(FORMER))
+    @property
+    def as_former(self) -> str:
+        """The value of `FORMER` that names this run at this address."""
+        return f"{self.incarnation}@{self.address}"
+
+    def follows(self, earlier: Member) -> bool:
+        """Return whether this record has the address of an earlier one, or names that run as its former one.
+
+        A former address alone would prove nothing: another process with this id may have got it since.
+        """
+        return self.address == earlier.address or self.features.get(FORMER) == earlier.as_former
 
     @property
     def has_secret(self) -> bool:

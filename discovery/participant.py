@@ -269,7 +269,7 @@ class Participant:
         members = () if view is None else view.members
         if me.leaving or not all(FORMER in member.features for member in (me, *members)):
             return []
-        former = next((member.address for member in members if member.id == me.id), me.address)
+        former = next((member for member in members if member.id == me.id), me).as_former
         self._addresses.add(address)
         self._swim.me = replace(self._swim.me, address=address)
         self._contacts.move(address)

@@ -3,8 +3,8 @@
 When a process dies, the kernel closes its sockets and refuses new connections. Unlike silence, this is evidence of
 death. A run is *proven* dead in either of two cases, until an `Alive` message withdraws the proof:
 
-* A newer run of the node sent a message with the same key, from the same address or naming that as its former one. A
-  node always fences its old run first. The key alone is not enough: processes may share a certificate file, and
+* A newer run of the node sent a message with the same key, from the same address or naming the run as its former one.
+  A node always fences its old run first. The key alone is not enough: processes may share a certificate file, and
   without TLS the key is empty.
 * The peer closed this node's outgoing connection, a new connection to the same address was refused (or accepted by
   another run), no message from the run has arrived since, and no voter objected within a short window.
@@ -51,7 +51,7 @@ def is_same_process(newer: Member, member: Member) -> bool:
         newer.id == member.id
         and newer.incarnation > member.incarnation
         and newer.key == member.key
-        and newer.has_had(member.address)
+        and newer.follows(member)
     )
 
 

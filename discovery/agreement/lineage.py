@@ -112,7 +112,7 @@ class LineageState:
     def is_member(self) -> bool:
         """Whether the view contains this run at this address, rather than another process with the same id."""
         held = self.view.member(self.me.id)
-        return held is not None and held.identity == self.me.identity and self.me.has_had(held.address)
+        return held is not None and held.identity == self.me.identity and self.me.follows(held)
 
     @property
     def released(self) -> frozenset[Identity]:

@@ -98,6 +98,14 @@ def test_a_member_changes_its_address_as_a_new_run_that_proves_the_end_of_the_ol
         assert not is_same_process(fence.me, replace(MOVER, address="twin:1"))
 
 
+def test_a_former_address_proves_nothing_about_a_twin_that_has_got_it_since() -> None:
+    bench = joining(MOVER)
+    bench.hear(B, Decided(X, (view(5, MOVER, PEER),)))
+    [fence] = of(SelfFence, bench.core.move("new:1", bench.now))
+    twin = replace(MOVER, incarnation=fence.me.incarnation + 1)
+    assert not is_same_process(replace(fence.me, incarnation=twin.incarnation + 1), twin)
+
+
 def test_a_member_keeps_its_address_beside_a_node_of_an_earlier_release() -> None:
     bench = joining(MOVER)
     bench.hear(B, Decided(X, (view(5, MOVER, B),)))
