@@ -18,6 +18,7 @@ from .spawn_state import require_spawn_state, spawn_state_of
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
+    from ..activation.envelope import Envelope
     from ..activation.host import Host
     from ..routing.node_calls import NodeCalls
     from .lifecycle import Lifecycle
@@ -202,11 +203,13 @@ class ChildSide:
             if not is_spawned(key):
                 self._lifecycle.watched.ended(name, key, reason)  # to its watchers, an idle actor is alive
             return None
-        me = self._lifecycle.registry.me
+        me, was_ending = self._lifecycle.registry.me, cell.life.is_ending
         cell.retire(reason)
         if cell.spawn_state is not None:
             require_spawn_state(cell).is_stopped_by_parent |= is_supervised
             self._cancel_turns_later(cell)
+        elif cell.current is not None and not was_ending:
+            self._host.loop.call_later(self._lifecycle.patience, self._warn_of_turn, cell, cell.current)
         while kind.cells.get(key) is cell:
             await self._host.retired(cell)
         if cell.spawn_state is None and cell.life.is_fenced:  # its next owner and its watchers know of no stop
@@ -220,6 +223,12 @@ class ChildSide:
             return None  # this node is cut off, and the others may start the actor again: the caller asks the registry
         goes_on = cell.life.reason in ("leaving", FENCED)
         return None if goes_on and reason != "leaving" else True  # None: the caller retries on the new host
+
+    def _warn_of_turn(self, cell: Cell, turn: Envelope) -> None:
+        """Name the turn for which the stop of a keyed actor still waits. It may be long work that must finish."""
+        if cell.current is turn and cell.is_registered:
+            what = "the stop of a keyed actor still waits for its turn: `ringcast restart` cancels one that hangs"
+            self._host.log.warning(what, actor=cell.name, method=turn.message.name, after=self._lifecycle.patience)
 
     def _cancel_turns_later(self, cell: Cell) -> None:
         """Cancel the running turns of a stopping actor unless they finish in time."""

@@ -63,6 +63,10 @@ class Part(Actor):
 
     async def ping(self) -> None: ...
 
+    async def work(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+        events.append("done")
+
     async def hang(self, deaf_for: int = 0) -> None:
         for _ in range(deaf_for):
             with contextlib.suppress(asyncio.CancelledError):
@@ -119,6 +123,19 @@ async def test_a_stuck_turn_is_cancelled(on: Labels, shutdown: float | None, dea
         assert await removal
         assert c.now - began == pytest.approx(seconds, abs=0.2)
         assert events[-1] == "stop stuck"
+
+
+@pytest.mark.parametrize(("seconds", "warnings"), [(3, 0), (9, 1)])
+@simulated
+async def test_the_stop_of_a_keyed_actor_lets_a_long_turn_finish_and_names_it(seconds: float, warnings: int) -> None:
+    async with cluster(1, config=NodeConfig(drain_timeout=4)) as c:
+        part = c.ref(Part, "a")
+        await tell(part.work, seconds)
+        await asyncio.sleep(0.1)
+        await asyncio.gather(c.node(0).stop(part), c.node(0).stop(part))
+        await asyncio.sleep(5)
+        assert events == ["start a", "done", "stop a"]
+        assert sum("still waits for its turn" in str(line) for line in c.sim.log) == warnings
 
 
 @simulated
