@@ -23,6 +23,7 @@ that an earlier activation declared, and this one does not, are stopped first.
 
 A child that has moved to another node waits there for its `Start`, so moved siblings start in order too. Later ones
 wait for a sibling that is *expected* back. A move is no failure, and restarts siblings only with ``restart_on_loss``.
+A child that has waited for too long starts by itself, and is supervised from its first report on.
 
 Consecutive children on one other node form a *run*. That node stops or starts them in order for a single request.
 
@@ -92,6 +93,7 @@ class Child:
         was_due: Whether the child went down or away while its stop was planned.
         was_up: Whether the child went away with a memory on which its siblings may still count.
         is_expected: Whether the child is about to return from a move, and later siblings wait for that.
+        has_returned: Whether the child has waited for its turn since a move, so that it may start by itself.
         is_dropped: Whether the child is no longer declared, so that its next stop is final.
     """
 
@@ -111,6 +113,7 @@ class Child:
     was_due: bool = False
     was_up: bool = False
     is_expected: bool = False
+    has_returned: bool = False
     is_dropped: bool = False
 
 
@@ -329,9 +332,9 @@ class Children:
         """Note that a child has started."""
         known = self._children.get(child)
         self._deferred.pop(child, None)
-        if known is None or known.phase not in (Phase.STARTING, Phase.AWAY, Phase.IN_RUN):
+        if known is None or known.phase is Phase.UP or _stays_down(known):
             return []
-        known.phase = Phase.UP
+        known.phase, known.has_returned = Phase.UP, False
         known.since = now
         if self.awaited != child:
             return self.expect_no_more(child)
@@ -378,7 +381,7 @@ class Children:
             return self.expect_no_more(child)
         is_lost = _was_up(known)
         known.was_due |= self._is_to_stop(known)
-        known.phase, known.is_expected = Phase.DOWN, False
+        known.phase, known.is_expected, known.has_returned = Phase.DOWN, False, True
         self._plan_restart(known, is_lost=is_lost)
         return self._advance()
 
@@ -406,12 +409,14 @@ class Children:
         if self.is_listening and (found := self._children.get(child)) is not None:
             if _was_up(found):
                 self._lost.append(found)
+                found.has_returned = True
             found.phase = Phase.DOWN
             return []
         if self.stopping is None or self.stopping != child:
             return []
         self.stopping = None
-        self._children[child].phase = Phase.DOWN
+        known = self._children[child]
+        known.phase, known.has_returned = Phase.DOWN, False
         return self._advance()
 
     def gone(self, child: Hashable) -> list[Directive]:
@@ -471,7 +476,7 @@ class Children:
             if child.phase is not Phase.IN_RUN:
                 continue
             if index < up:
-                child.phase, child.since = Phase.UP, now
+                child.phase, child.since, child.has_returned = Phase.UP, now, False
             elif index < started:
                 child.phase = Phase.STARTING
                 if self.stopping != child.key and not self._is_to_stop(child):
@@ -531,7 +536,7 @@ class Children:
 
     def _down(self, key: Hashable, now: float, *, has_failed: bool, by_task: bool = False) -> list[Directive]:
         child = self._children.get(key)
-        if child is None or child.phase is Phase.DOWN:
+        if child is None or _stays_down(child):
             return []
         if self.is_listening:
             self._deferred[key] = has_failed
@@ -541,7 +546,7 @@ class Children:
     def _decide(self, key: Hashable, now: float, *, has_failed: bool, by_task: bool = False) -> list[Directive]:
         child = self._children[key]
         was_stable = child.phase is Phase.UP and now - child.since >= self._strategy.within
-        child.phase = Phase.DOWN
+        child.phase, child.has_returned = Phase.DOWN, False
         if self.awaited == key:
             self.awaited = None
         child.was_due = self._is_to_stop(child)
@@ -651,6 +656,11 @@ class Children:
 def restarts_on_loss(strategy: Strategy) -> bool:
     """Return whether a strategy has that option set. One that an earlier release has pickled lacks it."""
     return getattr(strategy, "restart_on_loss", False)
+
+
+def _stays_down(child: Child) -> bool:
+    """Return whether a child is down until it gets a `Start`, so that any report of it is stale."""
+    return child.phase is Phase.DOWN and not child.has_returned
 
 
 def _was_up(child: Child) -> bool:

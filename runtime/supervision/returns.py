@@ -5,7 +5,8 @@ or starting is *busy*, and is asked again. One that does not order its children,
 earlier release, leaves it *free* to start at once.
 
 The wait must not cause a deadlock: the stop or start that comes first may be calling this child. So a child for which
-messages have been waiting starts before its turn.
+messages have been waiting starts before its turn. Nor may slow starts add up to an outage, or one that never ends keep
+the later siblings down. So the wait for a turn has a limit, also without messages.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from ...actors.ref import ActorRef, child_name, is_spawned
 from ...actors.supervision import OneForAll, RestForOne
 from ..routing.node_calls import Again, NodeCalls
 from ..transport import verbs
+from .children import restarts_on_loss
 from .spawn_state import children_of, require_spawn_state, spawn_state_of
 
 if TYPE_CHECKING:
@@ -37,6 +39,9 @@ FIRST_RETRY, LAST_RETRY = 0.01, 0.25
 CALLED_WHILE_BUSY, CALLED_WHILE_TAKEN = 1, 10
 """Seconds for which messages wait for a child's turn, before and after its supervisor has taken the report."""
 
+TURN_MAX, TURN_MAX_IN_GROUP = 3, 10
+"""Seconds for which a child waits for its turn: under `OneForOne`, and among siblings that restart together."""
+
 BUSY_MAX = 60
 """Seconds after which a child starts without a supervisor that stays busy, or waits for a node."""
 
@@ -46,10 +51,19 @@ def orders_children(kind: Kind) -> bool:
     return kind.supervises or isinstance(kind.actor.options.supervision, OneForAll | RestForOne)
 
 
+def _turn_max(parent: Kind) -> float:
+    """Return the seconds for which a child waits for its turn. One that restarts with its group has no limit."""
+    strategy = parent.actor.options.supervision if parent.is_here else OneForAll()  # unknown on this node
+    if restarts_on_loss(strategy):
+        return float("inf")
+    return TURN_MAX_IN_GROUP if isinstance(strategy, OneForAll | RestForOne) else TURN_MAX
+
+
 @dataclass(slots=True)
 class _Wait:
     is_taken: bool = False
     seconds: int = 0
+    taken_for: int = 0
     called_for: int = 0
 
 
@@ -121,9 +135,11 @@ class Returns:
             self._waits.pop(cell, None)
             return
         wait.seconds += 1
+        wait.taken_for += wait.is_taken
         wait.called_for = wait.called_for + 1 if cell.queue else 0
         is_called = wait.called_for > (CALLED_WHILE_TAKEN if wait.is_taken else CALLED_WHILE_BUSY)
-        if is_called or (wait.seconds == BUSY_MAX and not wait.is_taken):
+        parent = self._host.kinds.named(cast("ActorRef", require_spawn_state(cell).parent)._type_name)
+        if is_called or wait.taken_for >= _turn_max(parent) or (wait.seconds == BUSY_MAX and not wait.is_taken):
             self._start(cell)
         self._host.loop.call_later(1.0, self._check, cell, wait)
 

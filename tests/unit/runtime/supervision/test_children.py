@@ -463,6 +463,18 @@ def test_a_child_that_comes_late_is_not_waited_for_and_does_not_wait_for_a_later
     assert one.returned("a") == [Start("a", 0.0, None, 0)]
 
 
+def test_a_child_that_starts_before_its_turn_is_supervised() -> None:
+    one = family(OneForOne(), "a", "b", "c")
+    away(one, "a", "b", "c")
+    assert one.returned("a") == [Start("a", 0.0, None, 0)]
+    assert one.returned("b") == one.returned("c") == one.up("b", 3.0) == []
+    assert one.is_started("b")
+    [start] = one.failed("c", 3.0)
+    assert isinstance(start, Start)
+    assert start.child == start.cause == "c"
+    assert one.up("a", 9.0) == []
+
+
 def test_a_stop_follows_a_child_that_returns() -> None:
     one = family(OneForOne(), "a", "b")
     assert one.close(is_final=False) == [Stop("b", False)]

@@ -16,9 +16,11 @@ from ringcast import (
     Actor,
     ActorStopped,
     ChildSpec,
+    Fatal,
     Labels,
     Local,
     OneForAll,
+    RestForOne,
     Supervisor,
     props,
     tell,
@@ -55,6 +57,9 @@ class Part(Actor):
     async def value(self) -> object:
         return self._value
 
+    async def fail(self) -> None:
+        raise Fatal("told to")
+
     async def finish(self) -> None:
         await self.context.stop(self.context.me)
 
@@ -75,6 +80,9 @@ class Top(Supervisor, placement=HOME):
 
     async def fail(self) -> None:
         raise LookupError("told to")
+
+
+class Chain(Top, placement=HOME, supervision=RestForOne()): ...
 
 
 class Early(Top, placement=HOME):
@@ -213,6 +221,40 @@ async def test_a_moved_child_starts_before_its_turn_rather_than_keep_callers_wai
         top = await (await replaced(c, home)).supervise(Top)
         await asyncio.sleep(1)
         assert await (await top.child("later")).value() == 8
+
+
+@pytest.mark.parametrize(("cls", "seconds"), [(Top, 5), (Chain, 12)])
+@pytest.mark.parametrize("at", ["home", "away"])
+@simulated
+async def test_the_slow_starts_of_moved_children_do_not_add_up(cls: type[Top], seconds: float, at: str) -> None:
+    async with cluster(2) as c:
+        nodes = {place: await c.add(labels={"at": place}) for place in ("home", "away")}
+        plans.append(lambda: [ChildSpec(props(Part, None, 1), str(n), on=Labels(at=at)) for n in range(20)])
+        await c.node(0).supervise(cls)
+        await c.until(lambda: len(events) == 20, 30, "the first starts")
+        await c.add(labels={"at": at})
+        await c.settled()
+        await c.kill(nodes[at])
+        await c.until(lambda: len(events) == 40, seconds, "the starts after the move")
+        await asyncio.sleep(5)
+        assert events[20:22] == ["start 0", "start 1"]
+        assert sorted(events[20:]) == sorted(events[:20])
+
+
+@simulated
+async def test_a_start_that_never_ends_keeps_no_moved_sibling_down_or_unsupervised() -> None:
+    async with cluster(1, labels={"at": "home"}) as c:
+        home, away = await homes(c)
+        plans.append(list)
+        top = await home.supervise(Top)
+        await top.add_child(ChildSpec(props(Part, None, 1e6), "standby", on=AWAY, shutdown=0))
+        worker = await top.add_child(ChildSpec(props(Part), "worker", on=AWAY))
+        await c.add(labels={"at": "away"})
+        await c.settled()
+        await c.kill(away)
+        await c.until(lambda: events.count("start worker") == 2, 5, "a start that nobody has called for")
+        await tell(worker.fail)
+        await c.until(lambda: events.count("start worker") == 3, 2, "a restart")
 
 
 @simulated
