@@ -28,6 +28,7 @@ class Branch(Generator[Any, Any, Any]):
 
     Attributes:
         is_in_step: Whether it is inside a step.
+        path: A digest of its place in the tree of tasks, which is the same in each pass, whatever steps there are.
     """
 
     __slots__ = (
@@ -38,10 +39,10 @@ class Branch(Generator[Any, Any, Any]):
         "_made",
         "_owes",
         "_parent",
-        "_path",
         "_task",
         "_tracebacks",
         "is_in_step",
+        "path",
     )
 
     def __init__(self, family: Branches, coro: Any, parent: Branch | None) -> None:
@@ -50,8 +51,7 @@ class Branch(Generator[Any, Any, Any]):
         self._owes: bool = family.is_cancelled if parent is None else parent.owes
         self.is_in_step = False
         self._made: dict[str, int] = {}
-        self._path: int = 0 if parent is None else (parent._path * 1_000_003 + parent._count("task")) % 2**61
-        """A digest of its place in the tree of tasks, which is the same in each pass, whatever steps there are."""
+        self.path: int = 0 if parent is None else (parent.path * 1_000_003 + parent._count("task")) % 2**61
         self._task: asyncio.Task[Any] | None = None
         self._awaited: object = None
         self._inherited: list[BaseException] = []
@@ -65,11 +65,11 @@ class Branch(Generator[Any, Any, Any]):
 
     def name_next(self, what: str) -> str:
         """Return a name for the next thing of a kind that the task makes."""
-        return f"{what} {self._count(what)} of task {self._path:x}"
+        return f"{what} {self._count(what)} of task {self.path:x}"
 
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
         """Return the task for this branch, given the coroutine that wraps it."""
-        return RunTask(coro, self._family.seed + self._path, **options)
+        return RunTask(coro, self._family.seed + self.path, **options)
 
     # ---- the debt --------------------------------------------------------------------------------
 

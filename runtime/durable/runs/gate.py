@@ -6,7 +6,8 @@ same records, whatever the handler does with tasks, locks and queues of asyncio.
 After a release the next outcome may be one that no task has reached, and the replay *stalls*. Then:
 
 1. Steps without a record may be new, and stand in its way. If the run has recorded further steps after that outcome,
-   the new steps run, and their outcomes are inserted before it.
+   the new steps run, and their outcomes are inserted before it. Those of the outcome's own task go first, because in
+   another task such a step may only follow one that was dropped.
 2. A new `asyncio.sleep`, and a task that waits for something outside the run, get some seconds.
 3. Otherwise the code has dropped that step, and its outcome is passed over.
 
@@ -103,7 +104,7 @@ class Gate:
         self._last_step, self._last_cancellation = self._ahead[-1][0] if self._ahead else 0.0, 0.0
         self._abandoned = sorted((one.order, one.name) for one in saved if one.status == Status.ABANDONED)
         self._patience: asyncio.TimerHandle | None = None
-        self._stalled_at = math.inf
+        self._stalled_at = self._first_stalled_at = math.inf
         self._is_tired_of_waits = False
         for record in saved:
             if record.kind == CANCEL:
@@ -235,14 +236,25 @@ class Gate:
         has_gone_further = bool(self._ahead) and self._ahead[-1][0] > number
         return has_gone_further or self._last_cancellation < number < self._last_step
 
+    def _insert_before(self, name: str) -> bool:
+        """Begin the steps without a record that may stand in the way of an outcome. Return whether there were any."""
+        steps, record = self._new, self._records.get(name)
+        if record is not None and self._loop.time() < self._first_stalled_at + STALL_MAX:  # this takes one at a time
+            if any(step.wait is None and _is_task_of(record, step) for step in self._inserted):
+                return False
+            own = [step for step in steps if _is_task_of(record, step)]
+            steps = own if own or record.status == Status.ABANDONED else steps  # its task may have ended a step sooner
+        self._inserted |= dict.fromkeys(steps)
+        self._new = [step for step in self._new if step not in self._inserted]
+        for step in steps:
+            step.give()
+        return bool(steps)
+
     def _stall(self, number: float, name: str) -> bool:
         now = self._loop.time()
-        self._stalled_at = min(self._stalled_at, now)
-        if self._new and now < self._stalled_at + STALL_MAX and self._may_insert_before(number):
-            steps, self._new = self._new, []
-            for step in steps:
-                self._inserted[step] = None
-                step.give()
+        self._stalled_at, self._first_stalled_at = min(self._stalled_at, now), min(self._first_stalled_at, now)
+        may_insert = self._new and now < self._stalled_at + STALL_MAX and self._may_insert_before(number)
+        if may_insert and self._insert_before(name):
             return True
         if not (self._held or self._new or self._rung or self.order.has_offers):  # nothing is kept waiting
             self._stalled_at = self._stalled_at if self._inserted else math.inf
@@ -339,6 +351,11 @@ class Gate:
             self.holds += 1  # nothing may build on it meanwhile
             number = self.order.give_timer()
             self._owner.save_timer(Record(timer.name, TIMER, Status.DONE, order=number, ran=timer.delay))
+
+
+def _is_task_of(record: Record, step: Step) -> bool:
+    path = step.branch.path
+    return record.name.endswith(f" of task {path:x}") if record.kind == TIMER else record.task == path
 
 
 def _has_delay_of(record: Record, timer: Timer) -> bool:

@@ -95,6 +95,7 @@ class Record(NamedTuple):
         outcome: The encoded result, or the exception of its last try in its wire form.
         order: Its place among the run's records; see `order`.
         ran: If the handler has cancelled its call, the seconds for which that had run. For a timer, its delay.
+        task: The `Branch.path` of the task that has reached it. It is stored as ``kind@task``, unless it is 0.
     """
 
     name: str
@@ -105,6 +106,7 @@ class Record(NamedTuple):
     outcome: Any = None
     order: float = 0
     ran: float = 0.0
+    task: int = 0
 
     @property
     def is_open(self) -> bool:
@@ -115,18 +117,18 @@ class Record(NamedTuple):
 
     def tried(self) -> Record:
         """Return the record of the next try."""
-        name, kind, _, tries, due, outcome, order, _ = self
-        return _new(Record, (name, kind, _WAITING, tries + 1, due, outcome, order, 0.0))
+        name, kind, _, tries, due, outcome, order, _, task = self
+        return _new(Record, (name, kind, _WAITING, tries + 1, due, outcome, order, 0.0, task))
 
     def done(self, result: bytes | None) -> Record:
         """Return the record of the step's success."""
-        name, kind, _, tries, due, _, order, ran = self
-        return _new(Record, (name, kind, _DONE, tries, due, result, order, ran))
+        name, kind, _, tries, due, _, order, ran, task = self
+        return _new(Record, (name, kind, _DONE, tries, due, result, order, ran, task))
 
     def numbered(self, order: float) -> Record:
         """Return the record with another `order`."""
-        name, kind, status, tries, due, outcome, _, ran = self
-        return _new(Record, (name, kind, status, tries, due, outcome, order, ran))
+        name, kind, status, tries, due, outcome, _, ran, task = self
+        return _new(Record, (name, kind, status, tries, due, outcome, order, ran, task))
 
     @property
     def attempt(self) -> int:
@@ -187,17 +189,20 @@ def call_key(step: str, attempt: int) -> str:
 
 def to_value(stored: Head | Record) -> bytes:
     """Return the value of an item."""
+    fields: tuple[Any, ...] = stored
+    if isinstance(stored, Record):
+        fields = (stored.name, f"{stored.kind}@{stored.task:x}", *stored[2:-1]) if stored.task else stored[:-1]
     try:
-        value: bytes = _Packer(buf_size=256).pack(stored)
+        value: bytes = _Packer(buf_size=256).pack(fields)
     except UnicodeEncodeError:  # in an idempotency key, which must come back as it was
-        value = _Packer(unicode_errors="surrogatepass").pack(stored)
+        value = _Packer(unicode_errors="surrogatepass").pack(fields)
     return value
 
 
 _NUMBER, _NONE = (int, float), type(None)
 _TYPES: dict[type, tuple[Any, ...]] = {
     Head: (str, _NUMBER, (str, _NONE), (bytes, _NONE), bool, bool, int, (str, _NONE), (list, _NONE)),
-    Record: (str, str, int, int, (*_NUMBER, _NONE), (bytes, list, _NONE), _NUMBER, _NUMBER),
+    Record: (str, str, int, int, (*_NUMBER, _NONE), (bytes, list, _NONE), _NUMBER, _NUMBER, int),
 }
 _Item = TypeVar("_Item", Head, Record)
 
@@ -210,6 +215,9 @@ def from_value(cls: type[_Item], value: bytes) -> _Item:
         raise ValueError(f"{type(error).__name__} {error}".strip()) from None
     if not all(map(isinstance, item, _TYPES[cls])) or not _is_plausible(item):
         raise ValueError("a field has a value that it cannot have")
+    if isinstance(item, Record) and "@" in item.kind:
+        kind, _, task = item.kind.partition("@")
+        return cast("_Item", item._replace(kind=kind, task=int(task, 16)))
     return item
 
 

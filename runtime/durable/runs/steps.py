@@ -241,8 +241,9 @@ class Pass:
             raise asyncio.CancelledError
         gate, task, stored = self.gate, asyncio.current_task(self.cell.host.loop), self.run.records.get(name)
         assert task is not None
-        record = stored or Record(name, kind, due=None if seconds is None else self.cell.host.dates.now() + seconds)
-        step = self.steps[name] = Step(record, len(self._visited), task, gate.branches.of(task))
+        branch, due = gate.branches.of(task), None if seconds is None else self.cell.host.dates.now() + seconds
+        record = stored or Record(name, kind, due=due, task=branch.path)
+        step = self.steps[name] = Step(record, len(self._visited), task, branch)
         step.branch.is_in_step, self.built_on = True, gate.order.position
         try:
             is_new, step.phase = stored is None or is_inserted(record.order), HELD if record.is_open else SAVED

@@ -114,3 +114,9 @@ def test_an_operator_sees_the_latest_steps_then_the_open_ones_then_those_that_ru
         ("new", "running", 1, None),
     ]
     assert [step["error"] for step in shown["steps"][-4:]] == [None, None, "OSError: " + "x" * 491, None]
+
+
+def test_the_task_of_a_record_is_stored_in_the_fields_that_release_0_3_knows() -> None:
+    record = Record("a", "step 2", Status.DONE, 1, ran=0, task=0x4C)
+    assert to_value(record) == b"\x98\xa1a\xa9step 2@4c\x02\x01\xc0\xc0\x00\x00"
+    assert from_value(Record, to_value(record)) == record
