@@ -39,7 +39,7 @@ ARGUMENTS_MAX, ARGUMENT_BYTES_MAX = 16, 4096
 """More than the arguments of any query take: an index's name, and two bounds that are keys of a store."""
 
 PAGE_WEIGHT = 1 << 20
-"""What a query at work is taken to hold: its page as it was read, and as it is sent."""
+"""The bytes that a running query counts as holding: its page as it was read, and as it is sent."""
 
 
 class Queries:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class RunsAside:
-    """Those of one activation. `Post.runs` has it while there is any.
+    """The runs of one activation that are put aside. `Post.runs` has it while there is any.
 
     Attributes:
         aside: What operators see of each, by its id.

@@ -1,4 +1,4 @@
-"""What operators see of a run. No I/O and no clock."""
+"""Describes a run for operators. No I/O and no clock."""
 
 from __future__ import annotations
 

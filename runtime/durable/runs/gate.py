@@ -85,7 +85,7 @@ class Gate:
         self.timers: dict[Timer, None] = {}
         self._loop, self._owner, self._records = loop, owner, records
         self._takers: dict[str, Callable[[], object]] = {}
-        """What gives each offered outcome to the handler."""
+        """The callbacks that give the offered outcomes to the handler, by name."""
         self._coming: set[str] = set()
         """The steps whose outcomes this pass has saved, and whose tasks are on their way here."""
         self._held: list[Step] = []

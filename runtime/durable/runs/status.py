@@ -27,7 +27,7 @@ class RunStatus(enum.StrEnum):
     """Where a run stands."""
 
     QUEUED = "queued"
-    """It is saved, and has not begun."""
+    """The run is saved, and has not begun."""
     RUNNING = "running"
     """Its own code may be running. Only here does a crash count against it."""
     WAITING = "waiting"
@@ -42,12 +42,12 @@ class RunStatus(enum.StrEnum):
 
 
 class Event(enum.Enum):
-    """What can happen to a stored run."""
+    """An event that can change the status of a stored run."""
 
     RESUMED = "resumed"
     """An activation is about to run its code."""
     SURVIVED = "survived"
-    """That activation has ended, and the process has not."""
+    """The activation that ran it has ended, and the process has not."""
     LIVED = "lived"
     """It has run for some minutes, or cannot run at all, so that earlier crashes say nothing about it."""
     STIRRED = "stirred"

@@ -33,7 +33,7 @@ HELD, OPEN, INTERRUPTED, ENDING, SAVED = Phase  # looking up a member of an enum
 
 
 class Wait(NamedTuple):
-    """What a step waits for while no code of the application runs for it.
+    """The state of a step that waits while no code of the application runs for it.
 
     Attributes:
         due: The Unix time at which it ends, if any.
