@@ -217,7 +217,7 @@ def from_value(cls: type[_Item], value: bytes) -> _Item:
         raise ValueError("a field has a value that it cannot have")
     if isinstance(item, Record) and "@" in item.kind:
         kind, _, task = item.kind.partition("@")
-        return cast("_Item", item._replace(kind=kind, task=int(task, 16)))
+        return item._replace(kind=kind, task=int(task, 16))
     return item
 
 
