@@ -1,4 +1,4 @@
-"""What a supervisor has said about a child, in the form that the child's registry row keeps."""
+"""A supervisor's declaration of a child, in the form that the child's registry row keeps."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ TERM = "\0"
 
 @dataclass(frozen=True, slots=True)
 class Terms:
-    """What a child's row says beside its arguments, placement and restart policy.
+    """The settings in a child's row beside its arguments, placement and restart policy.
 
     Attributes:
         is_declared: Whether ``children()`` has listed the child; None if that was not recorded.

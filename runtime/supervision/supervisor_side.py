@@ -98,7 +98,7 @@ class SupervisorSide:
         self._runs: set[Identity] = set()
         """The members of the last view."""
         self._leaving: set[str] = set()
-        """Those of them that are leaving."""
+        """The ids of the members that are leaving."""
         self._expected: dict[tuple[Children, ActorRef], asyncio.TimerHandle] = {}
         """The end of each wait for a child that is moving."""
         self._ups: dict[ActorRef, list[Cell]] = {}

@@ -16,7 +16,7 @@ _OVERHEAD = 4096
 
 
 class UnsavedSteps:
-    """Those of one node."""
+    """The unsaved results of steps on one node."""
 
     def __init__(self) -> None:
         """Start with none."""

@@ -20,7 +20,7 @@ QUIET = 1.0
 
 
 class Rest(NamedTuple):
-    """What a pass does.
+    """How far a pass is at rest.
 
     Attributes:
         is_waiting: Whether no code of it runs, so that a crash is not its fault.
@@ -49,14 +49,14 @@ class Waits:
 
     @property
     def all(self) -> list[Wait]:
-        """What the steps wait for, or did when the pass was put away."""
+        """The waits of the steps, now or when the pass was put away."""
         if self._frozen is not None:
             return self._frozen[1]
         return [step.wait for step in self._pass.steps.values() if step.wait is not None]
 
     @property
     def rest(self) -> Rest:
-        """What the pass does, or did when it was put away."""
+        """How far the pass is at rest, or was when it was put away."""
         if self._frozen is not None:
             return self._frozen[0]
         of, gate = self._pass, self._pass.gate

@@ -45,7 +45,7 @@ class Origin(Enum):
 
     NEW = auto()
     PART = auto()
-    """It is a part of the value, or the default of a lookup in it."""
+    """The result is a part of the value, or the default of a lookup in it."""
     DOUBTFUL = auto()
     """It counts as new, but is a deeper part, or may be the default of a lookup that cannot be watched."""
 
