@@ -133,7 +133,7 @@ def pytest_runtest_teardown() -> Generator[None, None, None]:
     finally:
         state = Path(os.environ.get(_FOLDER, ""), "state")
         if os.environ.get(_FOLDER) and state.is_dir():
-            from .runtime.durable.file_locks import is_used
+            from .runtime.durable.access.file_locks import is_used
 
             with contextlib.suppress(OSError):  # a paused process holds the locks; retry after the next test
                 if not any(is_used(store) for store in state.glob("*.db")):

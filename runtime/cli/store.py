@@ -15,7 +15,7 @@ import click
 from ringcast.clock import monotonic
 from ringcast.errors import ConfigError, StoreError
 
-from ..durable.file_locks import is_used
+from ..durable.access.file_locks import is_used
 from ..logs.printable import on_lines
 from ..node.options import store_option
 from ..stores.address import redis_url

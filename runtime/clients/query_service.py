@@ -27,7 +27,7 @@ from ..transport import verbs
 if TYPE_CHECKING:
     from ...security.identity import Identity
     from ..activation.host import Host
-    from ..durable.node_store import NodeStore
+    from ..durable.access.node_store import NodeStore
     from ..links.authorization import Guard
     from ..links.calls import Call
     from ..links.sealed_calls import Seals

@@ -32,25 +32,25 @@ from ..activation.handler_tasks import GuardedCoroutine
 from ..activation.idempotency import Remembered
 from ..activation.life import STOPPED_REASONS
 from ..stores import Claimed
+from .collections.stored_collections import open_collection
 from .durable_context import DurableContext
-from .kept_state import KeptState
-from .outbox import Outbox
-from .read_guard import ReadGuard
-from .recorded_turns import run_keyed, run_sent, run_tick
-from .reminders import KEEP_RUNNING, Reminders
-from .row_claim import RowClaim
-from .row_items import RowItems
+from .outbox.outbox import Outbox
+from .reminders.reminders import KEEP_RUNNING, Reminders
+from .rows.row_items import RowItems
 from .runs.askers import withdraw_early
 from .runs.runs import Runs
-from .shared_commit import SharedCommit
-from .stored_collections import open_collection
-from .transaction import Transaction, load, transact
-from .upkeep import Upkeep
+from .turn.kept_state import KeptState
+from .turn.maintenance import Upkeep
+from .turn.read_guard import ReadGuard
+from .turn.recorded_turns import run_keyed, run_sent, run_tick
+from .turn.row_claim import RowClaim
+from .turn.shared_commit import SharedCommit
+from .turn.transaction import Transaction, load, transact
 
 if TYPE_CHECKING:
     from ..activation.host import Host
     from ..activation.kinds import Kind
-    from .node_store import NodeStore
+    from .access.node_store import NodeStore
 
 RETRY = 0.25
 """Seconds before a failed claim is retried."""

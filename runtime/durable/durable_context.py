@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any
 from ...actors.reminders import At, Schedule
 from ...actors.turn import current_turn
 from ..activation.context import ActivationContext
-from .reminder_table import Reminder
-from .reminders import KEEP_RUNNING
-from .row_items import AT_ONCE
+from .reminders.reminders import KEEP_RUNNING
+from .rows.reminder_table import Reminder
+from .rows.row_items import AT_ONCE
 
 if TYPE_CHECKING:
     from .durable_cell import DurableCell

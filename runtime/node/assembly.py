@@ -26,9 +26,9 @@ from ..clients.gateway import Gateway
 from ..clients.query_service import Queries
 from ..codec.codec import Codec
 from ..config import NodeConfig
+from ..durable.access.node_store import NodeStore
 from ..durable.durable_cell import DurableCell
-from ..durable.node_store import NodeStore
-from ..durable.stored_refs import StoredRefs
+from ..durable.rows.stored_refs import StoredRefs
 from ..flow.dead_letters import DeadLetters
 from ..links.authorization import Guard
 from ..links.peers import Peers

@@ -50,7 +50,7 @@ from ...discovery.transport.knock import TOKEN_BYTES
 from ...security.audit import audit, audit_refusal, audited
 from ...security.channels import CONTROL
 from ...security.streams import accepted
-from ..durable.row_names import tuple_key
+from ..durable.rows.row_names import tuple_key
 from ..reports.reports import REQUESTS, ReportedNode, Reports
 from ..transport.frames import HEAD, PROTOCOL
 
@@ -236,14 +236,14 @@ class Control:
                     answer = await reports.store.post.answer(what, request.get("ids"))
                     done.update(ids=_listed(answer))
             case "erase state":
-                from ..durable.ends.erasure import Erasure
+                from ..durable.retention.erasure import Erasure
 
                 key = KEY_KINDS[request["kind"]](request["key"])
                 erasure = Erasure(self._host, reports.store, reports.kind(request["class"]), key)
                 with recorded(actor=erasure.name):
                     answer = await erasure.run()
             case _:
-                from ..durable.admin import StoredActor
+                from ..durable.inspection.admin import StoredActor
 
                 key = KEY_KINDS[request["kind"]](request["key"])
                 actor = StoredActor(self._host, reports.store, reports.kind(request["class"]), key)

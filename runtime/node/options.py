@@ -43,7 +43,7 @@ from ...security.variables import variable
 from ..activation.carry import checked_variables
 from ..activation.middleware import Middleware, checked_middleware
 from ..config import NodeConfig
-from ..durable.store_user import StoreUser, describe_user
+from ..durable.access.store_user import StoreUser, describe_user
 from ..links.authorization import Authorize
 from ..stores import Store, store_at
 from ..stores.address import TAKES

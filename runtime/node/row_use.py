@@ -17,8 +17,8 @@ from ringcast.logger import get_logger
 from ...discovery.cluster_row import DECIDER, TIMEOUT, WITHOUT_STORE, RowUse
 from ...discovery.profile import Profile
 from ..config import NodeConfig
-from ..durable.node_store import NodeStore
-from ..durable.store_user import BY_NAME, NOBODY
+from ..durable.access.node_store import NodeStore
+from ..durable.access.store_user import BY_NAME, NOBODY
 from ..stores.registers import RowRegister
 from .options import Options
 

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from ...security.trust import Trust
     from ..activation.host import Host
     from ..activation.kinds import Kind
-    from ..durable.node_store import NodeStore
+    from ..durable.access.node_store import NodeStore
     from ..routing.node_calls import NodeCalls
     from ..shared.shared import Shared
     from ..supervision.lifecycle import Lifecycle

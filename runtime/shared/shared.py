@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from ...discovery.member import Member, View
     from ..activation.cell import Cell
     from ..activation.host import Host
-    from ..durable.node_store import NodeStore
+    from ..durable.access.node_store import NodeStore
     from ..routing.node_calls import NodeCalls
     from ..routing.router import Router
     from ..tasks.service import TaskService

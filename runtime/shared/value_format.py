@@ -31,7 +31,7 @@ from ...discovery.partitions.ring import check_key
 from ..codec.outdated import outdated
 from ..codec.records import kind_of
 from ..codec.unknown_fields import Carried, Fields, carrying
-from ..durable.state_format import ATTRIBUTES, StateForm
+from ..durable.rows.state_format import ATTRIBUTES, StateForm
 
 if TYPE_CHECKING:
     from .shared import Shared

@@ -40,7 +40,7 @@ LIMITS = (
     "ringcast.runtime.supervision.keeper.STOPS_MAX",
     "ringcast.runtime.supervision.watcher_side.NOTIFIED_MAX",
     "ringcast.runtime.routing.locations.OVER_MAX",
-    "ringcast.runtime.durable.post.RECENT",
+    "ringcast.runtime.durable.outbox.relay.RECENT",
     "ringcast.runtime.links.peers.REMOVED_MAX",
     "ringcast.discovery.agreement.view_log.VIEWS_KEPT",
     "ringcast.runtime.routing.locations.KNOWN_MAX",

@@ -11,7 +11,8 @@ import pytest
 from ringcast import Node
 from tests.integration import transfers
 from tests.servers import postgresql_server, redis_server
-from tests.unit.runtime.durable import test_send, test_stored_collections
+from tests.unit.runtime.durable.collections import test_stored_collections
+from tests.unit.runtime.durable.outbox import test_send
 
 pytestmark = pytest.mark.slow
 

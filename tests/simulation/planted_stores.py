@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from ringcast.errors import StoreError
-from ringcast.runtime.durable import node_store as durability
+from ringcast.runtime.durable.access import node_store as durability
 from ringcast.runtime.simulation.checks.store import SimulatedStore
 from ringcast.runtime.stores import Claim, Claimed, MemoryStore, Store, Write, Written
 

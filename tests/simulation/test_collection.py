@@ -16,8 +16,8 @@ import pytest
 
 from ringcast import DurableActor, NodeConfig, handler, testing
 from ringcast.errors import RingcastError, StoreError
-from ringcast.runtime.durable import ends
-from ringcast.runtime.durable.post import Post
+from ringcast.runtime.durable import retention as ends
+from ringcast.runtime.durable.outbox.relay import Post
 from ringcast.runtime.simulation.checks.store import SimulatedStore
 from ringcast.runtime.stores import MemoryStore, Write, memory
 
@@ -175,7 +175,7 @@ def test_a_row_that_its_former_owner_has_forgotten_is_found(monkeypatch: pytest.
     async def main() -> None:
         async with testing.cluster(1, config=NodeConfig(task_slots=0)) as c:
             with monkeypatch.context() as patch:
-                patch.setattr("ringcast.runtime.durable.ends.collector.NOTED_MAX", 0)
+                patch.setattr("ringcast.runtime.durable.retention.collector.NOTED_MAX", 0)
                 for key in range(8):
                     await c.ref(Book, key).notes()
                 await asyncio.sleep(4)

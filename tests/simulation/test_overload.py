@@ -31,7 +31,7 @@ from ringcast import (
     tell,
     using,
 )
-from ringcast.runtime.durable import claim_line, save_line
+from ringcast.runtime.durable.access import claim_line, save_line
 from ringcast.runtime.stores import Write, Written
 from ringcast.testing import Cluster, cluster, run, simulated
 

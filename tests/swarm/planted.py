@@ -31,7 +31,7 @@ from ringcast import (
     Unreachable,
 )
 from ringcast.runtime.durable.runs.runs import Runs
-from ringcast.runtime.durable.shared_commit import SharedCommit
+from ringcast.runtime.durable.turn.shared_commit import SharedCommit
 from ringcast.runtime.simulation.loop import VirtualLoop
 from ringcast.runtime.stores import MemoryStore, Outcome, Write, Written
 from ringcast.runtime.supervision.watch_handover import WatchHandover

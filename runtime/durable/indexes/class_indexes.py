@@ -15,8 +15,8 @@ from ringcast.errors import NOT_SENT, NodeStopped, NotAllowed, RingcastError, St
 from ....actors.index_tokens import announced, tokens_of
 from ....discovery.member import INDEXES
 from ...transport import verbs
-from ..class_names import stored_name
-from ..row_names import row_prefix
+from ..rows.class_names import stored_name
+from ..rows.row_names import row_prefix
 from .build import Build
 from .entries import Entries
 from .wholeness import Wholeness
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from ....actors.actor import ActorType
     from ....discovery.member import Member
     from ...activation.host import Host
-    from ..node_store import NodeStore
+    from ..access.node_store import NodeStore
 
 PAUSE = 1.0
 """Seconds before a failed step is tried again, and for which the builder holds a question."""

@@ -12,9 +12,9 @@ from ringcast.errors import NOT_SENT, StoreError
 from ....actors.index_tokens import tokens_of
 from ....actors.ref import display, is_spawned
 from ...stores import IndexStore, Row, Write
-from ..class_names import stored_name
-from ..row_items import decode, encode
-from ..row_names import actor_of_row, row_id
+from ..rows.class_names import stored_name
+from ..rows.row_items import decode, encode
+from ..rows.row_names import actor_of_row, row_id
 from . import stamps
 from .keys import LIST, entry_key, key_part
 from .saved_states import SavedStates, bare

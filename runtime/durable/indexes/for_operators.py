@@ -13,9 +13,9 @@ from ringcast.errors import ConfigError, StoreError
 from ....actors.indexes import Index
 from ....actors.ref import is_spawned
 from ....discovery.partitions.groups import BUILT_IN
-from ..admin import plain
-from ..class_names import stored_name
-from ..row_names import actor_of_row, row_prefix
+from ..inspection.admin import plain
+from ..rows.class_names import stored_name
+from ..rows.row_names import actor_of_row, row_prefix
 from .build import batches
 from .finder import Finder
 from .keys import LIST

@@ -13,7 +13,7 @@ from ringcast.errors import NOT_SENT, CallError, NodeStopped
 from ....actors.index_tokens import tokens_of
 from ....actors.indexes import open_indexes
 from ...transport import verbs
-from ..class_names import stored_name
+from ..rows.class_names import stored_name
 from .class_indexes import ClassIndexes
 from .finder import Finder, Hit
 from .keys import LIST, Bounds
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from ....actors.indexes import Index
     from ...activation.host import Host
     from ...stores import IndexStore
-    from ..node_store import NodeStore
+    from ..access.node_store import NodeStore
 
 PAGE_BYTES = 512 << 10
 """The most bytes of states in a page for a client or an operator, unless it has only one."""

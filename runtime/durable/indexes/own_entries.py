@@ -10,8 +10,8 @@ from ringcast.errors import StaleActivation, StoreError, VersionConflict
 
 from ....actors.ref import is_spawned
 from ...stores import Claimed, Write
-from ..row_format import is_only_head
-from ..row_names import actor_of_row
+from ..rows.row_format import is_only_head
+from ..rows.row_names import actor_of_row
 from . import stamps
 from .entries import Entries, Keys, listed_in, with_entries
 from .keys import LIST, key_part

@@ -12,8 +12,8 @@ from ....actors.ref import display
 from ...codec.adapters import DumpedField
 from ...codec.extensions import Code
 from ...codec.records import kind_of
-from ..row_format import FORMAT, RowFormat, pages_of, split_head
-from ..state_format import StateForm
+from ..rows.row_format import FORMAT, RowFormat, pages_of, split_head
+from ..rows.state_format import StateForm
 
 if TYPE_CHECKING:
     from ....actors.actor import ActorType

@@ -15,8 +15,8 @@ from .table import Run
 
 if TYPE_CHECKING:
     from ...activation.kinds import Kind
+    from ..access.node_store import NodeStore
     from ..durable_cell import DurableCell
-    from ..node_store import NodeStore
 
 
 class RunsAside:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import MAYBE_EXECUTED, CallError, CodecError, RunCancelled, Unreachable
 
 from ...activation.idempotency import Remembered
-from ..recorded_turns import stored_failure, stored_result
+from ..turn.recorded_turns import stored_failure, stored_result
 from .failures import leaves, mark_final, stored_error
 from .parents import parent_in
 from .records import as_text, for_retry

@@ -23,15 +23,15 @@ from ringcast.errors import NOT_SENT, CallError, RingcastError
 from ....actors.ref import display
 from ....discovery.member import PARENTS
 from ...transport import verbs
-from ..row_items import decode, encode
-from ..row_names import actor_of_row
+from ..rows.row_items import decode, encode
+from ..rows.row_names import actor_of_row
 from .records import OWN, PARENT, Record, Status
 from .step_asks import StepAsk, waiting_steps
 
 if TYPE_CHECKING:
     from ...activation.host import Host
+    from ..access.node_store import NodeStore
     from ..durable_cell import DurableCell
-    from ..node_store import NodeStore
 
 _RECORD = OWN + PARENT
 

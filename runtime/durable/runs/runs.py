@@ -28,10 +28,10 @@ from ...activation.delivery import Delivery, Unanswered
 from ...activation.envelope import ClientSink, Envelope
 from ...activation.idempotency import Remembered
 from ...flow.slices import TASK, Job
-from ..post import RECENT
-from ..recorded_turns import require_retry, stored_reply
-from ..row_items import AT_ONCE, RowItems
-from ..transaction import transact
+from ..outbox.relay import RECENT
+from ..rows.row_items import AT_ONCE, RowItems
+from ..turn.recorded_turns import require_retry, stored_reply
+from ..turn.transaction import transact
 from .aside import RunsAside
 from .askers import Askers
 from .description import describe

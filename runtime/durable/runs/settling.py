@@ -13,7 +13,7 @@ import math
 from collections.abc import Callable, Iterator
 from contextvars import Context
 
-from ..row_items import AT_ONCE, PARKED
+from ..rows.row_items import AT_ONCE, PARKED
 from .journal import Journal
 from .status import Event
 from .step import Wait

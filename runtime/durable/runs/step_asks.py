@@ -20,7 +20,7 @@ from ...activation.envelope import Envelope
 from ...activation.idempotency import Remembered, is_step_ask
 from ...stores import ItemStore
 from ...stores.interfaces import RECEIPT
-from ..row_items import PAGE, decode, encode
+from ..rows.row_items import PAGE, decode, encode
 from .failures import mark_final
 from .records import Record, Status, from_value
 

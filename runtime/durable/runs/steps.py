@@ -24,7 +24,7 @@ from ....actors.messages import BackgroundOptions, Message
 from ....actors.turn import BetweenSteps, Turn, running_turn, set_turn
 from ...activation.conditions import Condition
 from ...activation.envelope import Envelope
-from ..awaited_calls import AwaitedCalls
+from ..turn.awaited_calls import AwaitedCalls
 from .calls import AsTurn, StepCall
 from .failures import causes, explain_lost_attribute, has_lost_its_class, raised_again, stored_error
 from .gate import REPLAY_PATIENCE, STALL_MAX, Gate

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from ...activation.envelope import Envelope
-from ..row_items import PAGE, RUNS, Extent, RowItems
+from ..rows.row_items import PAGE, RUNS, Extent, RowItems
 from .records import CANCEL, OWN, Head, Record, Status, StoredRun, read_runs, step_id, to_value
 from .status import Event, RunStatus, after, status_of
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ringcast.delays import delays
 from ringcast.errors import ConfigError, RingcastError, StoreError
 
-from ...durable.row_names import row_id
+from ...durable.rows.row_names import row_id
 from ..catalog import SERVICES, built_in_class, load
 from .ledger import decode
 

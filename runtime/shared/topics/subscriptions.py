@@ -36,8 +36,8 @@ from ...activation.context import open_transaction
 from ...activation.envelope import Envelope
 from ...activation.ownership import check_not_fenced
 from ...durable.durable_cell import DurableCell
-from ...durable.reminder_table import Reminder
-from ...durable.reminders import SUBSCRIPTION
+from ...durable.reminders.reminders import SUBSCRIPTION
+from ...durable.rows.reminder_table import Reminder
 from ...supervision.spawn_state import spawn_state_of
 from ..queues.kept_topics import KeptInbox, KeptTopic
 from ..shared import Shared

@@ -29,8 +29,8 @@ from ringcast import (
     submit,
 )
 from ringcast.runtime.cli.commands import cli
-from ringcast.runtime.durable import admin
-from ringcast.runtime.durable.row_names import row_id
+from ringcast.runtime.durable.inspection import admin
+from ringcast.runtime.durable.rows.row_names import row_id
 from ringcast.runtime.stores import Claim, Store, Write, with_indexes
 
 Command = Callable[..., Awaitable[Result]]

@@ -9,7 +9,7 @@ import pytest
 from prometheus_client import REGISTRY, Counter
 
 from ringcast import Actor, DurableActor, Node, Seeds, handler, tell
-from ringcast.runtime.durable import outbox
+from ringcast.runtime.durable.outbox import outbox
 from ringcast.runtime.http import ports
 from ringcast.runtime.reports import shared_result
 from tests.servers import free_port

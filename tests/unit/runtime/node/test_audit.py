@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from ringcast import ConfigError, DurableActor, HandshakeRefused, Node, NotAllowed, RingcastError, Seeds, index, submit
-from ringcast.runtime.durable import admin
+from ringcast.runtime.durable.inspection import admin
 from ringcast.runtime.node.control import AUDITED
 from ringcast.security import audit
 from ringcast.security.credential import issue

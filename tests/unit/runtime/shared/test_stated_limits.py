@@ -7,7 +7,7 @@ import itertools
 import pytest
 
 from ringcast import Actor, Cron, DurableActor, Node, NodeConfig, StoreError, props, stored_dict, stored_list
-from ringcast.runtime.durable import row_items
+from ringcast.runtime.durable.rows import row_items
 from ringcast.testing import cluster, run, simulated
 
 

@@ -38,7 +38,9 @@ async def test_the_versions_of_rows_are_read(kind: str, request: pytest.FixtureR
 async def test_an_idle_node_is_nearly_silent(
     kind: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ringcast.runtime.durable.node_store.FIRST_PRUNE", (0.0, 0.0))  # the next is an hour later
+    monkeypatch.setattr(
+        "ringcast.runtime.durable.access.node_store.FIRST_PRUNE", (0.0, 0.0)
+    )  # the next is an hour later
     server: Server = request.getfixturevalue(kind)
     await empty(server.address)
     sent: list[float] = []

@@ -1,0 +1,200 @@
+"""Detects whether another cluster uses a durable class's rows on a database server.
+
+One extra row describes a node that uses the class. A new node that can join that node's cluster proceeds at once. Any
+other node must find out whether the users are alive. A store offers only rows (`stores.interfaces`) and clocks differ,
+so it writes a probe, the *question*, for which every user looks each second. An answer within `PATIENCE` seconds
+means that the store is in use. Otherwise the new node replaces the description. While there is no probe, nothing is
+written, and one request looks at the rows of all classes (`stores.versions`).
+
+A sole user that is killed and restarted on the same machine skips the wait: a lock shows that its process has ended
+(`file_locks`). Nodes of release 0.1.0 write no description and block no other node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import tempfile
+import uuid
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+
+from ringcast.errors import StoreError
+
+from ...stores import Claim, Claimed, Outcome, Reply, Store, Write
+from ...stores.versions import INTERVAL, versions_of
+from ..rows.row_names import row_id
+from .file_locks import InUseError, Slot, is_used, take_slot
+from .store_user import NOBODY, StoreUser
+
+PATIENCE = 3.0
+"""Seconds to wait for an answer. A node whose loop is blocked for that long is considered gone."""
+
+_LEAVE_TIMEOUT = 1.0
+"""Seconds allowed for deleting the description, so that an unavailable store cannot block shutdown."""
+
+_PAUSE = 0.1
+"""Seconds between polls for the answer."""
+
+ROW = "ringcast:use"
+"""The class name of the description rows, whose key is the durable class. Like all row names, theirs are JSON."""
+
+_QUESTION, _ANSWER = "question", "answer"
+_FOREVER = 4_000_000_000.0
+_BOOT = Path("/proc/sys/kernel/random/boot_id")
+
+
+class ServerUse:
+    """One node's registration as a user of a class's rows on a server."""
+
+    def __init__(self, store: Store, user: Callable[[], StoreUser], is_alive: Callable[[], bool]) -> None:
+        """Prepare to register in an open store. `user` returns the node's current description."""
+        self.stranger: StoreUser | None = None
+        """A node of another cluster that was using the same rows, if any."""
+        self._store = store
+        self._user = user
+        self._is_alive = is_alive
+        self._slot: Slot | None = None
+        self._seen: bytes | None = None
+        self._row = row_id(ROW, user().actor)
+
+    async def take(self) -> None:
+        """Register this node, probing for other users if necessary.
+
+        Raises:
+            InUseError: If live nodes use the rows and this node may not use them too.
+            StoreError: If the store is unavailable.
+        """
+        try:
+            await self._take()
+        except BaseException:
+            self._unlock_life()
+            raise
+
+    async def _take(self) -> None:
+        mine = self._user()
+        only = replace(mine, life=self._lock_life(mine.node)) if mine.looks == NOBODY else mine
+        while True:
+            found = await self._claim()
+            other = None if found.payload is None else StoreUser.unpacked(found.payload)
+            if other is None or _is_gone(other):
+                if await self._write(found, only.packed()):
+                    return
+            elif mine.may_join(other) or self.stranger is not None:
+                # The other node is no longer the sole user, so its lock must not stand for all users.
+                if not other.life or await self._write(found, mine.packed()):
+                    return
+            else:
+                is_answered = await self._ask(found)
+                again = await self._claim()
+                if is_answered:
+                    other = other if again.payload is None else StoreUser.unpacked(again.payload)
+                    if not mine.may_join(other):
+                        if not mine.may_share(other):
+                            raise InUseError(other)
+                        self.stranger = other
+                elif again.payload == found.payload and await self._write(again, only.packed(), keep=0):
+                    return
+
+    async def keep(self) -> None:
+        """Answer probes until cancelled."""
+        versions, settled = versions_of(self._store), None
+        while True:
+            # All classes wake together, when the versions are due to be read again.
+            await asyncio.sleep(INTERVAL if versions is None else max(versions.fresh_for, _PAUSE))
+            version = None if versions is None else await versions.of(self._row)
+            with contextlib.suppress(StoreError):  # during an outage a probing node cannot reach the store either
+                if (version is None or version != settled) and await self._answer():
+                    settled = version
+
+    async def leave(self) -> None:
+        """Delete the description if this node is the sole user. Otherwise it still represents the others."""
+        if self._slot is None:
+            return
+        with contextlib.suppress(StoreError, TimeoutError):
+            async with asyncio.timeout(_LEAVE_TIMEOUT):
+                await self._delete_description()
+        self._unlock_life()
+
+    async def _delete_description(self) -> None:
+        found = await self._claim()
+        found_user = None if found.payload is None else StoreUser.unpacked(found.payload)
+        if found_user is not None and found_user.life and found_user.node == self._user().node:
+            await self._write(found, None)
+
+    async def _answer(self) -> bool:
+        """Answer the probe if there is a new one; return False if it is still open."""
+        question = await self._store.reply(self._row, _QUESTION, 0.0)
+        if question is None or question == self._seen:
+            return True
+        if await self._store.reply(self._row, _ANSWER, 0.0) != question:
+            found = await self._claim()
+            mine = self._user()
+            other = None if found.payload is None else StoreUser.unpacked(found.payload)
+            # Write this node's description: the stored one may be from a departed node with an older secret.
+            life = other.life if other is not None and other.node == mine.node else ""
+            if not await self._write(found, replace(mine, life=life).packed(), (_ANSWER, question), keep=1):
+                return False  # lost a race; retry at the next poll
+        self._seen = question
+        return True
+
+    async def _ask(self, found: Claimed) -> bool:
+        """Write a probe; return whether any new answer appears, even one to another node's probe."""
+        before = await self._store.reply(self._row, _ANSWER, 0.0)
+        if not await self._write(found, found.payload, (_QUESTION, uuid.uuid4().bytes)):
+            return False  # lost a race; the caller reads the row again
+        for _ in range(int(PATIENCE / _PAUSE)):
+            await asyncio.sleep(_PAUSE)
+            if await self._store.reply(self._row, _ANSWER, 0.0) != before:
+                return True
+        return False
+
+    async def _claim(self) -> Claimed:
+        found = await self._store.claim(Claim(self._row, uuid.uuid4().hex, 0, self._user().node))
+        assert found is not None, "each claim is of a lineage of its own"
+        return found
+
+    async def _write(
+        self,
+        found: Claimed,
+        payload: bytes | None,
+        reply: tuple[str, bytes] | None = None,
+        *,
+        keep: int | None = None,
+    ) -> bool:
+        """Write the description, with an optional probe or answer; return whether it was committed.
+
+        `keep` prunes a settled probe. Otherwise every poll would find it, and a server may rewrite each reply that it
+        finds.
+        """
+        replies = () if reply is None else (Reply(*reply, _FOREVER),)
+        write = Write(self._row, found.ver, uuid.uuid4().bytes, 1, payload, None, replies, keep)
+        written = await self._store.write(write)
+        return written.outcome is Outcome.COMMITTED
+
+    def _lock_life(self, node: str) -> str:
+        """Take a lock that shows this node is alive; return the boot id and the lock's path, or "" on failure."""
+        self._unlock_life()
+        with contextlib.suppress(OSError, InUseError):
+            boot = _BOOT.read_text().strip()
+            file = Path(tempfile.gettempdir()) / f"ringcast-{node}"
+            self._slot = take_slot(file, self._user(), self._is_alive)
+            return f"{boot} {file}"
+        return ""
+
+    def _unlock_life(self) -> None:
+        if self._slot is not None:
+            self._slot.leave()
+            self._slot = None
+
+
+def _is_gone(other: StoreUser) -> bool:
+    """Return whether `other` is known to have been a sole user on this machine whose process has ended."""
+    boot, _, file = other.life.partition(" ")
+    try:
+        is_here = bool(file) and boot == _BOOT.read_text().strip() and os.path.lexists(f"{file}-use")
+        return is_here and not is_used(Path(file))
+    except OSError:
+        return False

@@ -1,0 +1,1 @@
+"""Stored lists and dicts, which are items of their actor's row."""

@@ -1,0 +1,1 @@
+"""The stored data as operators see and repair it."""

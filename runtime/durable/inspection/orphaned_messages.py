@@ -1,0 +1,157 @@
+"""Lists and drops *stranded* messages: those in the store whose sender runs on no node.
+
+Its state may not load, no member may have its class, or it was spawned and has ended. One member answers for the whole
+cluster. It reads the rows that have work left and that no member's outbox holds, and claims one only to change it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Awaitable, Callable, Collection
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import CodecError, ConfigError, StoreError
+
+from ....actors.ref import display, is_spawned
+from ....discovery.partitions.groups import BUILT_IN
+from ...stores import Claim, Write
+from ..outbox.outbox import Sent, mark_key
+from ..reminders.reminder_pages import ReminderPages
+from ..rows.reminder_table import Reminder
+from ..rows.row_format import pages_of, split_head
+from ..rows.row_items import AFTER_PARKED, AT_ONCE, OUTBOX, RUNS, RowItems
+from ..rows.row_names import actor_of_row
+
+if TYPE_CHECKING:
+    from ...activation.host import Host
+    from ..access.node_store import NodeStore
+
+PATIENCE = 1.5
+"""Seconds for the search; less than the command's default timeout."""
+
+ROWS, ITEMS, READS = 500, 64, 8
+"""The rows in one query, the messages in one, and the senders that are read at a time."""
+
+
+class Stranded:
+    """One request of an operator.
+
+    Attributes:
+        found: The messages by their senders' rows, oldest first.
+        errors: What could not be done.
+    """
+
+    def __init__(self, host: Host, store: NodeStore, inactive: Callable[[list[str]], Awaitable[list[str]]]) -> None:
+        """`inactive` returns those of some rows whose messages no member holds."""
+        self.found: dict[str, list[Sent]] = {}
+        self.errors: list[str] = []
+        self._host, self._store, self._inactive = host, store, inactive
+
+    async def search(self) -> None:
+        """Fill `found`."""
+        try:
+            async with asyncio.timeout(PATIENCE):
+                await self._search()
+        except (StoreError, ConfigError, CodecError, TimeoutError) as error:
+            why = str(error) or f"it took more than {PATIENCE} s"
+            self.errors.append(f"the search of the store for messages of inactive senders is incomplete: {why}")
+
+    async def _search(self) -> None:
+        store, last = await self._store.opened(), AFTER_PARKED
+        while page := await store.due(AT_ONCE + 1, last, ROWS):
+            last = page[-1]
+            rows = [row for _, row in page if (actor := actor_of_row(row)) and not actor[0].startswith(BUILT_IN)]
+            rows = await self._inactive(rows)
+            for start in range(0, len(rows), READS):
+                some = rows[start : start + READS]
+                read = dict(zip(some, await asyncio.gather(*map(self._messages, some)), strict=True))
+                self.found |= {row: read[row] for row in await self._inactive(some) if read[row]}
+            if len(page) < ROWS:
+                return
+
+    async def _messages(self, row: str) -> list[Sent]:
+        found: list[Sent] = []
+        after = "o"  # begins the keys of an outbox, and no others
+        while True:
+            page = [item for item in await self._store.items(row, after, ITEMS) if item[0].startswith("o")]
+            found += (Sent.from_item(item, self._store.codec)._replace(packed=b"") for item in page)
+            if len(page) < ITEMS:
+                return found
+            after = page[-1][0]
+
+    def described(self) -> list[dict[str, Any]]:
+        """Describe the messages as `Outbox.troubles` does, but all of them: none is on its way."""
+        described: list[dict[str, Any]] = []
+        for row, messages in self.found.items():
+            name, key = _sender(row)
+            why = "its sender is not active; if that lasts, the log says why it does not start"
+            if is_spawned(key):
+                why = "its sender has ended; spawn it again under the same name"
+            elif not self._is_hosted(row):
+                why = "no member hosts the class of its sender, which may belong to another cluster on this store"
+            fields = {"actor": display(name, key), "tries": 0, "waiting": 1, "is_stranded": True}
+            described += (sent.describe() | fields | {"error": sent.error or why} for sent in messages)
+        return described
+
+    def _is_hosted(self, row: str) -> bool:
+        name = _sender(row)[0]
+        return any(name in member.hosts for member in self._host.kinds.members.values())
+
+    async def resolve(self, ids: Collection[str] | None, *, is_retry: bool) -> list[str]:
+        """Drop messages like `Outbox.resolve`, and return their ids. Those of unknown classes only go by their ids."""
+        done: list[str] = []
+        for row, messages in self.found.items():
+            if ids is None:
+                chosen = [sent for sent in messages if sent.error is not None] if self._is_hosted(row) else []
+            else:
+                chosen = [sent for sent in messages if sent.id in ids]
+            if chosen and is_retry:
+                self.errors.append(f"{display(*_sender(row))} is not active, so its messages cannot be delivered")
+            elif chosen:
+                try:
+                    done += await self._drop(row, chosen)
+                except (StoreError, CodecError) as error:
+                    self.errors.append(f"{display(*_sender(row))}: {error}; try again")
+        return done
+
+    async def _drop(self, row: str, chosen: list[Sent]) -> list[str]:
+        """Delete messages, and leave the state's bytes and schema as they are."""
+        view = self._host.kinds.view
+        assert view is not None, "a view has named this node as the one that answers"
+        claimed = await self._store.item_store().claim(Claim(row, view.lineage, view.number, self._host.node_id))
+        if claimed is None:
+            self.errors.append(f"{display(*_sender(row))} was claimed under a newer view; try again")
+            return []
+        payload, head = split_head(claimed.payload)
+        items = RowItems(self._store, row, head)
+        if (extent := items.committed.get(OUTBOX)) is None:
+            return []
+        keys = {sent.key(extent.prefix): sent for sent in chosen}
+        present = [keys[key] for key in await self._store.find_items(row, list(keys))]
+        items.resize(OUTBOX, extent._replace(end=extent.end - len(present)))
+        changes = tuple((key, None) for sent in present for key in (sent.key(extent.prefix), mark_key(sent.number)))
+        due = AT_ONCE if items.has_work or RUNS in items.extents else await self._due(row, payload)
+        write = Write(row, claimed.ver, os.urandom(16), claimed.schema, items.payload(payload), due, items=changes)
+        await self._store.write(write)
+        return [sent.id for sent in present]
+
+    async def _due(self, row: str, payload: bytes | None) -> float | None:
+        """Return the time of a row's earliest reminder; see `Reminders.due_in_row`."""
+        if payload is None or is_spawned(_sender(row)[1]):
+            return None
+        codec = self._store.codec
+        with contextlib.suppress(CodecError, TypeError, ValueError):
+            reminders = codec.unpack_stored(payload, for_migration=True)[2]
+            if (paged := pages_of(payload)) is not None:
+                async for _, page in ReminderPages(paged[1]).stored(self._store.item_store(), row):
+                    reminders += codec.unpack_stored(page, for_migration=True)
+            return min((Reminder.from_parts(parts).due for parts in reminders), default=None)
+        return AT_ONCE  # code that can read the row will find out
+
+
+def _sender(row: str) -> tuple[str, Any]:
+    actor = actor_of_row(row)
+    assert actor is not None, "the search has left out other rows"
+    return actor

@@ -1,0 +1,87 @@
+"""Reports *orphans*: rows of a class that no member has, which is what a moved or renamed class leaves behind.
+
+They are logged rather than refused, because they may belong to another service that shares the store.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import ConfigError, StoreError
+
+from ....actors.actor import Actor, imported_type
+from ....actors.durable import DurableActor
+from ....actors.naming import MAIN_MODULES
+from ....actors.ref import display
+from ....discovery.partitions.groups import BUILT_IN
+from ...stores import Store, with_listing
+from ..rows.class_names import classes_below
+from ..rows.row_names import actor_of_row
+
+if TYPE_CHECKING:
+    from ...activation.background import Background
+
+SCAN_PAGES, PAGE = 200, 250
+"""The search for former names reads at most this many pages of row names, once per node."""
+
+
+class Orphans:
+    """Logs each orphaned class of a store once."""
+
+    def __init__(self, host: Background) -> None:
+        """Start without having read the store."""
+        self._host = host
+        self._examples: dict[str, Any] | None = None
+        """One key for each class name in the store."""
+        self._scanning = asyncio.Lock()
+        self._overdue: set[str] = set()
+
+    def report_overdue(self, name: str, key: Any, *, is_reminder: bool) -> None:
+        """Report a due row of a class that this node does not have, unless another member has it."""
+        if name not in self._overdue and self._host.kinds.view is not None:
+            self._overdue.add(name)
+            if self._is_orphaned(name):
+                what = "a reminder is due" if is_reminder else "an actor has unsent messages or items to delete"
+                self._host.log.warning(f"{what}, but no member hosts its class", **_fields(name, key))
+
+    async def find_former_names(self, store: Store, cls: type[Actor]) -> None:
+        """Report orphans whose default name has the module or the class name of `cls`."""
+        async with self._scanning:
+            if self._examples is None:
+                self._examples = await _examples(store)
+        for name, key in list(self._examples.items()):
+            module, _, qualname = name.partition(":")
+            is_similar = qualname == cls.__qualname__ or (module == cls.__module__ and module not in MAIN_MODULES)
+            if is_similar and self._is_orphaned(name):
+                del self._examples[name]
+                self._host.log.error("stored state belongs to a class that no member hosts", **_fields(name, key))
+
+    def _is_orphaned(self, name: str) -> bool:
+        kinds = self._host.kinds
+        return not (
+            name.startswith(BUILT_IN)
+            or any(name in member.hosts for member in kinds.members.values())
+            or any(name == known.partition("@")[0] for known in kinds.by_name if "@" in known)
+            or imported_type(name) is not None
+            or name in map(_row_name, classes_below(DurableActor))
+        )
+
+
+def _row_name(cls: type[Actor]) -> str:
+    return cls.__class_options__.name or f"{cls.__module__}:{cls.__qualname__}"
+
+
+async def _examples(store: Store) -> dict[str, Any]:
+    found: dict[str, Any] = {}
+    with contextlib.suppress(StoreError, ConfigError, StopAsyncIteration):
+        pages = with_listing(store).ids("[", PAGE)
+        for _ in range(SCAN_PAGES):
+            found.update(filter(None, map(actor_of_row, await anext(pages))))
+    return found
+
+
+def _fields(name: str, key: Any) -> dict[str, str]:
+    advice = f"if the class was moved or renamed, give it the class keyword name={name!r}"
+    return {"actor_class": name, "actor": display(name, key), "advice": advice}

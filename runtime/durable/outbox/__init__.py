@@ -1,0 +1,1 @@
+"""The transactional outbox: `outbox` stores the messages of `Context.send`, and `relay` delivers them."""

@@ -1,0 +1,486 @@
+"""Carries the messages of `Context.send` between nodes, and runs them on the target's node; see `outbox`.
+
+A batch travels as the node call ``deliver``. The target's node runs its messages one after the other, each as an
+ordinary turn, and stops at the first that does not take effect. Those that share a commit are queued together. It
+never forwards one: the sender repeats it at the new owner. A node of an earlier release refuses the call, so the
+messages wait.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import enum
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Iterable
+from contextvars import Context
+from dataclasses import replace
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Protocol, TypeVar
+
+from ringcast.clock import monotonic
+from ringcast.errors import NOT_SENT, CallError, MailboxFull, NotAllowed, RingcastError, StoreError
+
+from ....actors.ref import ActorRef, display, is_spawned
+from ....discovery.partitions.groups import BUILT_IN
+from ...activation.delivery import Delivery, Failure
+from ...activation.envelope import Envelope
+from ...transport import verbs
+from ..rows.class_names import by_value_class, stored_name
+from ..rows.row_names import actor_of_row
+from .intake import Intake
+
+if TYPE_CHECKING:
+    from ...activation.cell import Cell
+    from ...activation.host import Host
+    from ...activation.kinds import Kind
+    from ..access.node_store import NodeStore
+    from ..durable_cell import DurableCell
+    from ..runs.aside import RunsAside
+    from .outbox import Outbox, Sent
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+Target = tuple[str, Any, "str | None"]
+"""The parts of a ref: the class's name, the plain key, and for a spawned actor the node where it started."""
+
+RECENT = 10_000
+"""The ids of delivered messages that a node remembers, which spares actors without receipts most repetitions."""
+
+LOOK = 0.1
+"""Seconds between two looks for batches that must be answered although a message still runs."""
+
+ANSWER = 5.0
+"""Seconds within which a batch is answered, so that its sender learns which message still runs."""
+
+PEER_PATIENCE = 0.5
+"""Seconds that a search for stranded messages waits for the other members."""
+
+AHEAD = 64
+"""The waiting messages whose receipts and senders a target reads at once."""
+
+LISTED = 1000
+"""The most messages that a node lists for an operator."""
+
+
+class Outcome(enum.Enum):
+    """What became of the first message of a batch that has not taken effect. The values are on the wire."""
+
+    GOES_ON = 0
+    """There is none, or it is still running: call again at once."""
+    WAITS = 1
+    """Its target cannot run it now. This is no fault of the message."""
+    FAILED = 2
+    """Its handler has raised."""
+    GIVEN_UP = 3
+    """Its handler has raised on the last try, and it will not take effect under this number."""
+
+
+class Try(enum.IntEnum):
+    """What to do with the first message of a batch. On the wire; the first release with `send` takes it for a bool."""
+
+    AGAIN = 0
+    LAST = 1
+    """Give it up if its handler raises."""
+    NO_MORE = 2
+    """Give it up without running it."""
+
+
+class Report(NamedTuple):
+    """The answer to a batch: how many messages have taken effect, and what stopped the next.
+
+    `silent` is the node that may have begun the batch, if it has not answered.
+    """
+
+    done: int
+    outcome: Outcome = Outcome.GOES_ON
+    why: str = ""
+    silent: str | None = None
+
+
+Origin = tuple[str, str]
+"""The row of a sender, and the prefix of its messages' items."""
+
+
+class Mail(Delivery):
+    """The delivery of a message from an outbox.
+
+    Attributes:
+        origin: Where the message is stored; None if its sender's node is of an earlier release.
+    """
+
+    __slots__ = ("origin",)
+
+    def __init__(self, origin: Origin | None, *parts: Any) -> None:
+        """See `Delivery` for the other arguments."""
+        super().__init__(*parts)
+        self.origin = origin
+
+
+class NodeCalls(Protocol):
+    """The calls between nodes, which lie on a higher floor."""
+
+    timeout: float
+
+    def serve(self, verb: verbs.Verb[P, R], handler: Callable[P, Awaitable[R]]) -> None:
+        """Answer a verb."""
+        ...
+
+    async def call(self, node: str, request: verbs.Request[R]) -> R:
+        """Run a verb on a node."""
+        ...
+
+
+class Locate(Protocol):
+    """Finds the node of an actor."""
+
+    async def __call__(self, ref: ActorRef, *, afresh: bool = False) -> str:
+        """Return the node's id. `afresh` bypasses a cache."""
+        ...
+
+
+class Post:
+    """The sent messages of one node.
+
+    Attributes:
+        outboxes: The outboxes of active senders that hold a message. Every such sender is active somewhere.
+        runs: The failed and the blocked runs of this node's actors.
+        delivered: The number of messages that this node's senders have delivered.
+        survived: The lost tries of messages and runs, by id, whose actors have ended here while the process lived on.
+    """
+
+    def __init__(self, host: Host, store: NodeStore) -> None:
+        """Start without messages. `connect` must be called before use."""
+        self.outboxes: dict[Outbox, None] = {}
+        self.runs: dict[tuple[Kind, Any], RunsAside] = {}
+        self.delivered = 0
+        self.survived: OrderedDict[str, int] = OrderedDict()
+        self._host, self._store = host, store
+        self._running: dict[str, Delivery] = {}
+        self._intake = Intake()
+        self._recent: OrderedDict[str, None] = OrderedDict()
+        self._waiting: dict[asyncio.Future[None], float] = {}
+        """The waits for running messages, with the monotonic time at which each ends."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._wire_names: dict[str, str] = {}
+        """The wire names of target classes that are sent by value, by their stored names."""
+
+    def connect(self, system: NodeCalls, locate: Locate, *, is_limited: bool) -> None:
+        """Use the node's calls, and answer those of others."""
+        self._system, self._locate, self._is_limited = system, locate, is_limited
+        system.serve(verbs.DELIVER, self._answer)
+        system.serve(verbs.DELIVER_TRACED, self._answer)
+        system.serve(verbs.DELIVER_FROM, self._answer)
+        system.serve(verbs.SENDERS, self._senders)
+
+    def require_sender(self, cell: Cell) -> None:
+        """Raise `NotAllowed` on a limited node, whose word on who sent what other nodes do not take."""
+        if self._is_limited:
+            raise NotAllowed(
+                f"{cell.name} cannot use context.send, because node {self._host.node_id} has a limited credential: "
+                f"host its class on a node that has the cluster's secret"
+            )
+
+    def stored_name(self, ref: ActorRef) -> str:
+        """Return the name of a target's class that a later process understands too."""
+        if (actor := ref._actor_type) is None or not actor.by_value:
+            return ref._type_name
+        self._wire_names[name := stored_name(actor)] = actor.name
+        return name
+
+    def _wire_name(self, stored: str) -> str:
+        kinds = self._host.kinds
+        if stored not in self._wire_names and not kinds.is_known(stored) and (actor := by_value_class(stored)):
+            self._wire_names[stored] = kinds.of(actor).name
+        return self._wire_names.get(stored, stored)
+
+    # ---- for operators -----------------------------------------------------------------------------
+
+    @property
+    def _holders(self) -> list[Outbox | RunsAside]:
+        return [*self.outboxes, *self.runs.values()]
+
+    def forget_idle_runs(self) -> None:
+        """Stop listing the runs of inactive actors, which another node may change. A poll finds their rows again."""
+        for aside in [aside for aside in self.runs.values() if aside.due is not None]:
+            aside.close(None)
+
+    def stats(self) -> dict[str, int]:
+        """Return counts, by name."""
+        return {
+            "messages_sent": self.delivered,
+            "messages_unsent": sum(outbox.waiting for outbox in self.outboxes),
+            "messages_put_aside": sum(len(holder.aside) for holder in self._holders),
+        }
+
+    def troubles(self, limit: int) -> list[dict[str, Any]]:
+        """Describe up to `limit` messages that are put aside, or that hold up their line."""
+        return list(islice(chain.from_iterable(holder.troubles() for holder in self._holders), limit))
+
+    async def answer(self, what: str, ids: list[str] | None) -> dict[str, Any]:
+        """Answer ``unsent``, or ``retry sent`` or ``drop sent`` for these ids, or for all that are put aside."""
+        from ..inspection.orphaned_messages import Stranded
+
+        stranded, members = Stranded(self._host, self._store, self._inactive), self._host.kinds.members
+        if min((id for id, member in members.items() if member.store), default=None) == self._host.node_id:
+            await stranded.search()
+        if what == "unsent":
+            stats, listed = self.stats(), stranded.described()
+            for message in listed:
+                stats["messages_put_aside" if message["is_put_aside"] else "messages_unsent"] += 1
+            stats["runs_put_aside"] = sum(len(runs.aside) for runs in self.runs.values())
+            return {"messages": (self.troubles(LISTED) + listed)[:LISTED], "errors": stranded.errors, **stats}
+        wanted = None if ids is None else frozenset(ids)
+        outboxes = [holder for holder in self._holders if holder.holds(wanted)]
+        is_retry, run_ids = what == "retry sent", {id for runs in self.runs.values() for id in runs.aside}
+        results = await asyncio.gather(*(outbox.resolve(wanted, is_retry=is_retry) for outbox in outboxes))
+        done = [id for found, _ in results for id in found] + await stranded.resolve(wanted, is_retry=is_retry)
+        errors = [why for _, why in results if why] + stranded.errors
+        return {"ids": done, "runs": len(run_ids.intersection(done)), "errors": errors}
+
+    async def _senders(self, rows: list[str]) -> list[str]:
+        """Return those of some rows whose outboxes are on this node."""
+        return list({outbox.row for outbox in self.outboxes}.intersection(rows))
+
+    async def _inactive(self, rows: list[str]) -> list[str]:
+        """Return those of some rows whose outboxes are on no member. One that does not answer may have any."""
+        active: set[str] = set()
+
+        async def ask(node: str) -> None:
+            with contextlib.suppress(RingcastError, TimeoutError):
+                async with asyncio.timeout(PEER_PATIENCE):
+                    active.update(await self._system.call(node, verbs.SENDERS(rows)))
+                return
+            kinds = self._host.kinds
+            for row in rows:
+                name, key = actor_of_row(row) or ("", "")
+                if is_spawned(key) or (kinds.is_known(name) and kinds.owner_or_none(kinds.named(name), key) == node):
+                    active.add(row)
+
+        if rows:
+            await asyncio.gather(*map(ask, self._host.kinds.members))
+        return [row for row in rows if row not in active]
+
+    # ---- on the sender's node ----------------------------------------------------------------------
+
+    async def send(self, origin: Origin, sender: str, batch: list[Sent], how: Try, *, is_again: bool) -> Report:
+        """Have the node of their one target run messages."""
+        kinds, (name, key, home), node = self._host.kinds, batch[0].target, None
+        messages = [[sent.number, sent.id, sent.method, sent.packed] for sent in batch]
+        traces = {sent.id: sent.trace for sent in batch if sent.trace is not None}
+        try:
+            name = self._wire_name(name)
+            node = await self._locate(kinds.ref_by_name(name, key, home), afresh=is_again)
+            blob = None if node == self._host.node_id else kinds.blob(name)
+            args = name, key, blob, sender, messages, how.value
+            is_traced = traces and verbs.DELIVER_TRACED.is_offered_by(kinds.members.get(node))
+            if verbs.DELIVER_FROM.is_offered_by(kinds.members.get(node)):
+                request = verbs.DELIVER_FROM(*args, traces if is_traced else {}, origin)
+            elif await self._holds(origin, sender, batch[0].number):  # that node would trust a missing receipt
+                request = verbs.DELIVER_TRACED(*args, traces) if is_traced else verbs.DELIVER(*args)
+            else:
+                return Report(1)
+            done, outcome, why = await self._system.call(node, request)
+        except Exception as error:  # one that escaped would stop the sender's line without a word
+            may_have_begun = isinstance(error, CallError) and error.certainty is not NOT_SENT
+            return Report(0, Outcome.WAITS, _text(error), node if may_have_begun else None)
+        return Report(done, Outcome(outcome), why)
+
+    async def _holds(self, origin: Origin | None, sender: str, number: int) -> bool:
+        collector = self._store.collector
+        with self._store.failures:
+            return collector is None or await collector.senders.holds(origin, sender, number)
+
+    # ---- on the target's node ----------------------------------------------------------------------
+
+    async def is_waiting(self, delivery: Delivery) -> bool:
+        """Return whether a message is still in its sender's row. Call it only after missing its receipt."""
+        assert isinstance(delivery, Mail)
+        return await self._holds(delivery.origin, delivery.sender, delivery.number)
+
+    async def look_ahead(
+        self, cell: DurableCell, sinks: Iterable[object], lacks_receipt: Callable[[str], bool]
+    ) -> None:
+        """In a turn of their target, do the reads of `is_waiting` for several messages side by side."""
+
+        async def look(mail: Mail) -> None:
+            with contextlib.suppress(StoreError):  # its own turn reads again
+                if await self.is_waiting(mail):
+                    items.note_waiting(mail.sender, mail.number)
+
+        items, firsts = cell.open_items(), dict[str, Mail]()
+        for sink in sinks:
+            if isinstance(sink, Mail) and lacks_receipt(sink.sender) and not items.is_known_to_wait(sink.sender):
+                firsts.setdefault(sink.sender, sink)
+        if len(firsts) > 1:  # the tasks must not belong to the running turn
+            await Context().run(asyncio.gather, *map(look, firsts.values()))
+
+    async def prepare(self, cell: DurableCell, delivery: Delivery) -> None:
+        """In the turn of a message from a new sender, read at once what it and those behind it need."""
+        if behind := self._intake.waiting_for(cell, AHEAD):
+            items, mails = cell.open_items(), [delivery, *behind]
+            with contextlib.suppress(StoreError):
+                await items.load_receipts([mail.sender for mail in mails])
+                await self.look_ahead(cell, mails, items.lacks_receipt)
+
+    async def _answer(
+        self,
+        name: str,
+        key: Any,
+        blob: bytes | None,
+        sender: str,
+        messages: list[list[Any]],
+        how: int,
+        traces: dict[str, str] | None = None,
+        origin: Origin | None = None,
+    ) -> list[Any]:
+        kind = self._host.kinds.learn(name, blob)
+        end = monotonic() + min(self._system.timeout / 2, ANSWER)  # the sender's next call finds what still runs
+        begun: dict[str, Delivery] = {}
+        for done, (number, id, method, packed) in enumerate(messages):
+            if id in self._recent:
+                continue
+            if id not in begun and not how and len(messages) > done + 1:
+                begun = self._begin_shared(kind, key, origin, sender, islice(messages, done, None), traces or {})
+            delivery = begun.get(id) or self._running.get(id)
+            outcome: Outcome | None
+            if delivery is None and how == Try.NO_MORE and not done and kind.is_here:
+                outcome, why = Outcome.FAILED, ""
+            else:
+                delivery = delivery or self._begin(
+                    kind, key, origin, id, sender, number, method, packed, (traces or {}).get(id)
+                )
+                outcome, why = await self._outcome(delivery, end)
+            if outcome is Outcome.FAILED and how and not done:
+                outcome = await self._give_up(kind, key, origin, id, sender, number, end)
+            if outcome is not None:
+                return [done, outcome.value, why]
+        return [len(messages), Outcome.GOES_ON.value, ""]
+
+    def _begin_shared(
+        self,
+        kind: Kind,
+        key: Any,
+        origin: Origin | None,
+        sender: str,
+        messages: Iterable[list[Any]],
+        traces: dict[str, str],
+    ) -> dict[str, Delivery]:
+        """Start the first messages of a batch together, as far as they can share a commit."""
+        begun: dict[str, Delivery] = {}
+        before = None
+        for number, id, method, packed in messages:
+            if (message := kind.message(method)) is None or not message.is_shared or id in self._recent:
+                break
+            if (delivery := self._running.get(id)) is None:
+                delivery = self._begin(kind, key, origin, id, sender, number, method, packed, traces.get(id))
+                delivery.follows = before
+            before = begun[id] = delivery
+        return begun
+
+    async def _outcome(self, delivery: Delivery, end: float) -> tuple[Outcome | None, str]:
+        """Wait for a delivery until the monotonic time `end`. The outcome is None if it has taken effect."""
+        if not delivery.is_over:
+            waiter = delivery.ended()
+            self._waiting[waiter] = end
+            self._timer = self._timer or self._host.loop.call_later(LOOK, self._wake_overdue, context=Context())
+            try:
+                await waiter
+            finally:
+                del self._waiting[waiter]
+        if not delivery.is_over:
+            return Outcome.GOES_ON, ""
+        if (failure := delivery.failure) is not None:
+            return Outcome.FAILED if failure[1] else Outcome.WAITS, failure[0]
+        return Outcome.GIVEN_UP if delivery.is_giving_up else None, ""
+
+    def _wake_overdue(self) -> None:
+        """End the waits whose time is over. A timer for each would cost a tenth of a message."""
+        now = monotonic()
+        for waiter, end in self._waiting.items():
+            if end <= now and not waiter.done():
+                waiter.set_result(None)
+        self._timer = self._host.loop.call_later(LOOK, self._wake_overdue) if self._waiting else None
+
+    def _begin(
+        self,
+        kind: Kind,
+        key: Any,
+        origin: Origin | None,
+        id: str,
+        sender: str,
+        number: int,
+        method: str,
+        packed: bytes,
+        trace: str | None,
+    ) -> Delivery:
+        """Start a message on its way into its target's mailbox, or fail it at once."""
+        host, message, cell = self._host, kind.message(method), None
+        failures = self._store.failures.count
+
+        def judge(error: BaseException) -> Failure:
+            is_ending = cell is not None and (cell.actor is None or cell.life.is_ending)
+            is_outage = isinstance(error, StoreError) and self._store.failures.count != failures
+            is_outage |= isinstance(error, CallError | StoreError) and kind.name.startswith(BUILT_IN)
+            is_blameless = is_outage or (is_ending and isinstance(error, CallError | StoreError))
+            return _text(error), not (is_blameless or isinstance(error, MailboxFull))
+
+        delivery = Mail(origin, host.node_id, id, sender, number, judge, self._ended)
+        self._running[id] = delivery
+        try:
+            if message is None or message.streams:
+                why = f"has no message {method!r} there; is its code older?" if kind.is_here else kind.why_not_here
+                raise CallError(f"{display(kind.name, key)}: node {host.node_id} {why}")
+            codec = self._store.codec
+            args, kwargs, as_written = codec.unpack_stored(packed, spare=lambda parts: parts)
+            # A class may have been renamed. So may a field, whose value would be lost with the delivered message.
+            args, kwargs = codec.decoded_for(message.function, (args, kwargs), is_strict=True)
+            cell = self.cell_of(kind, as_written if as_written == key else key)  # an enum member, or a named tuple
+        except Exception as error:
+            delivery.end_with((_text(error), not isinstance(error, CallError)))
+            return delivery
+        self._intake.add(cell, delivery, Envelope(message, tuple(args), kwargs or None, delivery, trace=trace))
+        return delivery
+
+    def _ended(self, delivery: Delivery) -> None:
+        del self._running[delivery.message_id]
+        self._intake.ended(delivery)
+        if delivery.failure is None and not delivery.has_receipt:
+            self._recent[delivery.message_id] = None
+            if len(self._recent) > RECENT:
+                self._recent.popitem(last=False)
+
+    async def _give_up(
+        self, kind: Kind, key: Any, origin: Origin | None, id: str, sender: str, number: int, end: float
+    ) -> Outcome | None:
+        """Have a durable target record that a message will not take effect, unless another attempt has succeeded."""
+        if not kind.is_durable:
+            return Outcome.GIVEN_UP
+        host = self._host
+
+        def judge(error: BaseException) -> Failure:
+            return "", False
+
+        delivery = Mail(origin, host.node_id, id, sender, number, judge)
+        delivery.is_giving_up = True
+        message = replace(kind.hooks["on_start"], name="ringcast:give up")
+        try:
+            host.admit(self.cell_of(kind, key), Envelope(message, sink=delivery))
+        except CallError:
+            return Outcome.WAITS
+        return (await self._outcome(delivery, end))[0]
+
+    def cell_of(self, kind: Kind, key: Any) -> Cell:
+        """Return the cell of a target, or raise `CallError` if this node is not the one to run it."""
+        host, cell = self._host, kind.cells.get(key)
+        if cell is None and not (host.is_leaving or host.router.stopped or is_spawned(key)):
+            cell = host.activate(kind, key) if host.kinds.owner(kind, key, None) == host.node_id else None
+        if cell is None or cell.life.is_ending:
+            raise CallError(f"{display(kind.name, key)} is moving, or does not run on node {host.node_id}")
+        return cell
+
+
+def _text(error: BaseException) -> str:
+    what = error.args[0] if isinstance(error, RingcastError) and error.args else error
+    return f"{type(error).__name__}: {what}"[:500].encode(errors="replace").decode()

@@ -1,0 +1,378 @@
+"""The reminders of a durable actor, and how an activation fires them.
+
+Reminders are saved and rolled back with the state. The alarm belongs to the activation, as do the *ticks*, the messages
+that it queues. Each reminder has at most one tick pending.
+
+A reminder that cannot be fired, or whose handler fails, stays due. It is retried after a pause that delays neither the
+actor nor its other reminders. A retiring activation leaves its reminders to the next one.
+
+A tick is *missed* if no node could fire it within `GRACE`. The next due time is saved in the tick's transaction, so a
+tick repeats only if its turn was not saved.
+
+A repeating reminder that was planned while the date was ahead is restarted, by a tick that runs no handler.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from contextvars import Context
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
+
+from ringcast.errors import CodecError
+
+from ....actors.method_names import own_message
+from ....actors.reminders import At, Schedule
+from ....discovery.partitions.groups import BUILT_IN
+from ...activation.envelope import Envelope
+from ...activation.timers import require_arguments
+from ..rows.agenda import Agenda
+from ..rows.reminder_table import NO_REMINDERS, Reminder, ReminderTable
+from ..rows.row_format import pages_of, with_pages, with_reminders
+from .reminder_pages import IN_ROW_MAX, ReminderPages
+
+if TYPE_CHECKING:
+    from ..access.node_store import NodeStore
+    from ..durable_cell import DurableCell
+    from ..turn.row_claim import ItemChanges
+    from .alarms import Alarms
+
+SUBSCRIPTION = "ringcast:subscription"
+"""The method of a reminder that records a subscription to a topic. It stays due, which keeps its actor active."""
+
+KEEP_RUNNING = "ringcast:keep-running"
+"""The name and the method of the reminder that records `Context.keep_running`. It stays due too, and has no tick."""
+
+LONG_PAUSE = 3600.0
+"""The retry pause in seconds of a reminder whose handler no longer exists, which only new code can fix."""
+
+LEASE_POLL_INTERVAL = 0.5
+"""Seconds between attempts to fire while the node has no lease."""
+
+TICKS_MAX = 8
+"""The most ticks in one mailbox, so that a call does not wait for all reminders that are due."""
+
+
+class Failure(NamedTuple):
+    """How often a reminder has failed in a row, and the last reason."""
+
+    times: int
+    why: str
+
+
+class Reminders:
+    """The reminders of one activation.
+
+    Attributes:
+        known: The reminders, by name.
+        pages: Where they are stored, if not in the row.
+        ticks: The queued or running tick of each reminder, by name.
+        running: The turn and the reminder of the last tick that began.
+        failures: The reminders whose last tick failed or could not be fired, by name.
+    """
+
+    __slots__ = (
+        "_alarms",
+        "_causes",
+        "_cell",
+        "_is_armed",
+        "_pauses",
+        "_set_back",
+        "failures",
+        "known",
+        "pages",
+        "running",
+        "ticks",
+    )
+
+    def __init__(self, cell: DurableCell, alarms: Alarms) -> None:
+        """Start with no reminders."""
+        self._cell = cell
+        self._alarms = alarms
+        self.known = NO_REMINDERS
+        self.pages: ReminderPages | None = None
+        self.ticks: dict[str, Envelope] = {}
+        self.running: tuple[int, Reminder] | None = None
+        self.failures: dict[str, Failure] = {}
+        self._pauses: Agenda[str] = Agenda()
+        """The Unix time before which each paused reminder is not retried."""
+        self._is_armed = False
+        self._set_back: float | None = None
+        """`Alarms.set_back` when the due times were last compared with the date; None if they never were."""
+        self._causes: dict[str, object] | None = None
+        """With tracing: where each reminder was set, if that was in this activation."""
+
+    def due(self) -> float | None:
+        """Return the earliest due time in Unix seconds, if any."""
+        return self.known.by_due.earliest() if self.known else None
+
+    def due_in_row(self) -> float | None:
+        """Return the time to store as the row's `due`. No poll wakes a spawned actor, and its row would stay due."""
+        return self.due() if self._cell.spawn_state is None else None
+
+    def due_again(self) -> float | None:
+        """Return the earliest firing time in Unix seconds, allowing for retry pauses."""
+        known, pauses = self.known, self._pauses
+        if not pauses or not known:
+            return self.due()
+        times = [pauses[name][0] for name in pauses if name in known]
+        return min([known.by_due.earliest_except(pauses), *times])
+
+    @property
+    def outgrow_row(self) -> bool:
+        """Whether the reminders are in the row, and should move to pages."""
+        return self.pages is None and len(self.known) > IN_ROW_MAX
+
+    async def load_pages(self, payload: bytes | None) -> bytes | None:
+        """Load the pages that a row's payload refers to, if any. Return the payload without that reference."""
+        self.pages = self._set_back = None
+        if (paged := pages_of(payload)) is None:
+            return payload
+        state, prefix, count = paged
+        store, pages = self._cell.store, ReminderPages(prefix)
+        self.known = await pages.load(store.item_store(), self._cell.row.name, count, store.codec)
+        self.pages = pages
+        return state
+
+    def plan_write(self, state: bytes, store: NodeStore) -> tuple[bytes, ItemChanges]:
+        """Return the payload and the item changes that store the reminders with an encoded state."""
+        known, pages, pack = self.known, self.pages, store.codec.pack
+        if pages is None:
+            return with_reminders(state, known.encoded(pack)), ()
+        if len(known) <= IN_ROW_MAX // 2:
+            payload = with_reminders(state, known.encoded(pack))
+            if len(payload) <= store.max_state_bytes:
+                return payload, pages.plan_removal()
+        return with_pages(state, pages.prefix, len(known)), pages.plan(known, pack)
+
+    def written(self) -> None:
+        """Record that the last planned write was committed."""
+        self.known.commit()
+        if self.pages is not None:
+            self.pages.commit()
+            if self.pages.is_empty:
+                self.pages = None
+
+    def roll_back(self, store: NodeStore, *, is_savepoint: bool = False) -> None:
+        """Undo the changes since the last write, or since the savepoint of a shared commit."""
+        unpack = partial(store.codec.unpack_stored, spare=lambda parts: parts)
+        self.known.roll_back(unpack, is_savepoint=is_savepoint)
+        if self.pages is not None and self.pages.is_empty:
+            self.pages = None
+
+    def set(self, name: str, when: Schedule, method: Callable[..., Any], args: tuple[Any, ...]) -> None:
+        """Check the arguments of `Context.remind`, and keep the reminder."""
+        cell = self._cell
+        if not isinstance(name, str) or not 0 < len(name) <= 200:
+            raise TypeError(f"remind takes a name of 1 to 200 characters, not {name!r:.250}")
+        if not isinstance(when, Schedule):
+            raise TypeError(
+                f"remind({name!r}, {when!r}): it takes After(seconds), At(when), Every(seconds) or Cron(pattern, tz)"
+            )
+        message = own_message(cell.kind.actor, cell.actor, method)
+        if message is None or message.options.read_only:
+            raise TypeError(
+                f"a reminder takes a message of the actor itself, such as self.renew, not read_only; not {method!r}"
+            )
+        if message.options.background:
+            raise TypeError(f"a reminder's tick is a transaction, so give it a handler that tells {message.name}")
+        require_arguments(cell, message, args)
+        if not cell.store.is_readable(cell.row.name):
+            raise TypeError(f"the key of {cell.name} is too long for reminders: use a digest of it")
+        codec = cell.store.codec  # the store's codec never pickles
+        try:
+            args = cast("tuple[Any, ...]", codec.copy(args))
+        except CodecError:
+            raise codec.explain(args, "args") from None
+        reminder = Reminder.at(name, when, cell.host.dates.now(), message.name, args)
+        if reminder.every is None:
+            old = self.known.get(name)
+            is_same = old is not None and replace(reminder, misfire=old.misfire) == old
+            reminder = old if old and is_same else replace(reminder, misfire=f"once@{cell.row.version}")
+        self.keep(reminder)
+        if cell.host.dates.has_stepped and isinstance(when, At) and not cell.kind.name.startswith(BUILT_IN):
+            self._alarms.note_set(cell.name, name)
+        if cell.host.tracer is not None:
+            causes = self._causes or {}
+            if len(causes) > 2 * len(self.known):
+                causes = {known: cause for known, cause in causes.items() if known in self.known}
+            self._causes, causes[name] = causes, cell.host.tracer.cause_of_ticks()
+
+    def keep(self, reminder: Reminder) -> None:
+        """Add or replace a reminder. An identical repeating one keeps its due time, even under a handler's alias."""
+        if self.known is NO_REMINDERS:
+            self.known = ReminderTable()
+        if (old := self.known.get(reminder.name)) is not None:
+            if reminder.is_like(old):
+                return
+            renamed = replace(old, method=reminder.method)
+            if self._function(old) is self._function(reminder) and reminder.is_like(renamed):
+                reminder = renamed
+        self.known[reminder.name] = reminder
+        if reminder.name not in self.ticks:  # a tick that sets its own reminder may still fail
+            self.succeeded(reminder.name)
+
+    def _function(self, reminder: Reminder) -> object:
+        message = self._cell.kind.actor.messages.get(reminder.method)
+        return message and message.function
+
+    def forget(self, name: str) -> bool:
+        """Remove a reminder; return whether it existed."""
+        if name not in self.known:
+            return False
+        del self.known[name]
+        if name not in self.ticks:
+            self.succeeded(name)
+        return True
+
+    def arm(self) -> None:
+        """Set the alarm for the next due reminder."""
+        if self._set_back != self._alarms.set_back:
+            self._follow_date()
+        due = min(self.known.unfired.earliest(), self._pauses.earliest())
+        if due == math.inf or self._cell.life.is_ending or len(self.ticks) >= TICKS_MAX:
+            self.disarm()
+        else:
+            self._is_armed = True
+            self._alarms.call_at(due, self._fire)
+
+    def _follow_date(self) -> None:
+        """Bring forward what was planned at a date that has been taken back."""
+        cell, set_back, now = self._cell, self._alarms.set_back, self._cell.host.dates.latest()
+        for name in list(self._pauses) if self._set_back is not None else ():
+            self._pauses.put(name, self._pauses[name][0] - (set_back - (self._set_back or 0.0)))
+        self._set_back = set_back
+        for name, reminder in self.known.items():
+            if reminder.every is not None and reminder.is_far_ahead(now):
+                self._requeue(name)
+                then = "it starts again from now" if reminder.needs_restart(now) else 'with misfire="all", it waits'
+                what, ahead = "a reminder was planned while the date was ahead", round(reminder.due - now)
+                cell.host.log.warning(what, actor=cell.name, reminder=name, due_in_seconds=ahead, effect=then)
+
+    def needs_restart(self, reminder: Reminder) -> bool:
+        """Return whether a reminder's next tick only plans it anew."""
+        return reminder.every is not None and reminder.needs_restart(self._cell.host.dates.latest())
+
+    def saved(self) -> None:
+        """Commit the changes of a saved turn, and reset the alarm. Cheap if there never were reminders."""
+        if self.known is not NO_REMINDERS:
+            self.known.commit()
+            self.arm()
+
+    def disarm(self) -> None:
+        """Cancel the alarm."""
+        if self._is_armed:
+            self._is_armed = False
+            self._alarms.cancel(self._fire)
+
+    def _fire(self) -> None:
+        """Put some of the ticks that are due into the mailbox."""
+        cell, now = self._cell, self._cell.host.dates.now()
+        if cell.life.is_ending:
+            return
+        if not cell.host.gate.is_open:
+            self._alarms.call_at(now + LEASE_POLL_INTERVAL, self._fire)
+            return
+        for _ in range(TICKS_MAX - len(self.ticks)):
+            name = self.known.unfired.take(min(now, self._pauses.earliest()))
+            if name is None:  # a retry ranks by the end of its pause, or failing reminders would starve the others
+                name = self._pauses.take(now)
+            if name is None:
+                break
+            if name in self.known and name not in self.ticks and name not in self._pauses:
+                self._queue_tick(self.known[name], now)
+        self.arm()
+
+    def _queue_tick(self, reminder: Reminder, now: float) -> None:
+        cell, name, method = self._cell, reminder.name, reminder.method
+        message = cell.kind.actor.messages.get(method)
+        if method == KEEP_RUNNING:
+            return
+        if method == SUBSCRIPTION:
+            cell.host.shared.open("subscriptions", cell).resume(*reminder.args)
+            self._pauses.put(name, now + LONG_PAUSE)
+        elif message is None or message.options.read_only:
+            what = "a reminder's message is gone, or read_only by now: name it again, or forget the reminder"
+            advice = f"if it was renamed, add `{method} = new_name` to the body of {cell.kind.actor.cls.__qualname__}"
+            cell.host.log.error(what, actor=cell.name, reminder=name, method=method, advice=advice)
+            self.failed(name, f"its handler {method} is gone or read_only; {advice}")
+            self._pauses.put(name, now + LONG_PAUSE)
+        else:
+            cause = cell.host.tracer and (
+                (self._causes or {}).get(name) or Context().run(cell.host.tracer.cause_of_ticks)
+            )
+            self.ticks[name] = cell.post(message, reminder.args, cause=cause)
+
+    def _requeue(self, name: str) -> None:
+        """Let a reminder be fired again when it is due."""
+        if (reminder := self.known.get(name)) is not None:
+            self.known.unfired.put(name, 0.0 if self.needs_restart(reminder) else reminder.due)
+
+    def name_of(self, envelope: Envelope) -> str | None:
+        """Return the reminder's name if the message is a tick, otherwise None."""
+        return next((name for name, tick in self.ticks.items() if tick is envelope), None)
+
+    def due_by(self, name: str, envelope: Envelope, now: float) -> Reminder | None:
+        """Return a tick's reminder; None if it was removed, postponed or replaced since the tick was queued."""
+        reminder = self.known.get(name)
+        if reminder is None or reminder.args is not envelope.args:
+            return None
+        return reminder if reminder.due <= now or self.needs_restart(reminder) else None
+
+    def advance(self, reminder: Reminder, now: float) -> None:
+        """Advance a reminder to its next due time, or remove it if it fires only once."""
+        following = reminder.after(now) if reminder.due <= now else reminder.restarted(now)
+        if following is None:
+            del self.known[reminder.name]
+        else:
+            self.known[reminder.name] = following
+
+    def failed(self, name: str, why: str) -> float:
+        """Record that a tick failed; return the seconds until the retry."""
+        times = self.failures[name].times + 1 if name in self.failures else 1
+        self.failures[name] = Failure(times, why)
+        cell = self._cell
+        pause = cell.kind.actor.options.supervision.backoff.delay(times, cell.host.rng)
+        self._pauses.put(name, self._cell.host.dates.now() + pause)
+        return pause
+
+    def raised(self, name: str, method: str, error: Exception) -> None:
+        """Log that a tick's handler has raised, and plan the retry."""
+        pause = round(self.failed(name, f"{error!r:.300}"), 3)
+        what = "a reminder's message failed, and is told again after a pause"
+        cell = self._cell
+        cell.host.log.error(what, actor=cell.name, reminder=name, method=method, pause=pause, exc_info=error)
+
+    def succeeded(self, name: str) -> None:
+        """Reset a reminder's backoff."""
+        self.failures.pop(name, None)
+        self._pauses.discard(name)
+        self._requeue(name)
+
+    def ended(self, name: str) -> None:
+        """Clear a reminder's pending tick and reset the alarm."""
+        self.ticks.pop(name, None)
+        self._requeue(name)
+        self.arm()
+
+    def forget_ticks(self) -> None:
+        """Remove the pending ticks from the mailbox. Each activation fires its own."""
+        ticks = list(self.ticks.values())
+        for name in self.ticks:
+            self._requeue(name)
+        self.ticks.clear()
+        queue = self._cell.queue
+        if ticks and queue:
+            for envelope in [one for one in queue if any(one is tick for tick in ticks)]:
+                queue.remove(envelope)
+
+    def postpone(self, seconds: float) -> None:
+        """Take the ticks out of the mailbox, and fire them again after a pause, if this activation lives on."""
+        if self.ticks:
+            for name in self.ticks:
+                self._pauses.put(name, self._cell.host.dates.now() + seconds)
+            self.forget_ticks()
+            if self._cell.actor is not None:
+                self.arm()

@@ -1,0 +1,273 @@
+"""Removes empty rows, and receipts that nobody needs, in the background; see `rules`.
+
+A node notes the rows that its activations leave empty and the receipts that they write, and looks at them a little
+later. What it misses, as after a crash, is found by a walk over the store. Nothing is removed while a member lacks the
+feature `ENDS`.
+
+Where earlier releases would start a row at version 1 again (see `RemovingStore.guards_floor`), a receipt of its former
+life would swallow its new messages. There a row that was ever written goes only after all receipts that nobody needs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import uuid
+from collections.abc import AsyncIterator, Iterator
+from itertools import islice, takewhile
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from ringcast.clock import monotonic
+from ringcast.delays import delays
+from ringcast.errors import NOT_SENT, StoreError
+
+from ....actors.ref import is_spawned
+from ....discovery.member import ENDS
+from ...stores import Claim, RemovingStore, Row
+from ..rows.row_names import actor_of_row
+from ..runs import step_asks
+from ..runs.step_asks import STEP_RECEIPT
+from .receipts import COLLECTED, OWN_ROWS, PAGE, Receipt, Senders, items_of, receipts_of
+from .rules import SPAN, may_remove_row
+
+if TYPE_CHECKING:
+    from ...activation.host import Host
+    from ...activation.kinds import Kind
+    from ..access.node_store import NodeStore
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+ROUND = 0.5
+"""The least seconds between two rounds, and the time for which a row rests before its first."""
+
+RECEIPT_REST = 3.0
+"""Seconds for which a receipt must stay as it is. That of a busy line is soon needed again."""
+
+TRIES = 8
+"""The rounds in which something is looked at, before it is left to the next walk."""
+
+NOTED_MAX = 100_000
+"""The most rows, and the most receipts, that a node keeps in mind."""
+
+IDLE_SHARE = 2.0
+"""The pause after each piece of work, as a multiple of its duration."""
+
+PAUSE_MAX = 3.0
+"""The longest such pause, or a fifth of it where a round walks the store. On a busy node, a round mostly waits."""
+
+LAST_ROUND = 2.0
+"""Seconds that a stopping node spends on what it has noted."""
+
+
+class _Noted(Generic[K, V]):
+    """Things that wait for a round, oldest first."""
+
+    def __init__(self, rest: float) -> None:
+        self._rest = rest
+        self.waiting: dict[K, tuple[V, float, int]] = {}
+
+    def add(self, key: K, value: V, tries: int = 0) -> None:
+        if self.waiting.pop(key, None) or (tries < TRIES and len(self.waiting) < NOTED_MAX):
+            self.waiting[key] = value, monotonic() + self._rest, tries
+
+    def take(self, now: float) -> dict[K, tuple[V, int]]:
+        rested = list(takewhile(lambda key: self.waiting[key][1] <= now, self.waiting))
+        taken = {key: self.waiting.pop(key) for key in rested}
+        return {key: (value, tries) for key, (value, _, tries) in taken.items()}
+
+    def put_back(self, taken: dict[K, tuple[V, int]], *, is_try: bool) -> None:
+        for key, (value, tries) in taken.items():
+            if key not in self.waiting:
+                self.add(key, value, tries + is_try)
+
+
+class Collector:
+    """One node's share of the collection."""
+
+    def __init__(self, host: Host, node_store: NodeStore, store: RemovingStore) -> None:
+        """Work on the node's open store."""
+        self.store, self.senders = store, Senders(store, node_store.codec)
+        self._host, self._node_store = host, node_store
+        self._rows: _Noted[str, tuple[Kind, Any]] = _Noted(ROUND)
+        self._receipts: _Noted[tuple[str, str], bytes] = _Noted(RECEIPT_REST)
+        self._is_running = self._is_walking = self._has_marked = self._is_failing = False
+
+    @property
+    def lacking(self) -> list[str]:
+        """The members that do not know the rules."""
+        return [id for id, member in self._host.kinds.members.items() if ENDS not in member.features]
+
+    @property
+    def _may_collect(self) -> bool:
+        return self._host.kinds.view is not None and not self.lacking and not self._node_store.is_other
+
+    def note_row(self, row: str, kind: Kind, key: Any) -> None:
+        """Remove an actor's row soon, if it is empty then and the actor has ended."""
+        self._rows.add(row, (kind, key))
+        self.resume()
+
+    def note_receipt(self, row: str, key: str, value: bytes) -> None:
+        """Remove a receipt soon, unless it is replaced or needed."""
+        self._receipts.add((row, key), value)
+        self.resume()
+
+    def resume(self) -> None:
+        """Start the rounds if there is anything to do, and all members allow it."""
+        has_work = not self._is_running and (self._rows.waiting or self._receipts.waiting)
+        if has_work and self._host.ended is None and self._may_collect:
+            self._is_running = True
+            self._host.background(self._run())
+
+    async def _run(self) -> None:
+        pause, backoff, failures = ROUND, delays(1.0, 600.0), 0
+        try:
+            while self._rows.waiting or self._receipts.waiting:
+                await asyncio.sleep(pause)
+                if not self._may_collect:
+                    return
+                began = monotonic()
+                try:
+                    await self._round(began)
+                except StoreError as error:
+                    pause, failures = next(backoff), failures + 1
+                    if failures == TRIES // 2:
+                        self._host.log.warning("rows of deleted actors and receipts are kept", error=str(error))
+                else:
+                    pause, backoff, failures = max(ROUND, IDLE_SHARE * (monotonic() - began)), delays(1.0, 600.0), 0
+                    pause = min(pause, PAUSE_MAX if self.store.guards_floor else 5 * PAUSE_MAX)
+                self._is_failing = failures > 0
+        finally:
+            self._is_running = False
+
+    async def finish(self) -> None:
+        """Make a last round, because the node stops."""
+        if self._may_collect and not self._is_failing:
+            with contextlib.suppress(StoreError, TimeoutError):
+                async with asyncio.timeout(LAST_ROUND):
+                    await self._round(monotonic() + RECEIPT_REST)
+
+    async def _round(self, now: float) -> None:
+        receipts, rows, is_try = self._receipts.take(now), self._rows.take(now), False
+        try:
+            for row, key, _ in await self.remove_receipts([(*name, value) for name, (value, _) in receipts.items()]):
+                del receipts[row, key]
+            await self._remove_rows(rows)
+            is_try = True
+        finally:
+            self._receipts.put_back(receipts, is_try=is_try)
+            self._rows.put_back(rows, is_try=is_try)
+
+    async def remove_receipts(self, receipts: list[Receipt]) -> list[Receipt]:
+        """Remove those of some receipts that nobody needs, and return them."""
+        of_steps = [(row, key) for row, key, _ in receipts if key.startswith(STEP_RECEIPT)]
+        unneeded = await self.senders.unneeded([one for one in receipts if not one[1].startswith(STEP_RECEIPT)])
+        if unneeded and not self._has_marked:
+            if not await self.store.read_rows([COLLECTED], SPAN):
+                await self.store.claim(Claim(COLLECTED, uuid.uuid4().hex, 0, self._host.node_id))
+            self._has_marked = True
+        for batch in _batches(unneeded):
+            self._require_members()
+            await self.store.remove_items(batch)
+        for names in _batches(of_steps):  # their values are read only now, because they hold replies
+            over = await step_asks.unneeded(self.store, names)
+            if stored := [one for one in over if one[2]]:
+                await self.store.remove_items(stored)
+            unneeded += [(row, key, b"") for row, key, _ in over]
+        return unneeded
+
+    def _require_members(self) -> None:
+        if lacking := self.lacking:
+            raise StoreError(f"node {lacking[0]} runs an earlier release of ringcast", certainty=NOT_SENT)
+
+    async def _remove_rows(self, noted: dict[str, tuple[tuple[Kind, Any], int]]) -> None:
+        """Remove the rows that are empty. Leave only those in `noted` that are worth another look."""
+        empty: list[Row] = []
+        for ids in _batches(list(noted)):
+            found = {row.id: row for row in await self.store.read_rows(ids, SPAN) if row.payload is None}
+            for id in ids:
+                if id in found and self._is_unused(found[id], *noted[id][0]):
+                    empty.append(found[id])
+                elif id not in found or not _is_ending(*noted[id][0]):
+                    del noted[id]
+        if not self.store.guards_floor and any(row.schema for row in empty):
+            await self._remove_all_receipts()
+        for rows in _batches(empty):
+            self._require_members()
+            if spans := [(row.id, SPAN, row.item) for row in rows if row.item and not row.id.startswith(OWN_ROWS)]:
+                await self.store.remove_items(spans)
+            for id in await self.store.remove_rows([(row.id, row.ver) for row in rows]):
+                del noted[id]
+
+    def _is_unused(self, row: Row, kind: Kind, key: Any) -> bool:
+        host = self._host
+        if row.schema and self._node_store.has_former_names(kind.actor, key):  # it hides their states
+            return False
+        is_active = key in kind.cells or self._node_store.row_of(kind.actor, key) in self._node_store.held_rows
+        is_owner = host.ended is None and host.gate.is_open and self._owns(kind, key)
+        claimant = row.owner.partition(" ")[0]
+        return may_remove_row(claimant, host.node_id, host.kinds.members, is_owner=is_owner, is_active=is_active)
+
+    def _owns(self, kind: Kind, key: Any) -> bool:
+        return not is_spawned(key) and self._host.kinds.owner_or_none(kind, key) == self._host.node_id
+
+    async def _remove_all_receipts(self) -> None:
+        receipts: list[Receipt] = []
+        async for row in self._leftovers():
+            async for receipt in receipts_of(self.store, row):
+                receipts.append(receipt)
+                if len(receipts) == NOTED_MAX:
+                    await self.remove_receipts(receipts)
+                    receipts = []
+        await self.remove_receipts(receipts)
+
+    async def walk(self) -> None:
+        """Note the receipts of the actors that this node owns, and all rows, since a former owner may have to act."""
+        if self._is_walking or not self._may_collect:
+            return
+        self._is_walking = True
+        try:
+            async for row in self._leftovers():
+                name, key = actor_of_row(row) or ("", "")
+                if (kind := self._node_store.kind_of_rows(name)) is None or is_spawned(key):
+                    continue
+                if self._owns(kind, key):
+                    async for receipt in receipts_of(self.store, row):
+                        self.note_receipt(*receipt)
+                        await self._wait_for_room()
+                if self._owns(kind, key) and not row.startswith(OWN_ROWS):
+                    async for item, _ in items_of(self.store, row, STEP_RECEIPT):
+                        self.note_receipt(row, item, b"")
+                        await self._wait_for_room()
+                self.note_row(row, kind, key)
+                await self._wait_for_room()
+        except StoreError as error:
+            self._host.log.info("the search for rows of deleted actors is put off", error=str(error))
+        finally:
+            self._is_walking = False
+
+    async def _wait_for_room(self) -> None:
+        while max(len(self._rows.waiting), len(self._receipts.waiting)) > NOTED_MAX // 2:  # noqa: ASYNC110
+            await asyncio.sleep(RECEIPT_REST)
+
+    async def _leftovers(self) -> AsyncIterator[str]:
+        after = None
+        while True:
+            began = monotonic()
+            page, after = await self.store.leftovers(after)
+            pause = IDLE_SHARE * (monotonic() - began)
+            for row in page:
+                yield row
+            if after is None:
+                return
+            await asyncio.sleep(pause)
+
+
+def _is_ending(kind: Kind, key: Any) -> bool:
+    return (cell := kind.cells.get(key)) is not None and cell.life.is_ending
+
+
+def _batches(things: list[V]) -> Iterator[list[V]]:
+    rest = iter(things)
+    while batch := list(islice(rest, PAGE)):
+        yield batch

@@ -1,0 +1,171 @@
+"""Removes all that is stored of one keyed actor, on its owner's node.
+
+Each step leaves a row that an activation can load, so an erasure that is cut off can be repeated.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+from typing import TYPE_CHECKING, Any
+
+from ringcast.clock import monotonic
+from ringcast.errors import NOT_SENT, CallError, StoreError
+
+from ....actors.ref import ActorRef, display, is_spawned
+from ....discovery.partitions.groups import BUILT_IN
+from ...stores import Claimed, Write, with_removal
+from ...transport import verbs
+from ..indexes.entries import without_entries
+from ..inspection.admin import StoredActor
+from ..rows.class_names import stored_name
+from ..rows.former_rows import mark_row
+from ..rows.row_format import split_head
+from ..rows.row_items import RESERVED
+from .receipts import PAGE, is_receipt, receipts_of
+from .rules import SPAN
+
+if TYPE_CHECKING:
+    from ...activation.host import Host
+    from ..access.node_store import NodeStore
+    from .collector import Collector
+
+PATIENCE = 1.5
+"""Seconds for the senders of the actor's last messages to save that these were delivered."""
+
+MOVE_PATIENCE = 10.0
+"""Seconds for which a request is repeated while the actor has no owner, or is busy."""
+
+_PAUSE = 0.05
+_UNKNOWN = "its state, key and replies may be left; erase it again"
+
+
+class _NotNow(StoreError):
+    """The erasure has not ended, and may succeed a little later."""
+
+
+async def erase(host: Host, store: NodeStore, ref: ActorRef) -> bool:
+    """Have an actor's owner erase it; see `Node.erase`."""
+    kinds, name, key, end = host.kinds, ref._type_name, ref._key, monotonic() + MOVE_PATIENCE
+    kind = kinds.named(name) if ref._actor_type is None else kinds.of(ref._actor_type)
+    if is_spawned(key) or name.startswith(BUILT_IN) or (ref._actor_type is not None and not kind.is_durable):
+        raise TypeError(f"erase({display(name, key)}): only a keyed DurableActor can be erased")
+    actor, was_stored, why = display(name, key), False, ""
+    node = kinds.owner(kind, key, None)
+    try:
+        async with asyncio.timeout(host.router.ask_timeout):
+            while True:
+                if not verbs.ERASE.is_offered_by(kinds.members.get(node)):
+                    raise _too_old(actor, node)
+                try:
+                    is_stored, why = await store.call(node, verbs.ERASE(name, key, kinds.blob(name)))
+                except CallError as error:
+                    if host.ended is not None or error.certainty is not NOT_SENT or monotonic() > end:
+                        raise
+                else:
+                    was_stored |= bool(is_stored)
+                    if not why:
+                        return was_stored
+                    if monotonic() > end:
+                        raise StoreError(why, certainty=NOT_SENT, actor=actor, node=node)
+                await asyncio.sleep(4 * _PAUSE)
+                node = kinds.owner(kind, key, None)
+    except (CallError, TimeoutError) as error:
+        if host.ended is not None and isinstance(error, CallError):
+            raise
+        why = why or f"{actor} on node {node}: the node has not answered, so {_UNKNOWN}"
+        raise StoreError(why, actor=actor, node=node) from error
+
+
+def _too_old(actor: str, node: str) -> StoreError:
+    why = f"node {node} runs an earlier release of ringcast, which needs the row. Erase it after the upgrade"
+    return StoreError(f"{actor} is not erased: {why}", certainty=NOT_SENT)
+
+
+class Erasure(StoredActor):
+    """One attempt to erase an actor."""
+
+    was_stored = False
+
+    async def answer(self) -> tuple[bool, str]:
+        """Return whether anything but an empty row was stored, and why the caller should try again, if it should."""
+        try:
+            await self.run()
+        except _NotNow as error:
+            return self.was_stored, error.args[0]
+        return self.was_stored, ""
+
+    async def run(self) -> dict[str, Any]:
+        """Stop the actor and erase it. Waiting calls go to a new activation.
+
+        Raises:
+            ConfigError: If the store is the application's own, and cannot remove rows.
+            StoreError: If something is left. The error says what.
+        """
+        with_removal(await self._store.opened())
+        collector = self._store.collector
+        assert collector is not None
+        if lacking := collector.lacking:
+            raise _too_old(self.name, lacking[0])
+        try:
+            await self._erase_rows(collector)
+        except _NotNow:
+            raise
+        except StoreError as error:
+            why = f"{self.name} on node {self._host.node_id}: the store has failed ({error.args[0]}), so {_UNKNOWN}"
+            raise StoreError(why, actor=self.name, node=self._host.node_id) from error
+        return {"erased": self.was_stored}
+
+    async def _erase_rows(self, collector: Collector) -> None:
+        async with self._held() as cell:
+            await self._stop(cell, "stopped")
+            self._store.alarms.forget(self._kind, self._key)
+            await self._store.index_store_for(self._kind.actor)
+            for name in reversed(await self._store.rows_of(self._kind.actor, self._key)):  # each hides those after it
+                await self._erase(collector, name)
+                if await collector.store.read_rows([mark := mark_row(name)], SPAN):
+                    await self._erase(collector, mark, is_mark=True)
+            self._store.alarms.forget(self._kind, self._key)
+
+    async def _erase(self, collector: Collector, name: str, *, is_mark: bool = False) -> None:
+        store, row = collector.store, await self._claim_row(name)
+        self.was_stored |= row.payload is not None and not is_mark
+        payload, head = split_head(row.payload)
+        write = Write(name, row.ver, os.urandom(16), row.schema, None)
+        if row.schema:
+            pages = tuple((key, None) for key in await self._pages(name, payload))
+            first = await without_entries(store, stored_name(self._kind.actor), write._replace(items=pages))
+            write = _following(await self._delete(first, head, RESERVED, math.inf))
+        after = None
+        while page := await store.items(name, after, PAGE):
+            after = page[-1][0]
+            if others := tuple((key, None) for key, _ in page if not is_receipt(key)):
+                await self._store.write(write._replace(items=others))
+                write = _following(write)
+        end = monotonic() + PATIENCE
+        while receipts := [one async for one in receipts_of(store, name)]:
+            if len(await collector.remove_receipts(receipts)) < len(receipts):
+                if monotonic() > end:
+                    raise self._refusal(
+                        "its state is erased, but its key and replies stay until each sender has saved that its "
+                        "message was delivered. `ringcast state unsent` shows who holds that up; then erase it again"
+                    )
+                await asyncio.sleep(_PAUSE)
+        if not await store.remove_rows([(name, write.ver)], with_replies=True):
+            raise self._refusal("another node has claimed its row meanwhile; try again")
+
+    async def _claim_row(self, name: str) -> Claimed:
+        if (view := self._view_as_owner()) is not None:
+            claimed = await self._store.claim(self._kind.actor, name, view.lineage, view.number)
+            if claimed is not None:
+                return claimed
+        raise self._refusal("the node does not own it at the moment; try again")
+
+    def _refusal(self, why: str) -> StoreError:
+        return _NotNow(*super()._refusal(why).args, certainty=NOT_SENT)
+
+
+def _following(write: Write) -> Write:
+    """Return an empty write by the same writer, over the version that `write` makes."""
+    return Write(write.id, write.ver + 1, write.op_id[:10] + os.urandom(6), write.schema, None)

@@ -1,0 +1,128 @@
+"""Reads from the senders' rows which messages still wait; see `rules` for what follows from that."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import AsyncIterator
+from contextvars import Context
+from typing import TYPE_CHECKING
+
+from ringcast.errors import NOT_SENT, CodecError, StoreError
+
+from ...stores import RemovingStore
+from ...stores.interfaces import RECEIPT
+from ..outbox.outbox import Sent, line_name
+from ..rows.row_format import is_headless
+from ..rows.row_items import AT_ONCE, decode
+from .rules import SPAN, is_waiting
+
+if TYPE_CHECKING:
+    from ...codec.codec import Codec
+
+Receipt = tuple[str, str, bytes]
+"""The row, the key and the value of a receipt's item."""
+
+COLLECTED = '["ringcast:collected"]'
+"""A row that is created before the first receipt is removed."""
+
+PAGE, ROWS = 256, 32
+"""The items or ids, and the whole rows, in one read."""
+
+OWN_ROWS = '["ringcast:'
+_LEDGERS = '["ringcast:Queue",', '["ringcast:Log",'
+"""Begin the names of ringcast's own rows, and of those among them to which messages can be sent."""
+
+_RECEIPT = re.compile(RECEIPT + "[0-9a-f]{32}")
+
+
+class Senders:
+    """The outboxes in one store. Each method raises `StoreError` if it is unavailable, or a message does not decode."""
+
+    def __init__(self, store: RemovingStore, codec: Codec) -> None:
+        """Use an open store."""
+        self._store, self._codec = store, codec
+        self._searching = asyncio.Lock()
+        self._searches = 0
+        self._found: tuple[int, dict[str, int]] = 0, {}
+        """The number of the last search that has ended well, and its result."""
+
+    async def holds(self, origin: tuple[str, str] | None, line: str, number: int) -> bool:
+        """Return whether a message waits in its sender's row.
+
+        `origin` is that row and the prefix of its outbox. An earlier release does not tell it, so all are searched.
+        """
+        if origin is None:
+            has_collected = await self._store.read_rows([COLLECTED], SPAN)
+            return not has_collected or is_waiting(line, number, await self.first_waiting())
+        key = f"{origin[1]}{number:016x}"
+        found = await self._store.find_items(origin[0], [key])
+        return key in found and self._decoded(origin[0], (key, found[key])).error is None
+
+    async def unneeded(self, receipts: list[Receipt]) -> list[Receipt]:
+        """Return those of some receipts whose senders are done with their messages."""
+        first = await self.first_waiting() if receipts else {}
+        return [one for one in receipts if not is_waiting(one[1].removeprefix(RECEIPT), decode(one[2])[0], first)]
+
+    async def first_waiting(self) -> dict[str, int]:
+        """Return the lowest number that waits in each line, from a search that begins after this call."""
+        before = self._searches
+        async with self._searching:
+            if self._found[0] <= before:
+                self._searches += 1
+                self._found = self._searches, await self._search()
+            return self._found[1]
+
+    async def _search(self) -> dict[str, int]:
+        first: dict[str, int] = {}
+
+        async def read(row: str) -> None:
+            async for item in items_of(self._store, row, "o"):  # begins the keys of an outbox, and no others
+                if (sent := self._decoded(row, item)).error is None:
+                    line = line_name(row, sent.target[:2])
+                    first[line] = min(first.get(line, sent.number), sent.number)
+
+        async for rows in self._rows_with_work():
+            await Context().run(asyncio.gather, *map(read, rows))  # the tasks must not belong to a running turn
+        return first
+
+    async def _rows_with_work(self) -> AsyncIterator[list[str]]:
+        """Yield at least each row that has a message all the while. Its `due` then stays `AT_ONCE`."""
+        last = 0.0, ""
+        while page := await self._store.due(AT_ONCE + 1, last, PAGE):
+            last = page[-1]
+            for start in range(0, len(page), ROWS):
+                rows = await self._store.read_rows([id for _, id in page[start : start + ROWS]], SPAN)
+                yield [row.id for row in rows if not is_headless(row.payload)]
+
+    def _decoded(self, row: str, item: tuple[str, bytes]) -> Sent:
+        try:
+            return Sent.from_item(item, self._codec)
+        except (CodecError, TypeError, ValueError) as error:
+            raise StoreError(f"a message in the row {row} does not decode: {error}", certainty=NOT_SENT) from error
+
+
+async def items_of(store: RemovingStore, row: str, prefix: str) -> AsyncIterator[tuple[str, bytes]]:
+    """Yield a row's items whose keys extend `prefix`. The pages start small, since other items may be large."""
+    after, size = prefix, 4
+    while True:
+        page = [item for item in await store.items(row, after, size) if item[0].startswith(prefix)]
+        for item in page:
+            yield item
+        if len(page) < size:
+            return
+        after, size = page[-1][0], min(4 * size, PAGE)
+
+
+def is_receipt(key: str) -> bool:
+    """Return whether an item's key is that of a receipt."""
+    return _RECEIPT.fullmatch(key) is not None
+
+
+async def receipts_of(store: RemovingStore, row: str) -> AsyncIterator[Receipt]:
+    """Yield the receipts in a row."""
+    if row.startswith(OWN_ROWS) and not row.startswith(_LEDGERS):  # users choose the keys of a dict's items
+        return
+    async for key, value in items_of(store, row, RECEIPT):
+        if is_receipt(key):
+            yield row, key, value

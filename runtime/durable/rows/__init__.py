@@ -1,0 +1,1 @@
+"""The stored form of an actor: its row's name, payload, items and reminders."""

@@ -1,0 +1,202 @@
+"""The stored form of reminders, their due times, and the table of one actor's reminders."""
+
+from __future__ import annotations
+
+import hashlib
+import math
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass, replace
+from typing import Any
+
+from ....actors.reminders import After, At, Cron, Schedule, is_far_ahead, next_match
+from .agenda import Agenda
+
+GRACE = 5.0
+"""Seconds that a tick may be late without counting as missed; at most half its period."""
+
+
+@dataclass(frozen=True, slots=True)
+class Reminder:
+    """A reminder, as it is kept with the state.
+
+    Attributes:
+        name: Names it within its actor.
+        due: Unix seconds of the next tick.
+        every: Seconds between ticks; None for one only. With `cron`, the interval that follows the next tick.
+        misfire: See `Every`. A reminder that fires once needs none, and has ``once@`` and the row's version when it was
+            set, which tells its tick from that of an earlier reminder with the same name and time.
+        method: The message that it tells.
+        args: The message's arguments.
+        cron: The pattern and time zone of a `Cron` schedule.
+    """
+
+    name: str
+    due: float
+    every: float | None
+    misfire: str
+    method: str
+    args: tuple[Any, ...]
+    cron: tuple[str, str] | None = None
+
+    @classmethod
+    def at(cls, name: str, when: Schedule, now: float, method: str, args: tuple[Any, ...]) -> Reminder:
+        """Create a reminder from its schedule."""
+        if isinstance(when, At):
+            return cls(name, when.seconds, None, "once", method, args)
+        if isinstance(when, After):
+            return cls(name, now + when.seconds, None, "once", method, args)
+        if isinstance(when, Cron):
+            return cls(name, now, None, when.misfire, method, args, (when.pattern, str(when.tz)))._at_next_match(now)
+        return cls(name, now + when.seconds, float(when.seconds), when.misfire, method, args)
+
+    @classmethod
+    def from_parts(cls, parts: list[Any]) -> Reminder:
+        """Create a reminder from its stored form."""
+        name, due, every, policy, method, args = parts
+        misfire, *cron = str(policy).split("|")
+        return cls(name, due, every, misfire, method, tuple(args), (cron[0], cron[-1]) if cron else None)
+
+    def parts(self) -> list[Any]:
+        """Return the stored form. Release 0.1 needs exactly six parts, but preserves any text as the misfire policy."""
+        policy = "|".join((self.misfire, *(self.cron or ())))
+        return [self.name, self.due, self.every, policy, self.method, list(self.args)]
+
+    def tick_id(self, row: str) -> str:
+        """Return the `Context.message_id` of the tick that is due."""
+        setting = self.misfire if self.every is None else ""
+        return hashlib.blake2b(ascii((row, self.name, float(self.due), setting)).encode(), digest_size=16).hexdigest()
+
+    def is_like(self, other: Reminder) -> bool:
+        """Return whether both reminders repeat, and are equal apart from their due times."""
+        every = self.every if self.cron else other.every
+        return self.every is not None and replace(other, due=self.due, every=every) == self
+
+    def is_skipped(self, now: float) -> bool:
+        """Return whether the due tick was missed and the misfire policy skips it."""
+        if self.every is None or self.misfire != "skip":
+            return False
+        return now - self.due > min(GRACE, self.every / 2)
+
+    def is_far_ahead(self, now: float) -> bool:
+        """Return whether the reminder repeats, and two ticks or more would fit before the one that is due."""
+        if self.cron is not None:
+            return is_far_ahead(*self.cron, self.due, now)
+        return self.every is not None and self.due - now > 2 * self.every + GRACE
+
+    def needs_restart(self, now: float) -> bool:
+        """Return whether it was planned at a date that was ahead. With ``"all"``, those ticks have fired, and count."""
+        return self.misfire != "all" and self.is_far_ahead(now)
+
+    def restarted(self, now: float) -> Reminder:
+        """Return a repeating reminder as if it were set now."""
+        assert self.every is not None
+        return self._at_next_match(now) if self.cron is not None else replace(self, due=now + self.every)
+
+    def after(self, now: float) -> Reminder | None:
+        """Return the reminder after its tick; None if that was the last."""
+        if self.every is None:
+            return None
+        if self.cron is not None:
+            return self._at_next_match(self.due if self.misfire == "all" else max(now, self.due))
+        if self.misfire == "all":
+            return replace(self, due=self.due + self.every)
+        missed = max(math.floor((now - self.due) / self.every), 0)
+        return replace(self, due=self.due + (missed + 1) * self.every)
+
+    def _at_next_match(self, after: float) -> Reminder:
+        assert self.cron is not None
+        due = next_match(*self.cron, after)
+        return replace(self, due=due, every=next_match(*self.cron, due) - due)
+
+
+class ReminderTable(dict[str, Reminder]):
+    """Reminders by name, indexed by due time and encoded once each. Change it only by item assignment and `del`.
+
+    Attributes:
+        by_due: All names.
+        unfired: The names that were not yet taken to be fired.
+        encodings: The stored form of each reminder, as of the last call of `changes`.
+    """
+
+    __slots__ = ("_replaced", "_touched", "by_due", "encodings", "unfired")
+
+    def __init__(self, reminders: Iterable[Reminder] = ()) -> None:
+        """Index the reminders."""
+        self.by_due: Agenda[str] = Agenda()
+        self.unfired: Agenda[str] = Agenda()
+        self.encodings: dict[str, bytes] = {}
+        self._touched: dict[str, None] = {}
+        """The names that were set or deleted since `encodings` was updated."""
+        self._replaced: dict[str, bytes | None] = {}
+        """The committed value of each entry of `encodings` that has changed since; None for a new one."""
+        for reminder in reminders:
+            self[reminder.name] = reminder
+
+    def __setitem__(self, name: str, reminder: Reminder) -> None:
+        """Add or replace a reminder."""
+        super().__setitem__(name, reminder)
+        self.by_due.put(name, reminder.due)
+        self.unfired.put(name, reminder.due)
+        self._touched[name] = None
+
+    def __delitem__(self, name: str) -> None:
+        """Remove a reminder."""
+        super().__delitem__(name)
+        self.by_due.discard(name)
+        self.unfired.discard(name)
+        self._touched[name] = None
+
+    def changes(self, pack: Callable[[object], bytes]) -> dict[str, bytes | None]:
+        """Return the encoding of each reminder that differs from the last `commit`; None if it was removed."""
+        encodings = self.encodings
+        for name in self._touched:
+            self._replaced.setdefault(name, encodings.get(name))
+            if name in self:  # packed at its depth in the row, so that the codec's nesting limit applies
+                encodings[name] = pack([[self[name].parts()]])[2:]
+            else:
+                encodings.pop(name, None)
+        self._touched.clear()
+        return {name: new for name, old in self._replaced.items() if (new := encodings.get(name)) != old}
+
+    def commit(self) -> None:
+        """Make the table as of the last call of `changes` the target of later rollbacks."""
+        self._replaced.clear()
+
+    def touched(self) -> dict[str, Reminder | None]:
+        """Return the reminders that were set, or else deleted, since the last call of `changes`."""
+        return {name: self.get(name) for name in self._touched}
+
+    def roll_back(self, unpack: Callable[[bytes], Any], *, is_savepoint: bool = False) -> None:
+        """Undo the changes since the last `commit`, including those that a handler made to a tick's arguments.
+
+        With `is_savepoint`, undo only those since the last call of `changes`.
+        """
+        replaced = {} if is_savepoint else self._replaced
+        for name, encoded in ({name: self.encodings.get(name) for name in self._touched} | replaced).items():
+            if encoded is not None:
+                self[name] = Reminder.from_parts(unpack(encoded))
+                self.encodings[name] = encoded
+            else:
+                self.encodings.pop(name, None)
+                if name in self:
+                    del self[name]
+        self._touched.clear()
+        replaced.clear()
+
+    def encoded(self, pack: Callable[[object], bytes]) -> bytes:
+        """Return the stored forms as one msgpack array."""
+        self.changes(pack)
+        return array_of(self.encodings.values())
+
+    def committed(self) -> bytes:
+        """Return the stored forms as of the last `commit`, as one msgpack array."""
+        return array_of([encoded for encoded in (self.encodings | self._replaced).values() if encoded is not None])
+
+
+def array_of(encodings: Collection[bytes]) -> bytes:
+    """Join encoded values to a msgpack array."""
+    return b"\xdd" + len(encodings).to_bytes(4, "big") + b"".join(encodings) if encodings else b"\x90"
+
+
+NO_REMINDERS = ReminderTable()
+"""Shared by all actors without reminders, and never changed."""

@@ -1,0 +1,1 @@
+"""A durable turn: load, run, save, release. Start reading at `transaction`."""

@@ -1,0 +1,135 @@
+"""The turns that a durable actor takes without a message, for writes that no handler has asked for.
+
+They delete delivered messages and removed items, and save what a task or a callback has changed in the state between
+turns. They wait a little, because the actor's next own write does most of that anyway.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+from collections.abc import Awaitable, Callable
+from contextvars import Context
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from ringcast.clock import monotonic
+from ringcast.errors import CodecError, StoreError
+
+from ...activation.cell import UPKEEP
+from ...activation.delivery import Delivery
+
+if TYPE_CHECKING:
+    from ..durable_cell import DurableCell
+
+SOON = 0.05
+"""Seconds before delivered messages and removed items are deleted."""
+
+LATER, CHECKED_BYTES_PER_SECOND = 1.0, 2 << 20
+"""Seconds before the state is checked after a task's step, and the size for which that takes a second longer."""
+
+USE_A_TURN = "change the state in a handler, or inside `async with self.context.turn():`"
+
+
+class Upkeep:
+    """Plans and runs such turns for one cell."""
+
+    __slots__ = ("_cell", "_due", "_is_running", "_timer", "_version")
+
+    def __init__(self, cell: DurableCell) -> None:
+        """Start with nothing planned."""
+        self._cell = cell
+        self._timer: asyncio.TimerHandle | None = None
+        self._due = math.inf
+        self._is_running = False
+        self._version = 0
+        """The row's version when the next look was planned."""
+
+    def soon(self, seconds: float = SOON) -> None:
+        """Look for work within `seconds`."""
+        if (due := monotonic() + seconds) < self._due and not self._cell.life.is_ending:
+            self.cancel()
+            self._due, self._version = due, self._cell.row.version
+            self._timer = self._cell.host.loop.call_later(seconds, self._look, context=Context())
+
+    def later(self) -> None:
+        """Check the state for changes, rarely enough that a busy task costs little."""
+        if self._timer is None:
+            self.soon(LATER + len(self._cell.state.last_saved) / CHECKED_BYTES_PER_SECOND)
+
+    def cancel(self) -> None:
+        """Drop the plan."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._due = None, math.inf
+
+    def report_loss(self, why: str) -> None:
+        """Log that a change from outside any turn is not saved."""
+        what = "the state was changed outside any turn, and that change is lost"
+        self._cell.host.log.error(what, actor=self._cell.name, reason=why, advice=USE_A_TURN)
+
+    async def finish(self) -> None:
+        """Save what is left to save, as the last thing that an activation does."""
+        cell = self._cell
+        if cell.actor is None or cell.row.is_stale or cell.life.fault is not None:
+            return
+        if cell.life.is_fenced:
+            if cell.state.has_stray_change():
+                self.report_loss("its node was declared lost")
+        elif cell.state.has_stray_change() or (cell.outbox is not None and cell.outbox.has_leftovers):
+            with contextlib.suppress(StoreError, CodecError, TypeError):  # a loss is reported
+                await cell.run_own_turn(self._tidy)
+
+    @property
+    def _has_leftovers(self) -> bool:
+        """Whether delivered messages or removed items wait to be deleted."""
+        items, outbox = self._cell.items, self._cell.outbox
+        return items is not None and (items.has_garbage or (outbox is not None and outbox.has_leftovers))
+
+    def _look(self) -> None:
+        cell = self._cell
+        self.cancel()
+        if cell.actor is None or cell.life.is_ending or cell.host.ended is not None:
+            return
+        if self._is_running or (cell.transaction is not None and not self._has_leftovers):
+            self.later()
+        elif cell.row.version != self._version and self._has_leftovers and not (cell.items and cell.items.has_garbage):
+            self.soon()  # the actor is busy, and its own writes delete what was delivered
+        elif self._has_leftovers or cell.state.has_stray_change():  # an empty turn would keep the actor from going idle
+            self._is_running = True
+            cell.host.background(self._take_turn())
+
+    async def _take_turn(self) -> None:
+        error, items = await self.run(self._tidy), self._cell.items
+        self._is_running = False
+        if items is not None and self._has_leftovers:
+            self.soon(LATER if error is not None else 0.0 if items.has_garbage else SOON)
+
+    async def _tidy(self) -> None:
+        """Delete leftovers and save the state, as the work of a transaction."""
+        cell = self._cell
+        transaction = cell.require_transaction("upkeep")
+        transaction.before = None  # a state that cannot be saved must not stay
+        is_stray = cell.state.snapshot() != cell.state.last_saved
+        try:
+            if cell.items is not None:
+                await cell.items.sweep()
+            if cell.outbox is not None:
+                cell.outbox.plan()
+            await transaction.save_early()
+        except (StoreError, CodecError, TypeError) as error:
+            if is_stray:
+                self.report_loss(str(error))
+            raise
+
+    async def run(self, work: Callable[[], Awaitable[None]]) -> str | None:
+        """Run `work` as a transaction, after the messages that wait. Return why it failed; the actor does not."""
+        cell = self._cell
+        if cell.life.is_ending or not cell.is_registered:
+            return "its activation is ending"
+        delivery = Delivery(cell.host.node_id, "", "", 0, lambda error: (str(error), False))
+        message = replace(cell.kind.hooks["on_start"], name=UPKEEP)
+        cell.post(message, (work,), sink=delivery)
+        await delivery.ended()
+        return None if delivery.failure is None else delivery.failure[0]
