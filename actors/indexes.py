@@ -23,7 +23,7 @@ class Stateful(Protocol[S_co]):
     """The ref of a durable actor. Unlike `DurableActor`, it lets a type checker widen the type of the state."""
 
     @property
-    def state(self) -> S_co: ...  # noqa: D102
+    def state(self) -> S_co: ...
 
 
 NAME_BYTES_MAX = 60

@@ -124,11 +124,11 @@ class Children(Protocol):
 class Keeper(Protocol):
     """Starts the keyed actors that keep running again; `supervision.keeper` documents the methods."""
 
-    def keeps(self, cell: Cell) -> bool: ...  # noqa: D102
-    async def keep(self, cell: Cell) -> None: ...  # noqa: D102
-    def end(self, actor: tuple[str, Any]) -> None: ...  # noqa: D102
-    def has_ended(self, cell: Cell) -> bool: ...  # noqa: D102
-    def leave_to_row(self, cell: Cell) -> None: ...  # noqa: D102
+    def keeps(self, cell: Cell) -> bool: ...
+    async def keep(self, cell: Cell) -> None: ...
+    def end(self, actor: tuple[str, Any]) -> None: ...
+    def has_ended(self, cell: Cell) -> bool: ...
+    def leave_to_row(self, cell: Cell) -> None: ...
 
 
 class Lifecycle(Protocol):

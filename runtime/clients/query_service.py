@@ -27,7 +27,7 @@ from ..transport import verbs
 if TYPE_CHECKING:
     from ...security.identity import Identity
     from ..activation.host import Host
-    from ..durable.access.node_store import NodeStore
+    from ..durable.indexes.indexing import Indexing
     from ..links.authorization import Guard
     from ..links.calls import Call
     from ..links.sealed_calls import Seals
@@ -45,9 +45,9 @@ PAGE_WEIGHT = 1 << 20
 class Queries:
     """The queries that one node makes for its clients, and answers for those of other nodes."""
 
-    def __init__(self, host: Host, store: NodeStore, calls: NodeCalls, guard: Guard, seals: Seals) -> None:
+    def __init__(self, host: Host, indexing: Indexing, calls: NodeCalls, guard: Guard, seals: Seals) -> None:
         """Serve the verbs by which other nodes pass queries on."""
-        self._host, self._store, self._calls, self._guard, self._seals = host, store, calls, guard, seals
+        self._host, self._indexing, self._calls, self._guard, self._seals = host, indexing, calls, guard, seals
         calls.serve(verbs.QUERY_FOR, self._on_query)
         calls.serve(verbs.QUERY, self._on_unnamed_query)
 
@@ -142,11 +142,11 @@ class Queries:
             )
             self._guard.note_refusal(None, error)
             raise error
-        return await self._store.answer_query(class_name, method, key, args, may_all)
+        return await self._indexing.answer_query(class_name, method, key, args, may_all)
 
     async def _answer(self, caller: Identity, class_name: str, method: str, key: Any, args: list[Any]) -> bytes:
         try:
-            found = await self._store.answer_query(class_name, method, key, args, caller.may(class_name, "*"))
+            found = await self._indexing.answer_query(class_name, method, key, args, caller.may(class_name, "*"))
         except NotAllowed as error:
             self._guard.note_refusal(caller, error)
             raise

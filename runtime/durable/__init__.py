@@ -1,1 +1,1 @@
-"""Durable actors: their state is stored, and each turn is a transaction. Start reading at `transaction`."""
+"""Durable actors: their state is stored, and each turn is a transaction. `layer` puts the folders together."""

@@ -70,8 +70,8 @@ class DurableContext(ActivationContext):
         """Save a message with the state, and deliver it afterwards."""
         cell = self._durable
         cell.require_change("context.send()")
-        cell.store.post.require_sender(cell)
-        cell.open_outbox().send(method, args, kwargs)
+        cell.services.relay.require_sender(cell)
+        cell.services.relay.open(cell).send(method, args, kwargs)
 
     async def remind(self, name: str, when: Schedule, method: Callable[..., Any], args: tuple[Any, ...]) -> None:
         """Store a reminder with the state."""

@@ -27,7 +27,7 @@ from ..clients.query_service import Queries
 from ..codec.codec import Codec
 from ..config import NodeConfig
 from ..durable.access.node_store import NodeStore
-from ..durable.durable_cell import DurableCell
+from ..durable.layer import DurableLayer
 from ..durable.rows.stored_refs import StoredRefs
 from ..flow.dead_letters import DeadLetters
 from ..links.authorization import Guard
@@ -42,7 +42,6 @@ from ..shared.shared import Shared
 from ..supervision.lifecycle import Lifecycle
 from ..tasks.exposed import ExposedTasks
 from ..tasks.service import TaskService
-from ..transport import verbs
 from ..transport.peer_limits import client_bounds
 from ..transport.verbs import BATCHES, TRACED_SENDS, TREES
 from .options import Options
@@ -132,20 +131,17 @@ class Parts:
             start_patience=config.store_start_timeout,
             user=partial(options.describe, self.trust),
         )
-        self.store.call, self.store.index_patience = system.call, config.ask_timeout
-        system.serve(verbs.INDEXES, lambda name: self.store.indexes.standing(name))
-        system.serve(verbs.ERASE, self.store.answer_erase)
-        system.serve(verbs.WAKE_PARENT, self.store.parents.answer)
-        self.store.post.connect(system, lifecycle.spawner.locate, is_limited=self.trust.is_limited)
-        host.durable_cell, host.forward = partial(DurableCell, self.store), routes.forward
+        locate, is_limited = lifecycle.spawner.locate, self.trust.is_limited
+        self.durable = DurableLayer(host, self.store, system, locate, is_limited=is_limited)
+        host.forward = routes.forward
         self.peers.on_up, self.peers.on_expired = registry.linked, registry.shut_out
         self.shared = shared
-        shared.attach(host, router, system, self.store)
+        shared.attach(host, router, system, self.durable)
         self.tasks = shared.tasks = TaskService(
             host, system, partial(self._make_codec, False), config, self.trust, options.data_dir
         )
         exposed = ExposedTasks(self.tasks.submitter, system, guard, seals, config)
-        queries = Queries(host, self.store, system, guard, seals)
+        queries = Queries(host, self.durable.indexing, system, guard, seals)
         self.gateway = Gateway(self.trust, config, plain, router, host, incoming, guard, seals, exposed, queries)
         if guard.has_hook:
             guard.review = Review(host, self.gateway.review_calls, partial(review_peer_calls, host, guard))

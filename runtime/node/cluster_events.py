@@ -124,7 +124,7 @@ class ClusterEvents:
         lifecycle.supervisors.view_changed()
         if me.leaving and not host.is_leaving:  # the node's credential has expired
             host.release_spawned()
-        parts.store.view_changed()
+        parts.durable.view_changed()
         host.view_installed()
         parts.peers.install(view)
         lifecycle.watchers.view_changed(view)

@@ -11,7 +11,7 @@ other invalid request gets ``{"error": text}``.
     {"what": "locate", "class": name, "kind": k, "key": text} the owner of a keyed actor
     {"what": "state" | "delete state", … as for locate}       a durable actor's row; see `durable.admin`
     {"what": "erase state", … as for locate}                  see `durable.ends.erasure`
-    {"what": "find states" | "export states", "class": name}  see `durable.indexes.for_operators`
+    {"what": "find states" | "export states", "class": name}  see `durable.inspection.queries`
     {"what": "unsent" | "retry sent" | "drop sent", "ids": …} the messages that this node's actors have yet to send
     {"what": "queues" | "failed items" | "retry items" | …}   see `shared.queues.operator`
     {"what": "restart", "actor": name, "force": bool}         restart an actor; "restart outcome" asks again
@@ -225,28 +225,28 @@ class Control:
                     answer = await reports.shared.operate(request)
                     done.update(ids=None, count=answer.get("count"))
             case "find states" | "export states":
-                from ..durable.indexes import for_operators
+                from ..durable.inspection import queries
 
                 kind = reports.kind(request["class"])
                 with recorded(actor_class=kind.name, index=request.get("index")) as done:
-                    answer = await for_operators.answer(reports.store.indexes, kind, request)
+                    answer = await queries.answer(reports.durable.indexing.indexes, kind, request)
                     done.update(count=len(answer.get("lines", ())))
             case "unsent" | "retry sent" | "drop sent":
                 with recorded(ids=_listed(request)) as done:
-                    answer = await reports.store.post.answer(what, request.get("ids"))
+                    answer = await reports.durable.unsent.answer(what, request.get("ids"))
                     done.update(ids=_listed(answer))
             case "erase state":
                 from ..durable.retention.erasure import Erasure
 
                 key = KEY_KINDS[request["kind"]](request["key"])
-                erasure = Erasure(self._host, reports.store, reports.kind(request["class"]), key)
+                erasure = Erasure(reports.durable.retention, reports.kind(request["class"]), key)
                 with recorded(actor=erasure.name):
                     answer = await erasure.run()
             case _:
-                from ..durable.inspection.admin import StoredActor
+                from ..durable.inspection.admin import ShownActor
 
                 key = KEY_KINDS[request["kind"]](request["key"])
-                actor = StoredActor(self._host, reports.store, reports.kind(request["class"]), key)
+                actor = ShownActor(reports.durable.retention, reports.kind(request["class"]), key)
                 with recorded(actor=actor.name):
                     answer = await (actor.show() if what == "state" else actor.delete())
         return answer
@@ -324,7 +324,7 @@ class Control:
             },
             "members": self._reports.member_rows(),
             "stats": node.stats(),
-            "unfinished_indexes": self._reports.store.unfinished_indexes(),
+            "unfinished_indexes": self._reports.durable.indexing.unfinished(),
         }
 
     def _knock(self, address: str, token: object, times: int) -> dict[str, Any]:

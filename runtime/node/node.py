@@ -391,7 +391,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             NodeStopped: If this node is not running.
         """
         self._require_running("erase")
-        return await self._parts.store.erase(require_ref(ref, "erase"))
+        return await self._parts.durable.retention.erase(require_ref(ref, "erase"))
 
     async def locate(self, ref: object) -> Member:
         """Return the member on which an actor runs or would be activated.

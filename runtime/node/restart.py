@@ -99,4 +99,4 @@ class Restarts:
 
 async def _keep_running(cell: Cell, actor: Actor) -> None:
     keep = actor.context.keep_running
-    await (cell.upkeep.run(keep) if isinstance(cell, DurableCell) else keep())
+    await (cell.maintenance.run(keep) if isinstance(cell, DurableCell) else keep())

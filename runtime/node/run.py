@@ -183,7 +183,7 @@ class Run:
         self._router.stopped = None
         serve_unpickled_refs(self._router, self.options.cluster, self._host.kinds)
         self.state = "running"
-        self.parts.store.view_changed()  # fire reminders that came due before actors could run here
+        self.parts.durable.view_changed()  # fire reminders that came due before actors could run here
         self._has_begun.set()
         kinds, where = self._host.kinds, {"cluster": self.options.cluster, "address": self.membership.address}
         if kinds.stands_by:
@@ -299,7 +299,7 @@ class Run:
             await service.stop(why)
         await self.parts.peers.stop()
         await self._host.stop_background(self._config.drain_timeout)
-        await self.parts.store.stop()
+        await self.parts.durable.stop()
         await self.membership.stop()
         await self.providers.close(self._config.drain_timeout)
         if self.http is not None:
@@ -326,7 +326,7 @@ class Run:
             **parts.registry.stats(),
             **self._router.stats(),
             **parts.peers.stats(),
-            **parts.store.stats(),
+            **parts.durable.stats(),
             **{name: value for service in parts.services for name, value in service.stats().items()},
             **{f"membership_{name}": value for name, value in self.membership.stats().items()},
             "dead_letters": self._dead_letters.total,
@@ -457,4 +457,4 @@ class Run:
         names = self._hosted()
         if self.state == "running" and names != self.membership.me.hosts:
             self.membership.update(hosts=names, describe=hosting_features)
-            self.parts.store.look(names)
+            self.parts.durable.look(names)

@@ -162,12 +162,12 @@ class Reporter:
 
     def _outbox(self, stats: Mapping[str, float]) -> OutboxReport:
         waiting, put_aside = int(stats.get("messages_unsent", 0)), int(stats.get("messages_put_aside", 0))
-        rows = self._parts.store.post.troubles(LETTERS_LISTED) if waiting or put_aside else []
+        rows = self._parts.durable.unsent.troubles(LETTERS_LISTED) if waiting or put_aside else []
         return {
             "delivered": int(stats.get("messages_sent", 0)),
             "waiting": waiting,
             "put_aside": put_aside,
-            "runs_put_aside": sum(len(runs.aside) for runs in self._parts.store.post.runs.values()),
+            "runs_put_aside": sum(len(runs.aside) for runs in self._parts.durable.runs.failed.values()),
             "undelivered": [
                 {
                     "id": row["id"],

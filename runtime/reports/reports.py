@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from ..activation.host import Host
     from ..activation.kinds import Kind
     from ..durable.access.node_store import NodeStore
+    from ..durable.layer import DurableLayer
     from ..routing.node_calls import NodeCalls
     from ..shared.shared import Shared
     from ..supervision.lifecycle import Lifecycle
@@ -93,6 +94,7 @@ class ReportedParts(Protocol):
     host: Host
     lifecycle: Lifecycle
     store: NodeStore
+    durable: DurableLayer
     system: NodeCalls
     tasks: TaskService
     shared: Shared
@@ -117,7 +119,7 @@ class Reports:
         """Register the verb. Nothing is measured until a report is requested."""
         self.node, self.host, self.lifecycle, self.store = node, parts.host, parts.lifecycle, parts.store
         self.longest_stall, self.may_found = longest_stall, parts.options.may_found
-        self.tasks, self.shared = parts.tasks, parts.shared
+        self.tasks, self.shared, self.durable = parts.tasks, parts.shared, parts.durable
         self._system, self._trust, self._membership = parts.system, parts.trust, membership
         self._marks: list[tuple[int, float]] = [(0, 0.0)]
         """The number of actors started so far, and the Unix time; see `mark`."""

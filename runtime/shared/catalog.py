@@ -39,7 +39,7 @@ SERVICES: dict[str, str] = {
 HANDLES: dict[str, str] = {
     "cache": "dicts.handles:CacheHandle",
     "dict": "dicts.handles:DictHandle",
-    "finder": ".durable.indexes.node_indexes:open_finder",
+    "finder": "finder:open_finder",
     "kept_topic": "queues.kept_topics:KeptTopic",
     "limiter": "locks.limiters:Limiter",
     "pool": "pools.supervisor:start_pool",
@@ -48,7 +48,6 @@ HANDLES: dict[str, str] = {
     "semaphore": "locks.locks:Semaphore",
     "subscriptions": "topics.subscriptions:Subscriptions",
     "topic": "topics.topics:open_topic",
-    "value_format": "value_format:ValueFormat",
 }
 """The factories for `SharedAccess._open`. Each is called with the node's `Shared` and the caller's arguments.
 

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from ...discovery.member import Member, View
     from ..activation.cell import Cell
     from ..activation.host import Host
-    from ..durable.access.node_store import NodeStore
+    from ..durable.layer import DurableLayer
     from ..routing.node_calls import NodeCalls
     from ..routing.router import Router
     from ..tasks.service import TaskService
@@ -95,9 +95,10 @@ class Shared:
         self._services: dict[str, Service] = {}
         self._warned: set[tuple[object, ...]] = set()
 
-    def attach(self, host: Host, router: Router, system: NodeCalls, store: NodeStore) -> None:
+    def attach(self, host: Host, router: Router, system: NodeCalls, durable: DurableLayer) -> None:
         """Use the parts of a new run of the node."""
-        self.host, self.router, self.system, self.store = host, router, system, store
+        self.host, self.router, self.system = host, router, system
+        self.durable, self.store = durable, durable.store
         self._services = {}
         self._inventory: Inventory | None = None
         self._guarded: set[tuple[str, str]] = set()

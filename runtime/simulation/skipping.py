@@ -69,7 +69,7 @@ class Skip:
             date = self._date(node)
             dates = [await _next_row(node, date), *_dates_in_memory(node)]
             planned = min([planned, *(due - date for due in dates if due > date)])
-            retry = min(retry, node._parts.store.alarms.earliest - date)
+            retry = min(retry, node._parts.durable.alarms.earliest - date)
         if planned <= max(retry, self._stride) + GLANCE:
             self._stride *= retry < planned - GLANCE
             return planned
@@ -98,7 +98,7 @@ class Skip:
         return any(
             not self._sim.lease_left(node.process.machine.name)
             or not ids.issuperset(node._host.kinds.members)
-            or node._parts.store.alarms.earliest <= self._date(node)
+            or node._parts.durable.alarms.earliest <= self._date(node)
             or any(
                 cell.task is not None or cell.queue or (isinstance(cell, DurableCell) and _has_mail(cell))
                 for cell in node._host.walk()

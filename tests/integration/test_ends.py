@@ -146,7 +146,7 @@ async def test_the_store_shrinks_while_the_node_serves(store: str, tmp_path: Pat
         for number in numbers:
             await node.ref(Order, number).place()
             await node.ref(Order, number).drop()
-            while len(node._parts.store.post.outboxes) > 300:  # noqa: ASYNC110
+            while len(node._parts.durable.relay.outboxes) > 300:  # noqa: ASYNC110
                 await asyncio.sleep(0.1)
 
     async with node_on(store) as node:

@@ -123,7 +123,7 @@ def total(c: Cluster, count: str) -> float:
 
 
 async def operate(c: Cluster, what: str) -> dict[str, Any]:
-    return await c.node(0).run(lambda node: node._parts.store.post.answer(what, None))
+    return await c.node(0).run(lambda node: node._parts.durable.unsent.answer(what, None))
 
 
 async def notes(c: Cluster, key: Any = "one") -> list[str] | None:

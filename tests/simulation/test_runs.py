@@ -150,7 +150,7 @@ def actors(c: Cluster) -> float:
 
 
 async def operate(c: Cluster, what: str) -> dict[str, Any]:
-    return await c.node(0).run(lambda node: node._parts.store.post.answer(what, None))
+    return await c.node(0).run(lambda node: node._parts.durable.unsent.answer(what, None))
 
 
 @simulated()

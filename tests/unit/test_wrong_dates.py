@@ -11,7 +11,7 @@ import pytest
 
 from ringcast import Actor, At, Cron, DurableActor, Every, Node, props, using
 from ringcast.errors import CallError
-from ringcast.runtime.durable.access import date_mark
+from ringcast.runtime.durable.reminders import date_mark
 from ringcast.runtime.simulation.simulation import SECRET
 from ringcast.security.credential import issue
 from ringcast.security.secret import Secret

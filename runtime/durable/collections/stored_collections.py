@@ -27,9 +27,11 @@ from ....actors.turn import refuse_between_steps
 from ...codec.outdated import Outdated
 from ...codec.unknown_fields import carrying
 from ..rows.row_items import ITEM_BYTES, PAGE, Extent, Item, RowItems
+from ..rows.value_format import ValueFormat
 
 if TYPE_CHECKING:
-    from ..durable_cell import DurableCell
+    from ..access.node_store import NodeStore
+    from ..turn.cell import TransactionalCell
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -40,9 +42,19 @@ KEY_BYTES_MAX = 900
 _COMPLEMENT = str.maketrans("0123456789abcdef", "fedcba9876543210")
 
 
-def open_collection(cell: DurableCell, declared: Stored[Any]) -> object:
-    """Return a collection of a running actor. This reads nothing."""
-    return _List[Any](cell, declared) if declared.key is None else _Dict[Any, Any](cell, declared)
+class Collections:
+    """Opens the collections of one node's actors."""
+
+    def __init__(self, store: NodeStore) -> None:
+        self.store = store
+        self._formats: dict[Stored[Any], ValueFormat] = {}
+
+    def open(self, cell: TransactionalCell, declared: Stored[Any]) -> object:
+        """Return a collection of a running actor. This reads nothing."""
+        if (form := self._formats.get(declared)) is None:
+            options = f"the stored {declared.name!r}", declared.of, declared.schema, declared.migrate
+            form = self._formats[declared] = ValueFormat(self, *options)
+        return _List[Any](cell, declared, form) if declared.key is None else _Dict[Any, Any](cell, declared, form)
 
 
 def position_of(key: object) -> str:
@@ -89,10 +101,10 @@ class _Collection:
 
     _KIND: str
 
-    def __init__(self, cell: DurableCell, declared: Stored[Any]) -> None:
+    def __init__(self, cell: TransactionalCell, declared: Stored[Any], form: ValueFormat) -> None:
         self._cell, self._name = cell, declared.name
         self._what = f"a method that changes the stored {self._name!r}"
-        self._format = cell.store.value_format(declared)
+        self._format = form
 
     def __repr__(self) -> str:
         return f"<stored {self._name!r} of {self._cell.name}>"
@@ -152,7 +164,7 @@ class _Collection:
 
     def _packed(self, value: object, key: object = None) -> bytes:
         try:
-            return cast(bytes, self._format.pack(value, key))
+            return self._format.pack(value, key)
         except StoreError as error:
             raise self._cell.failure(f"{self._cell.name}: {error.args[0]}") from error
         except (CodecError, TypeError) as error:
@@ -246,8 +258,8 @@ class _List(_Collection, StoredList[V]):
 class _Dict(_Collection, StoredDict[K, V]):
     _KIND = "d"
 
-    def __init__(self, cell: DurableCell, declared: Stored[Any]) -> None:
-        super().__init__(cell, declared)
+    def __init__(self, cell: TransactionalCell, declared: Stored[Any], form: ValueFormat) -> None:
+        super().__init__(cell, declared, form)
         self._key_type = declared.key
 
     def _position(self, key: object) -> str:

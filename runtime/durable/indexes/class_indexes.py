@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from ....discovery.member import Member
     from ...activation.host import Host
     from ..access.node_store import NodeStore
+    from .saved_states import SavedStates
 
 PAUSE = 1.0
 """Seconds before a failed step is tried again, and for which the builder holds a question."""
@@ -43,10 +44,10 @@ class ClassIndexes:
         left_out: How often a repair has left an actor out of an index.
     """
 
-    def __init__(self, host: Host, store: NodeStore, actor: ActorType) -> None:
+    def __init__(self, host: Host, store: NodeStore, actor: ActorType, states: SavedStates) -> None:
         """Start to follow the views, and to build if that is needed."""
         self.actor, self._host, self._store = actor, host, store
-        self.entries = Entries(actor, store.indexes.states(actor), self._report)
+        self.entries = Entries(actor, states, self._report)
         self.left_out = 0
         self._of_set, self._tokens = tokens_of(actor)
         self._known = Wholeness(self._of_set, self._tokens.values())

@@ -8,14 +8,14 @@ from itertools import accumulate
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
-from ringcast.errors import NOT_SENT, CallError, NodeStopped
+from ringcast.errors import NOT_SENT, CallError
 
 from ....actors.index_tokens import tokens_of
 from ....actors.indexes import open_indexes
 from ...transport import verbs
 from ..rows.class_names import stored_name
 from .class_indexes import ClassIndexes
-from .finder import Finder, Hit
+from .finder import Hit
 from .keys import LIST, Bounds
 from .saved_states import SavedStates, bare
 
@@ -55,7 +55,7 @@ class NodeIndexes:
         found = self._classes.get(stored_name(actor))
         if found is None or (found.actor is not actor and tokens_of(found.actor) != tokens_of(actor)):
             self.forget(actor)
-            found = self._classes[stored_name(actor)] = ClassIndexes(self.host, self.store, actor)
+            found = self._classes[stored_name(actor)] = ClassIndexes(self.host, self.store, actor, self.states(actor))
             self._warn_of_unsaid(actor)
         return found
 
@@ -146,11 +146,3 @@ class NodeIndexes:
                 if row.schema:
                     return None if (payload := bare(row.payload)) is None else (row.schema, payload)
         return None
-
-
-def open_finder(shared: Any) -> Finder:
-    """Return the `Finder` of a node that runs, given its `Shared`."""
-    if (stopped := shared.router.stopped) is not None:
-        raise NodeStopped(f"find, count and read: {stopped}", certainty=NOT_SENT, node=shared.host.node_id)
-    shared.router.require_loop("find, count and read")
-    return Finder(shared.store.indexes)

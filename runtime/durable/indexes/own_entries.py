@@ -10,22 +10,24 @@ from ringcast.errors import StaleActivation, StoreError, VersionConflict
 
 from ....actors.ref import is_spawned
 from ...stores import Claimed, Write
-from ..rows.row_format import is_only_head
 from ..rows.row_names import actor_of_row
+from ..turn.participant import Participant, Stage
 from . import stamps
 from .entries import Entries, Keys, listed_in, with_entries
 from .keys import LIST, key_part
 
 if TYPE_CHECKING:
-    from ..durable_cell import DurableCell
+    from ..turn.cell import TransactionalCell
 
 
-class OwnEntries:
+class OwnEntries(Participant):
     """The entries of one claimed row."""
 
     __slots__ = ("_cell", "_end", "_entries", "_planned", "_saved")
 
-    def __init__(self, cell: DurableCell, entries: Entries) -> None:
+    stage = Stage.DERIVED
+
+    def __init__(self, cell: TransactionalCell, entries: Entries) -> None:
         """Start with none."""
         self._cell, self._entries = cell, entries
         self._saved: Keys = ()
@@ -56,23 +58,23 @@ class OwnEntries:
         """Return the number from which the activation counts its `op_id`s."""
         return stamps.first_operation(self._entries.stamp, os.urandom(11))
 
-    def planned(self, write: Write, *, is_same_state: bool) -> Write:
+    def add_to(self, write: Write, state: bytes) -> Write:
         """Add the changes of entries to a write of the actor's present state.
 
         Raises:
             StoreError: If an index has no value that it can hold.
         """
         cell = self._cell
-        if is_only_head(write.payload) or is_spawned(cell.key):
+        if write.payload is None or is_spawned(cell.key):
             self._planned = ()
-        elif is_same_state:
+        elif cell.row.is_stored and state == cell.state.last_saved:
             self._planned = self._saved
         else:
             self._planned = self.present()
         return with_entries(write, self._entries.id, self._saved, self._planned)
 
     def present(self) -> Keys:
-        """Return the entries of the actor's present state; see `planned` for errors."""
+        """Return the entries of the actor's present state; see `add_to` for errors."""
         cell = self._cell
         if self._end is None:
             raise cell.failure(f"{cell.name:.200} is not saved: its key is too long for a class with an index")
@@ -81,6 +83,12 @@ class OwnEntries:
         except StoreError as error:
             raise cell.failure(f"{error.args[0]}. The change is not saved") from error.__cause__
 
-    def committed(self) -> None:
+    def may_share(self, has_new_state: bool) -> bool:
+        """Return True, or raise `StoreError` if the present state has no value for an index."""
+        if has_new_state and self._cell.spawn_state is None:
+            self.present()
+        return True
+
+    def commit(self) -> None:
         """Note that the last planned write is stored."""
         self._saved = self._planned

@@ -1,4 +1,4 @@
-"""Lists and drops *stranded* messages: those in the store whose sender runs on no node.
+"""Lists and drops *orphaned* messages: those in the store whose sender runs on no node.
 
 Its state may not load, no member may have its class, or it was spawned and has ended. One member answers for the whole
 cluster. It reads the rows that have work left and that no member's outbox holds, and claims one only to change it.
@@ -35,7 +35,7 @@ ROWS, ITEMS, READS = 500, 64, 8
 """The rows in one query, the messages in one, and the senders that are read at a time."""
 
 
-class Stranded:
+class OrphanedMessages:
     """One request of an operator.
 
     Attributes:
@@ -138,7 +138,7 @@ class Stranded:
         return [sent.id for sent in present]
 
     async def _due(self, row: str, payload: bytes | None) -> float | None:
-        """Return the time of a row's earliest reminder; see `Reminders.due_in_row`."""
+        """Return the time of a row's earliest reminder, as `Reminders.add_to` would store it."""
         if payload is None or is_spawned(_sender(row)[1]):
             return None
         codec = self._store.codec

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import ConfigError, StoreError
 
-from ....actors.actor import Actor, imported_type
+from ....actors.actor import Actor, ActorType, imported_type
 from ....actors.durable import DurableActor
 from ....actors.naming import MAIN_MODULES
 from ....actors.ref import display
@@ -37,6 +37,13 @@ class Orphans:
         """One key for each class name in the store."""
         self._scanning = asyncio.Lock()
         self._overdue: set[str] = set()
+        self._searched: set[ActorType] = set()
+
+    def search_once(self, store: Store, actor: ActorType) -> None:
+        """Search in the background for rows that a class has left under another name."""
+        if actor not in self._searched and not getattr(store, "is_new", False):
+            self._searched.add(actor)
+            self._host.background(self._find_former_names(store, actor.cls))
 
     def report_overdue(self, name: str, key: Any, *, is_reminder: bool) -> None:
         """Report a due row of a class that this node does not have, unless another member has it."""
@@ -46,7 +53,7 @@ class Orphans:
                 what = "a reminder is due" if is_reminder else "an actor has unsent messages or items to delete"
                 self._host.log.warning(f"{what}, but no member hosts its class", **_fields(name, key))
 
-    async def find_former_names(self, store: Store, cls: type[Actor]) -> None:
+    async def _find_former_names(self, store: Store, cls: type[Actor]) -> None:
         """Report orphans whose default name has the module or the class name of `cls`."""
         async with self._scanning:
             if self._examples is None:

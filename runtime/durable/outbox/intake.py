@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from ...activation.delivery import Delivery
 from ...activation.envelope import Envelope
+from ..turn.savepoint import SHARED_MAX
 
 if TYPE_CHECKING:
     from ...activation.cell import Cell
@@ -16,14 +17,12 @@ if TYPE_CHECKING:
 LEAST: Final = 2
 """Sent messages that a mailbox takes in any case: one that runs, and one that keeps the actor busy after it."""
 
-SHARED_MAX: Final = 128
-"""The most turns that share a commit. So many such messages hold up a caller no longer than one of another kind."""
-
 OTHERS: Final = 4
 """A mailbox takes one more for so many other messages in it, so that callers do not starve the senders either."""
 
 
 def _room(envelope: Envelope) -> int:
+    """Return how many are let in. A whole shared commit holds up a caller no longer than one other message."""
     return SHARED_MAX if envelope.message.is_shared else LEAST
 
 

@@ -2,13 +2,13 @@
 
 A message is an item of the sender's row, written with the turn that sends it. While there is one, the row is due, so
 whichever node owns the sender keeps it active. Each target has a *line*, whose task delivers the committed messages in
-order (see `post`). Delivered messages are deleted with the next write.
+order (see `relay`). Delivered messages are deleted with the next write.
 
 Exactly once rests on the message's *number*. It is made from the row's version, so it grows for good, and a durable
 target saves the number of each sender's last message with that message's effect. Delivering again is therefore always
-harmless, even by an activation that has ended; `ends.rules` says when that receipt may go. A message is put aside only
-after the target has recorded that it will never handle that number, and the line goes on only after that is saved here.
-A retry gets a new number.
+harmless, even by an activation that has ended; `retention.rules` says when that receipt may go. A message is put aside
+only after the target has recorded that it will never handle that number, and the line goes on only after that is saved
+here. A retry gets a new number.
 
 A message may end the process that runs it, which no memory survives. So a line that was loaded from the store is
 *wary*: before each call it saves a *mark*, which counts that try as lost, and it takes the count back when the call is
@@ -42,11 +42,14 @@ from ...activation.context import ActivationContext
 from ...activation.delivery import Delivery
 from ..rows.row_items import OUTBOX, Extent, RowItems, decode, encode
 from ..rows.row_names import row_id
-from .relay import RECENT, Outcome, Report, Target, Try
+from ..turn.participant import Participant
+from .batches import RECENT, Outcome, Report, Target, Try
 
 if TYPE_CHECKING:
     from ...codec.codec import Codec
-    from ..durable_cell import DurableCell
+    from ...stores import Write
+    from ..turn.cell import TransactionalCell
+    from .relay import Relay
 
 LINE_MAX = 10_000
 """The most messages that wait for one target."""
@@ -181,17 +184,17 @@ class _Line(OrderedDict[int, Sent]):
         return batch
 
 
-class Outbox:
+class Outbox(Participant):
     """The unsent messages of one activation.
 
     Attributes:
         aside: The messages that are put aside, by number.
     """
 
-    def __init__(self, cell: DurableCell, items: RowItems) -> None:
+    def __init__(self, cell: TransactionalCell, items: RowItems, relay: Relay) -> None:
         """Start empty, and deliver nothing before `commit`."""
         self.aside: dict[int, Sent] = {}
-        self._cell, self._items, self._post = cell, items, cell.store.post
+        self._cell, self._items, self._relay = cell, items, relay
         self._stored: dict[int, Sent] = {}
         self._bytes = 0
         self._lines: dict[Name, _Line] = {}
@@ -214,12 +217,7 @@ class Outbox:
         """Ids are a random prefix and a counter: a system call for each would hand the GIL to the store's thread."""
 
     @property
-    def has_changes(self) -> bool:
-        """Whether the running turn has changed anything."""
-        return bool(self._staged)
-
-    @property
-    def has_leftovers(self) -> bool:
+    def has_garbage(self) -> bool:
         """Whether delivered messages wait to be deleted, or marks to be saved."""
         return bool(self._delivered or self._new_marks)
 
@@ -268,14 +266,14 @@ class Outbox:
 
     def close(self) -> None:
         """End with the activation. Each line still delivers what it can without waiting."""
-        survived = self._post.survived
+        survived = self._relay.survived
         for line in () if self._is_closed else self._lines.values():
             if line.first in line and (line.first in self._marks or line.first in self._new_marks):
                 survived[line[line.first].id] = line.lost
                 if len(survived) > RECENT:
                     survived.popitem(last=False)
         self._is_closed = True
-        self._post.outboxes.pop(self, None)
+        self._relay.outboxes.pop(self, None)
 
     # ---- the transaction ---------------------------------------------------------------------------
 
@@ -304,7 +302,7 @@ class Outbox:
         if len(packed) > limit:
             size = f"its arguments take {len(packed)} bytes, and NodeConfig(max_state_bytes={limit}) is the most"
             raise cell.failure(refusal(f"{size}; send their location instead, or raise it"))
-        target = self._post.stored_name(ref), plain_key(ref._key), ref._node
+        target = self._relay.stored_name(ref), plain_key(ref._key), ref._node
         if (why := self._why_full(target[:2], len(packed))) is not None:
             what = refusal(f"{why}. `ringcast state unsent` shows what holds them up; try again later")
             raise MailboxFull(what, certainty=NOT_SENT, actor=cell.name, node=cell.host.node_id)
@@ -315,7 +313,7 @@ class Outbox:
     def cancel(self, message: Message) -> int:
         """Have the runs begin cancelled that the actor has ordered from its own handler. Return their number."""
         cell, count = self._cell, 0
-        me, messages = (self._post.stored_name(cell.me), plain_key(cell.key)), cell.kind.actor.messages
+        me, messages = (self._relay.stored_name(cell.me), plain_key(cell.key)), cell.kind.actor.messages
         handled = self._items.last_received(line_name(self.row, me))
         for sent in [*(self._stored[number] for number in self._lines.get(me, ())), *self._staged.values()]:
             if sent is not None and sent.target[:2] == me and sent.number > handled:
@@ -373,14 +371,26 @@ class Outbox:
                 raise self._cell.failure("its activation has ended; try again")
             await stage()
 
-        return await self._cell.upkeep.run(checked)
+        return await self._cell.maintenance.run(checked)
 
     def holds(self, ids: Collection[str] | None) -> bool:
         """Return whether `resolve` may find anything."""
         return bool(self.aside) if ids is None else any(sent.id in ids for sent in self._stored.values())
 
-    def plan(self) -> None:
-        """Put the turn's changes, and the deletion of what was delivered, into the next write."""
+    def prepare(self) -> bool:
+        """Return whether the running turn has changed anything."""
+        return bool(self._staged)
+
+    def may_share(self, has_new_state: bool) -> bool:
+        """Return True."""
+        return True
+
+    def add_to(self, write: Write, state: bytes) -> Write:
+        """Put the turn's changes, and the deletion of what was delivered, into the row's items."""
+        self._plan()
+        return write
+
+    def _plan(self) -> None:
         self._planned = planned = self._staged | dict.fromkeys(self._delivered)
         if self._marks or self._new_marks:
             gone = (number for number in planned if number in self._marks or number in self._new_marks)
@@ -428,9 +438,11 @@ class Outbox:
                 self._keep(sent)
         self._delivered = [number for number in self._delivered if number in self._stored]
         if self._stored and not self._is_closed:
-            self._post.outboxes[self] = None
+            self._relay.outboxes[self] = None
         else:
-            self._post.outboxes.pop(self, None)
+            self._relay.outboxes.pop(self, None)
+
+    start = commit  # begins to deliver what was loaded
 
     def _keep(self, sent: Sent) -> None:
         self._stored[sent.number] = sent
@@ -495,7 +507,7 @@ class Outbox:
             batch, view, began = line.batch(), host.view_number, monotonic()
             how = Try.AGAIN if self._is_closed else how
             origin = row, self._items.committed[OUTBOX].prefix
-            report = await self._post.send(origin, sender, batch, how, is_again=line.error is not None)
+            report = await self._relay.send(origin, sender, batch, how, is_again=line.error is not None)
             self._note_delivered(line, batch[: report.done])
             if report.done:
                 pauses, refusals = delays(_FIRST_PAUSE, _LONGEST_PAUSE, host.rng), 0
@@ -508,7 +520,7 @@ class Outbox:
             self._turn_to(line, sent.number)
             self._note_failure(line, sent, report)
             if self._mark(sent.number, line.lost):
-                cell.upkeep.soon()
+                cell.maintenance.soon()
             if report.outcome is Outcome.FAILED:
                 await self._pause(line, cell.kind.actor.options.supervision.backoff.delay(line.tries, host.rng))
             elif report.outcome is Outcome.WAITS or not await self._put_aside(sent, line.error or ""):
@@ -521,7 +533,7 @@ class Outbox:
     def _turn_to(self, line: _Line, number: int) -> None:
         if number != line.first:
             marked, sent = self._marks.get(number, 0), line.get(number)
-            line.turn_to(number, min(marked, self._post.survived.pop(sent.id, marked)) if marked and sent else 0)
+            line.turn_to(number, min(marked, self._relay.survived.pop(sent.id, marked)) if marked and sent else 0)
             line.singles = BATCH if line.lost else line.singles
 
     def _mark(self, number: int, lost: int) -> bool:
@@ -534,7 +546,7 @@ class Outbox:
         """Save the next try as lost, in one write with those of other lines. Return whether that succeeded."""
 
         async def stage() -> None:
-            self.plan()
+            self._cell.require_transaction("a mark").has_changed |= self.has_garbage
 
         if line.lost and line.error is None and line.running_since is None:
             # Messages that only shared a crash drift apart, and get through before this one ends the node again.
@@ -558,9 +570,9 @@ class Outbox:
         for sent in delivered:
             if line.pop(sent.number, None) is not None:  # unless it was dropped meanwhile
                 self._delivered.append(sent.number)
-                self._post.delivered += 1
+                self._relay.delivered += 1
         if delivered and not self._is_closed:
-            self._cell.upkeep.soon()
+            self._cell.maintenance.soon()
 
     def _note_failure(self, line: _Line, sent: Sent, report: Report) -> None:
         is_news = report.why and (report.outcome is Outcome.FAILED or line.error is None)

@@ -10,13 +10,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import enum
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable
 from contextvars import Context
 from dataclasses import replace
-from itertools import chain, islice
-from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Protocol, TypeVar
+from itertools import islice
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
 
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, MailboxFull, NotAllowed, RingcastError, StoreError
@@ -27,26 +26,23 @@ from ...activation.delivery import Delivery, Failure
 from ...activation.envelope import Envelope
 from ...transport import verbs
 from ..rows.class_names import by_value_class, stored_name
-from ..rows.row_names import actor_of_row
+from ..rows.row_items import OUTBOX
+from ..turn.participant import Feature
+from .batches import RECENT, Origin, Outcome, Report, Try
 from .intake import Intake
+from .outbox import Outbox, Sent
 
 if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
     from ...activation.kinds import Kind
+    from ...stores import Claimed
     from ..access.node_store import NodeStore
-    from ..durable_cell import DurableCell
-    from ..runs.aside import RunsAside
-    from .outbox import Outbox, Sent
+    from ..turn.cell import TransactionalCell
+    from .receipts import Senders
 
 P = ParamSpec("P")
 R = TypeVar("R")
-
-Target = tuple[str, Any, "str | None"]
-"""The parts of a ref: the class's name, the plain key, and for a spawned actor the node where it started."""
-
-RECENT = 10_000
-"""The ids of delivered messages that a node remembers, which spares actors without receipts most repetitions."""
 
 LOOK = 0.1
 """Seconds between two looks for batches that must be answered although a message still runs."""
@@ -54,53 +50,8 @@ LOOK = 0.1
 ANSWER = 5.0
 """Seconds within which a batch is answered, so that its sender learns which message still runs."""
 
-PEER_PATIENCE = 0.5
-"""Seconds that a search for stranded messages waits for the other members."""
-
 AHEAD = 64
 """The waiting messages whose receipts and senders a target reads at once."""
-
-LISTED = 1000
-"""The most messages that a node lists for an operator."""
-
-
-class Outcome(enum.Enum):
-    """What became of the first message of a batch that has not taken effect. The values are on the wire."""
-
-    GOES_ON = 0
-    """There is none, or it is still running: call again at once."""
-    WAITS = 1
-    """Its target cannot run it now. This is no fault of the message."""
-    FAILED = 2
-    """Its handler has raised."""
-    GIVEN_UP = 3
-    """Its handler has raised on the last try, and it will not take effect under this number."""
-
-
-class Try(enum.IntEnum):
-    """What to do with the first message of a batch. On the wire; the first release with `send` takes it for a bool."""
-
-    AGAIN = 0
-    LAST = 1
-    """Give it up if its handler raises."""
-    NO_MORE = 2
-    """Give it up without running it."""
-
-
-class Report(NamedTuple):
-    """The answer to a batch: how many messages have taken effect, and what stopped the next.
-
-    `silent` is the node that may have begun the batch, if it has not answered.
-    """
-
-    done: int
-    outcome: Outcome = Outcome.GOES_ON
-    why: str = ""
-    silent: str | None = None
-
-
-Origin = tuple[str, str]
-"""The row of a sender, and the prefix of its messages' items."""
 
 
 class Mail(Delivery):
@@ -140,12 +91,12 @@ class Locate(Protocol):
         ...
 
 
-class Post:
+class Relay(Feature):
     """The sent messages of one node.
 
     Attributes:
         outboxes: The outboxes of active senders that hold a message. Every such sender is active somewhere.
-        runs: The failed and the blocked runs of this node's actors.
+        senders: Reads the outboxes in the store, if receipts are ever removed from it.
         delivered: The number of messages that this node's senders have delivered.
         survived: The lost tries of messages and runs, by id, whose actors have ended here while the process lived on.
     """
@@ -153,7 +104,7 @@ class Post:
     def __init__(self, host: Host, store: NodeStore) -> None:
         """Start without messages. `connect` must be called before use."""
         self.outboxes: dict[Outbox, None] = {}
-        self.runs: dict[tuple[Kind, Any], RunsAside] = {}
+        self.senders: Senders | None = None
         self.delivered = 0
         self.survived: OrderedDict[str, int] = OrderedDict()
         self._host, self._store = host, store
@@ -172,7 +123,16 @@ class Post:
         system.serve(verbs.DELIVER, self._answer)
         system.serve(verbs.DELIVER_TRACED, self._answer)
         system.serve(verbs.DELIVER_FROM, self._answer)
-        system.serve(verbs.SENDERS, self._senders)
+
+    async def load(self, cell: TransactionalCell, claimed: Claimed) -> Claimed:
+        """Read a row's unsent messages."""
+        if cell.items is not None and OUTBOX in cell.items.committed:
+            await self.open(cell).load()
+        return claimed
+
+    def open(self, cell: TransactionalCell) -> Outbox:
+        """Return a cell's outbox, or raise `ConfigError` if the store keeps no items."""
+        return cell.participant(Outbox) or cell.join(Outbox(cell, cell.open_items(), self))
 
     def require_sender(self, cell: Cell) -> None:
         """Raise `NotAllowed` on a limited node, whose word on who sent what other nodes do not take."""
@@ -194,73 +154,6 @@ class Post:
         if stored not in self._wire_names and not kinds.is_known(stored) and (actor := by_value_class(stored)):
             self._wire_names[stored] = kinds.of(actor).name
         return self._wire_names.get(stored, stored)
-
-    # ---- for operators -----------------------------------------------------------------------------
-
-    @property
-    def _holders(self) -> list[Outbox | RunsAside]:
-        return [*self.outboxes, *self.runs.values()]
-
-    def forget_idle_runs(self) -> None:
-        """Stop listing the runs of inactive actors, which another node may change. A poll finds their rows again."""
-        for aside in [aside for aside in self.runs.values() if aside.due is not None]:
-            aside.close(None)
-
-    def stats(self) -> dict[str, int]:
-        """Return counts, by name."""
-        return {
-            "messages_sent": self.delivered,
-            "messages_unsent": sum(outbox.waiting for outbox in self.outboxes),
-            "messages_put_aside": sum(len(holder.aside) for holder in self._holders),
-        }
-
-    def troubles(self, limit: int) -> list[dict[str, Any]]:
-        """Describe up to `limit` messages that are put aside, or that hold up their line."""
-        return list(islice(chain.from_iterable(holder.troubles() for holder in self._holders), limit))
-
-    async def answer(self, what: str, ids: list[str] | None) -> dict[str, Any]:
-        """Answer ``unsent``, or ``retry sent`` or ``drop sent`` for these ids, or for all that are put aside."""
-        from ..inspection.orphaned_messages import Stranded
-
-        stranded, members = Stranded(self._host, self._store, self._inactive), self._host.kinds.members
-        if min((id for id, member in members.items() if member.store), default=None) == self._host.node_id:
-            await stranded.search()
-        if what == "unsent":
-            stats, listed = self.stats(), stranded.described()
-            for message in listed:
-                stats["messages_put_aside" if message["is_put_aside"] else "messages_unsent"] += 1
-            stats["runs_put_aside"] = sum(len(runs.aside) for runs in self.runs.values())
-            return {"messages": (self.troubles(LISTED) + listed)[:LISTED], "errors": stranded.errors, **stats}
-        wanted = None if ids is None else frozenset(ids)
-        outboxes = [holder for holder in self._holders if holder.holds(wanted)]
-        is_retry, run_ids = what == "retry sent", {id for runs in self.runs.values() for id in runs.aside}
-        results = await asyncio.gather(*(outbox.resolve(wanted, is_retry=is_retry) for outbox in outboxes))
-        done = [id for found, _ in results for id in found] + await stranded.resolve(wanted, is_retry=is_retry)
-        errors = [why for _, why in results if why] + stranded.errors
-        return {"ids": done, "runs": len(run_ids.intersection(done)), "errors": errors}
-
-    async def _senders(self, rows: list[str]) -> list[str]:
-        """Return those of some rows whose outboxes are on this node."""
-        return list({outbox.row for outbox in self.outboxes}.intersection(rows))
-
-    async def _inactive(self, rows: list[str]) -> list[str]:
-        """Return those of some rows whose outboxes are on no member. One that does not answer may have any."""
-        active: set[str] = set()
-
-        async def ask(node: str) -> None:
-            with contextlib.suppress(RingcastError, TimeoutError):
-                async with asyncio.timeout(PEER_PATIENCE):
-                    active.update(await self._system.call(node, verbs.SENDERS(rows)))
-                return
-            kinds = self._host.kinds
-            for row in rows:
-                name, key = actor_of_row(row) or ("", "")
-                if is_spawned(key) or (kinds.is_known(name) and kinds.owner_or_none(kinds.named(name), key) == node):
-                    active.add(row)
-
-        if rows:
-            await asyncio.gather(*map(ask, self._host.kinds.members))
-        return [row for row in rows if row not in active]
 
     # ---- on the sender's node ----------------------------------------------------------------------
 
@@ -288,9 +181,8 @@ class Post:
         return Report(done, Outcome(outcome), why)
 
     async def _holds(self, origin: Origin | None, sender: str, number: int) -> bool:
-        collector = self._store.collector
         with self._store.failures:
-            return collector is None or await collector.senders.holds(origin, sender, number)
+            return self.senders is None or await self.senders.holds(origin, sender, number)
 
     # ---- on the target's node ----------------------------------------------------------------------
 
@@ -300,7 +192,7 @@ class Post:
         return await self._holds(delivery.origin, delivery.sender, delivery.number)
 
     async def look_ahead(
-        self, cell: DurableCell, sinks: Iterable[object], lacks_receipt: Callable[[str], bool]
+        self, cell: TransactionalCell, sinks: Iterable[object], lacks_receipt: Callable[[str], bool]
     ) -> None:
         """In a turn of their target, do the reads of `is_waiting` for several messages side by side."""
 
@@ -316,7 +208,7 @@ class Post:
         if len(firsts) > 1:  # the tasks must not belong to the running turn
             await Context().run(asyncio.gather, *map(look, firsts.values()))
 
-    async def prepare(self, cell: DurableCell, delivery: Delivery) -> None:
+    async def prepare(self, cell: TransactionalCell, delivery: Delivery) -> None:
         """In the turn of a message from a new sender, read at once what it and those behind it need."""
         if behind := self._intake.waiting_for(cell, AHEAD):
             items, mails = cell.open_items(), [delivery, *behind]

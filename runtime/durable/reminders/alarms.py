@@ -8,23 +8,29 @@ from __future__ import annotations
 
 import asyncio
 import math
+import time
 from collections import deque
 from collections.abc import Callable
 from contextvars import Context
 from typing import TYPE_CHECKING, Any, cast
 
+from ....actors.ref import is_spawned
 from ..rows.agenda import Agenda
 
 if TYPE_CHECKING:
     from ...activation.host import Host
     from ...activation.kinds import Kind
-    from ..durable_cell import DurableCell
+    from ..access.node_store import NodeStore
+    from ..turn.cell import TransactionalCell
+
+LOOKAHEAD = 12.0
+"""Seconds that a poll looks ahead. It exceeds the time between polls, so that a late one delays no reminder."""
 
 BATCH = 8
 """The active actors, and the idle actors, that are served in one loop iteration."""
 
 STORE_REQUESTS_MAX = 32
-"""From this many `store_requests` on, only one actor of each kind is served per `MIN_DELAY`."""
+"""From this many paced requests to the store on, only one actor of each kind is served per `MIN_DELAY`."""
 
 MIN_DELAY, MAX_DELAY = 0.001, 60.0
 """Bounds on the timer's delay in seconds. The wall clock may be adjusted during a long one."""
@@ -37,14 +43,12 @@ class Alarms:
     """Schedules work by Unix time.
 
     Attributes:
-        store_requests: The claims, and the saves of actors with ticks, that are in flight.
         set_back: The seconds by which the date has been taken back so far; see `DateWatch`.
     """
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, store: NodeStore) -> None:
         """Start with nothing scheduled and no timer."""
-        self.store_requests = 0
-        self._host = host
+        self._host, self._store = host, store
         self._callbacks: Agenda[Callable[[], None]] = Agenda()
         self._idle: Agenda[tuple[Kind, Any]] = Agenda()
         self._timer: asyncio.Handle | None = None
@@ -94,13 +98,17 @@ class Alarms:
         """Remove a callback if it is scheduled."""
         self._callbacks.discard(callback)
 
-    def activate_at(self, due: float, kind: Kind, key: Any) -> None:
-        """Activate a keyed actor at `due`, if this node still owns it then."""
-        self._idle.put((kind, key), due)
-        self._arm(due)
+    def expect(self, kind: Kind, key: Any, due: float) -> None:
+        """Activate a keyed actor at the Unix time `due`, if this node still owns it then.
+
+        Times more than `LOOKAHEAD` seconds away are left to a later poll.
+        """
+        if due - time.time() <= LOOKAHEAD and not is_spawned(key):
+            self._idle.put((kind, key), due)
+            self._arm(due)
 
     def forget(self, kind: Kind, key: Any) -> None:
-        """Undo `activate_at`."""
+        """Undo `expect`."""
         self._idle.discard((kind, key))
 
     def stop(self) -> None:
@@ -116,7 +124,7 @@ class Alarms:
             self._timer.cancel()
         loop, wait = self._host.loop, due - self._host.dates.now()
         self._armed_for = due if wait > 0 else -math.inf
-        if wait <= 0 and self.store_requests < STORE_REQUESTS_MAX:
+        if wait <= 0 and self._store.paced < STORE_REQUESTS_MAX:
             self._timer = loop.call_soon(self._ring, context=Context())
         else:
             self._timer = loop.call_later(min(max(wait, MIN_DELAY), MAX_DELAY), self._ring, context=Context())
@@ -124,7 +132,7 @@ class Alarms:
     def _ring(self) -> None:
         now, self._armed_for = self._host.dates.now(), -math.inf
         try:
-            for _ in range(BATCH if self.store_requests < STORE_REQUESTS_MAX else 1):
+            for _ in range(BATCH if self._store.paced < STORE_REQUESTS_MAX else 1):
                 if (callback := self._callbacks.take(now)) is not None:
                     callback()
                 if (actor := self._idle.take(now)) is not None and self._owns(*actor) and not self.diverts(*actor):
@@ -143,7 +151,7 @@ class Alarms:
             return
         cell = kind.cells.get(key) or self._host.activate(kind, key)
         if cell.actor is None and cell.task is None:
-            cast("DurableCell", cell).is_dormant = True
+            cast("TransactionalCell", cell).is_dormant = True
             cell.start()
         else:
-            cast("DurableCell", cell).store.claims.insist(cell)
+            self._store.claims.insist(cell)

@@ -21,8 +21,9 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
-from ringcast.errors import CodecError
+from ringcast.errors import CodecError, StoreError
 
+from ....actors.blame import Blame, blame
 from ....actors.method_names import own_message
 from ....actors.reminders import At, Schedule
 from ....discovery.partitions.groups import BUILT_IN
@@ -31,11 +32,13 @@ from ...activation.timers import require_arguments
 from ..rows.agenda import Agenda
 from ..rows.reminder_table import NO_REMINDERS, Reminder, ReminderTable
 from ..rows.row_format import pages_of, with_pages, with_reminders
+from ..turn.participant import Participant
+from ..turn.transaction import transact
 from .reminder_pages import IN_ROW_MAX, ReminderPages
 
 if TYPE_CHECKING:
-    from ..access.node_store import NodeStore
-    from ..durable_cell import DurableCell
+    from ...stores import Write
+    from ..turn.cell import TransactionalCell
     from ..turn.row_claim import ItemChanges
     from .alarms import Alarms
 
@@ -62,7 +65,7 @@ class Failure(NamedTuple):
     why: str
 
 
-class Reminders:
+class Reminders(Participant):
     """The reminders of one activation.
 
     Attributes:
@@ -87,7 +90,7 @@ class Reminders:
         "ticks",
     )
 
-    def __init__(self, cell: DurableCell, alarms: Alarms) -> None:
+    def __init__(self, cell: TransactionalCell, alarms: Alarms) -> None:
         """Start with no reminders."""
         self._cell = cell
         self._alarms = alarms
@@ -108,10 +111,6 @@ class Reminders:
         """Return the earliest due time in Unix seconds, if any."""
         return self.known.by_due.earliest() if self.known else None
 
-    def due_in_row(self) -> float | None:
-        """Return the time to store as the row's `due`. No poll wakes a spawned actor, and its row would stay due."""
-        return self.due() if self._cell.spawn_state is None else None
-
     def due_again(self) -> float | None:
         """Return the earliest firing time in Unix seconds, allowing for retry pauses."""
         known, pauses = self.known, self._pauses
@@ -120,10 +119,7 @@ class Reminders:
         times = [pauses[name][0] for name in pauses if name in known]
         return min([known.by_due.earliest_except(pauses), *times])
 
-    @property
-    def outgrow_row(self) -> bool:
-        """Whether the reminders are in the row, and should move to pages."""
-        return self.pages is None and len(self.known) > IN_ROW_MAX
+    # ---- the transaction -------------------------------------------------------------------------
 
     async def load_pages(self, payload: bytes | None) -> bytes | None:
         """Load the pages that a row's payload refers to, if any. Return the payload without that reference."""
@@ -136,9 +132,42 @@ class Reminders:
         self.pages = pages
         return state
 
-    def plan_write(self, state: bytes, store: NodeStore) -> tuple[bytes, ItemChanges]:
-        """Return the payload and the item changes that store the reminders with an encoded state."""
-        known, pages, pack = self.known, self.pages, store.codec.pack
+    def adopt(self, in_row: ReminderTable) -> None:
+        """Take the reminders that were decoded with the state, unless they are in pages."""
+        if self.pages is None:
+            self.known = in_row
+        if self.known is not NO_REMINDERS:
+            self._cell.join(self).prepare()
+
+    @property
+    def must_wait(self) -> bool:
+        """Whether the reminders are in the row, and should move to pages."""
+        return self.pages is None and len(self.known) > IN_ROW_MAX
+
+    async def before_save(self) -> None:
+        """Move the reminders to pages with the next write, if the store and all members allow that."""
+        if await self._cell.store.allows_reminder_pages(self._cell.row.name):
+            self.pages = ReminderPages()
+
+    def prepare(self) -> bool:
+        """Encode the reminders that were set, and return whether any differs from the last save."""
+        try:
+            return bool(self.known.changes(self._cell.store.codec.pack))
+        except CodecError as error:
+            raise CodecError(f"{self._cell.name}: the arguments of a reminder cannot be stored: {error}") from error
+
+    def add_to(self, write: Write, state: bytes) -> Write:
+        """Put the reminders into the payload or its pages, and make the row due at the first."""
+        cell = self._cell
+        payload, pages = self._stored_form(state)
+        if (size := max([len(payload), *(len(page) for _, page in pages if page)])) > cell.store.max_state_bytes:
+            raise cell.row.too_large(size)
+        due = self.due() if cell.spawn_state is None else None  # no poll wakes a spawned actor: it would stay due
+        return write._replace(payload=payload if self.known else write.payload, due=due, items=write.items + pages)
+
+    def _stored_form(self, state: bytes) -> tuple[bytes, ItemChanges]:
+        known, pages, store = self.known, self.pages, self._cell.store
+        pack = store.codec.pack
         if pages is None:
             return with_reminders(state, known.encoded(pack)), ()
         if len(known) <= IN_ROW_MAX // 2:
@@ -147,20 +176,55 @@ class Reminders:
                 return payload, pages.plan_removal()
         return with_pages(state, pages.prefix, len(known)), pages.plan(known, pack)
 
-    def written(self) -> None:
+    def commit(self) -> None:
         """Record that the last planned write was committed."""
-        self.known.commit()
         if self.pages is not None:
             self.pages.commit()
             if self.pages.is_empty:
                 self.pages = None
+        self.release()
 
-    def roll_back(self, store: NodeStore, *, is_savepoint: bool = False) -> None:
-        """Undo the changes since the last write, or since the savepoint of a shared commit."""
-        unpack = partial(store.codec.unpack_stored, spare=lambda parts: parts)
-        self.known.roll_back(unpack, is_savepoint=is_savepoint)
+    def release(self) -> None:
+        """Make the reminders the target of later rollbacks, and reset the alarm."""
+        self.known.commit()
+        self.arm()
+
+    start = release
+
+    def roll_back(self) -> None:
+        """Undo the changes since the last write, unless the activation never began or is about to end."""
+        if self._cell.actor is not None and not self._cell.row.is_stale:
+            self._undo(is_savepoint=False)
+
+    def _undo(self, *, is_savepoint: bool) -> None:
+        unpack = partial(self._cell.store.codec.unpack_stored, spare=lambda parts: parts)
+        try:
+            self.known.roll_back(unpack, is_savepoint=is_savepoint)
+        except (StoreError, CodecError, TypeError) as error:
+            self._cell.state.cannot_be_undone(error)
         if self.pages is not None and self.pages.is_empty:
             self.pages = None
+        self.arm()
+
+    def may_share(self, has_new_state: bool) -> bool:
+        """Return True. The table keeps what `prepare` has encoded as its savepoint."""
+        return True
+
+    def draft(self) -> dict[str, Reminder | None]:
+        """Return the changes since the last `prepare`."""
+        return self.known.touched()
+
+    def restore(self, draft: dict[str, Reminder | None] | None) -> None:
+        """Go back to the last `prepare`, and apply a `draft`."""
+        if self.known.touched():
+            self._undo(is_savepoint=True)
+        for name, reminder in (draft or {}).items():
+            if reminder is not None:
+                self.known[name] = reminder
+            elif name in self.known:
+                del self.known[name]
+
+    # ---- setting and firing ----------------------------------------------------------------------
 
     def set(self, name: str, when: Schedule, method: Callable[..., Any], args: tuple[Any, ...]) -> None:
         """Check the arguments of `Context.remind`, and keep the reminder."""
@@ -204,6 +268,7 @@ class Reminders:
         """Add or replace a reminder. An identical repeating one keeps its due time, even under a handler's alias."""
         if self.known is NO_REMINDERS:
             self.known = ReminderTable()
+            self._cell.join(self)
         if (old := self.known.get(reminder.name)) is not None:
             if reminder.is_like(old):
                 return
@@ -255,12 +320,6 @@ class Reminders:
         """Return whether a reminder's next tick only plans it anew."""
         return reminder.every is not None and reminder.needs_restart(self._cell.host.dates.latest())
 
-    def saved(self) -> None:
-        """Commit the changes of a saved turn, and reset the alarm. Cheap if there never were reminders."""
-        if self.known is not NO_REMINDERS:
-            self.known.commit()
-            self.arm()
-
     def disarm(self) -> None:
         """Cancel the alarm."""
         if self._is_armed:
@@ -309,6 +368,35 @@ class Reminders:
         """Let a reminder be fired again when it is due."""
         if (reminder := self.known.get(name)) is not None:
             self.known.unfired.put(name, 0.0 if self.needs_restart(reminder) else reminder.due)
+
+    async def run_tick(self, name: str, envelope: Envelope) -> None:
+        """Run a reminder's tick, and save its next due time in the same transaction."""
+        cell, now = self._cell, self._cell.host.dates.now()
+        try:
+            reminder = self.due_by(name, envelope, now)
+            if reminder is None:
+                return
+            self.running = cell.turn, reminder
+
+            async def run() -> Any:
+                self.advance(reminder, now)
+                if reminder.due > now or reminder.is_skipped(now):
+                    return None
+                args = cell.store.codec.decoded_for(
+                    envelope.message.function, tuple(envelope.args)
+                )  # for renamed classes
+                return await cell.invoke(replace(envelope, args=args))
+
+            await transact(cell, run(), envelope)
+            self.succeeded(name)
+        except Exception as error:
+            failures = cell.kind.actor.failures
+            if cell.row.is_stale or blame(error, is_asked=True, has_run=True, failures=failures) & Blame.SUPERVISOR:
+                raise
+            # The tick was rolled back and is still due. Callers and other reminders do not wait for its retry.
+            self.raised(name, envelope.message.name, error)
+        finally:
+            self.ended(name)
 
     def name_of(self, envelope: Envelope) -> str | None:
         """Return the reminder's name if the message is a tick, otherwise None."""

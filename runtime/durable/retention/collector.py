@@ -24,10 +24,10 @@ from ringcast.errors import NOT_SENT, StoreError
 from ....actors.ref import is_spawned
 from ....discovery.member import ENDS
 from ...stores import Claim, RemovingStore, Row
+from ..outbox.receipts import COLLECTED, OWN_ROWS, PAGE, Receipt, Senders, items_of, receipts_of
 from ..rows.row_names import actor_of_row
 from ..runs import step_asks
 from ..runs.step_asks import STEP_RECEIPT
-from .receipts import COLLECTED, OWN_ROWS, PAGE, Receipt, Senders, items_of, receipts_of
 from .rules import SPAN, may_remove_row
 
 if TYPE_CHECKING:

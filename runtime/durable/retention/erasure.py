@@ -18,13 +18,13 @@ from ....discovery.partitions.groups import BUILT_IN
 from ...stores import Claimed, Write, with_removal
 from ...transport import verbs
 from ..indexes.entries import without_entries
-from ..inspection.admin import StoredActor
+from ..outbox.receipts import PAGE, is_receipt, receipts_of
 from ..rows.class_names import stored_name
 from ..rows.former_rows import mark_row
 from ..rows.row_format import split_head
 from ..rows.row_items import RESERVED
-from .receipts import PAGE, is_receipt, receipts_of
 from .rules import SPAN
+from .stored_actor import StoredActor
 
 if TYPE_CHECKING:
     from ...activation.host import Host
@@ -104,7 +104,7 @@ class Erasure(StoredActor):
             StoreError: If something is left. The error says what.
         """
         with_removal(await self._store.opened())
-        collector = self._store.collector
+        collector = self._retention.collector
         assert collector is not None
         if lacking := collector.lacking:
             raise _too_old(self.name, lacking[0])
@@ -120,13 +120,13 @@ class Erasure(StoredActor):
     async def _erase_rows(self, collector: Collector) -> None:
         async with self._held() as cell:
             await self._stop(cell, "stopped")
-            self._store.alarms.forget(self._kind, self._key)
+            self._retention.alarms.forget(self._kind, self._key)
             await self._store.index_store_for(self._kind.actor)
             for name in reversed(await self._store.rows_of(self._kind.actor, self._key)):  # each hides those after it
                 await self._erase(collector, name)
                 if await collector.store.read_rows([mark := mark_row(name)], SPAN):
                     await self._erase(collector, mark, is_mark=True)
-            self._store.alarms.forget(self._kind, self._key)
+            self._retention.alarms.forget(self._kind, self._key)
 
     async def _erase(self, collector: Collector, name: str, *, is_mark: bool = False) -> None:
         store, row = collector.store, await self._claim_row(name)

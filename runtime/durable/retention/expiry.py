@@ -17,19 +17,20 @@ from ringcast.errors import CodecError, StoreError
 from ....actors.ref import is_spawned
 from ...stores import IndexStore, Row, Write
 from ..indexes.build import batches
-from ..inspection.admin import SWEEP_SECONDS, StoredActor
 from ..rows.class_names import stored_name
 from ..rows.row_format import pages_of, split_head
 from ..rows.row_items import RESERVED, RowItems
 from ..rows.row_names import actor_of_row, row_prefix
 from .collector import IDLE_SHARE
 from .rules import SPAN, expiry
+from .stored_actor import SWEEP_SECONDS, StoredActor
+from .time_to_live import TimeToLive
 
 if TYPE_CHECKING:
     from ...activation.host import Host
     from ...activation.kinds import Kind
-    from ..access.node_store import NodeStore
     from ..durable_cell import DurableCell
+    from .retention import Retention
 
 WORKERS = 32
 """The actors that are looked at side by side."""
@@ -41,9 +42,9 @@ RETRY = 30.0
 class Expiry:
     """The expiry of one node's actors."""
 
-    def __init__(self, host: Host, store: NodeStore) -> None:
+    def __init__(self, retention: Retention) -> None:
         """Start without work."""
-        self._host, self._store = host, store
+        self._retention, self._host, self._store = retention, retention.host, retention.store
         self._waiting: dict[tuple[Kind, Any], bool] = {}
         self._in_hand: set[tuple[Kind, Any]] = set()
         self._workers = self._reading = 0
@@ -70,8 +71,8 @@ class Expiry:
                     continue
                 self._in_hand.add(actor)
                 try:
-                    if await _ExpiringActor(self._host, self._store, *actor).settle() and is_due:
-                        self._store.alarms.wake(*actor)
+                    if await _ExpiringActor(self._retention, *actor).settle() and is_due:
+                        self._retention.alarms.wake(*actor)
                 except StoreError as error:  # the next poll or walk finds the row
                     self._host.log.info("an expiry is put off", actor_class=actor[0].name, error=str(error))
                 finally:
@@ -166,7 +167,7 @@ class _ExpiringActor(StoredActor):
                 item = SPAN, None if span is None else repr(span).encode()
                 await self._store.write(write._replace(payload=row.payload, due=due, items=(item,)))
                 if due is not None:
-                    self._store.expect(self._kind, self._key, due)
+                    self._retention.alarms.expect(self._kind, self._key, due)
 
     def _verdict(self, row: Row) -> tuple[bool, float | None]:
         """Return whether the state has expired, and the `due` that its row should have."""
@@ -191,7 +192,10 @@ async def _save(cell: DurableCell) -> None:
     """Have an active actor write its row, with the `due` that its class gives it."""
 
     async def touch() -> None:
-        cell.require_transaction("upkeep").items += ((SPAN, None),)  # the write adds the span, if the class has one
-        cell.row.has_span = False
+        cell.require_transaction("maintenance").items += (
+            (SPAN, None),
+        )  # the write adds the span, if the class has one
+        if (time_to_live := cell.participant(TimeToLive)) is not None:
+            time_to_live.has_span = False
 
-    await cell.upkeep.run(touch)
+    await cell.maintenance.run(touch)

@@ -11,17 +11,14 @@ from __future__ import annotations
 
 import os
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import Any, NamedTuple, Protocol, cast
 
 import msgpack
 
 from .item_reader import ItemReader, OwnReader, SnapshotReader
 from .row_format import with_head
-
-if TYPE_CHECKING:
-    from ..access.node_store import NodeStore
 
 Item = tuple[str, bytes]
 
@@ -56,6 +53,24 @@ TURN_BYTES, TURN_STATES = 1 << 30, 128
 
 ITEM_BYTES = 32
 """The bytes that an item counts beside its value, about the size of a list's key."""
+
+
+class ItemSource(Protocol):
+    """A node's store, as far as items need it."""
+
+    max_state_bytes: int
+
+    def item_store(self) -> object:
+        """Raise `ConfigError` if the store keeps no items."""
+        ...
+
+    async def items(self, row: str, after: str, limit: int) -> list[Item]:
+        """See `ItemStore.items`."""
+        ...
+
+    async def find_items(self, row: str, keys: Sequence[str]) -> dict[str, bytes]:
+        """See `ItemStore.find_items`."""
+        ...
 
 
 class Extent(NamedTuple):
@@ -123,7 +138,7 @@ class RowItems:
         "extents",
     )
 
-    def __init__(self, store: NodeStore, row: str, head: bytes | None = None, *, is_new: bool = False) -> None:
+    def __init__(self, store: ItemSource, row: str, head: bytes | None = None, *, is_new: bool = False) -> None:
         """Start from a stored head, if the row has one. Raise `ConfigError` if the store keeps no items.
 
         The first message to a row that `is_new` need not look for a receipt.

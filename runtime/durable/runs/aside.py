@@ -15,36 +15,36 @@ from .table import Run
 
 if TYPE_CHECKING:
     from ...activation.kinds import Kind
-    from ..access.node_store import NodeStore
-    from ..durable_cell import DurableCell
+    from ..turn.cell import TransactionalCell
+    from .node_runs import NodeRuns
 
 
 class RunsAside:
-    """The runs of one activation that are put aside. `Post.runs` has it while there is any.
+    """The runs of one activation that are put aside. `NodeRuns.failed` has it while there is any.
 
     Attributes:
         aside: What operators see of each, by its id.
         due: Once the activation has gone idle, the Unix time at which its actor has other work.
     """
 
-    def __init__(self, store: NodeStore, kind: Kind, key: Any) -> None:
+    def __init__(self, node: NodeRuns, kind: Kind, key: Any) -> None:
         """Start with no run."""
         self.aside: dict[str, dict[str, Any]] = {}
         self.due: float | None = None
-        self._store, self._actor = store, (kind, key)
+        self._node, self._actor = node, (kind, key)
 
     def note(self, run: Run, actor: str, *, is_stored: bool) -> None:
         """List a run if it has trouble, and otherwise no longer."""
         if run.trouble is not None and is_stored:
             fields = {"actor": actor, "method": run.head.method, "id": run.id, "error": run.trouble, "target": actor}
             self.aside[run.id] = fields | {"is_put_aside": True, "is_run": True, "tries": 1, "waiting": 0}
-            self._store.post.runs[self._actor] = self
+            self._node.failed[self._actor] = self
         elif self.aside.pop(run.id, None) is not None and not self.aside:
             self.close(None)
 
     def close(self, due: float | None) -> None:
         """End with the activation. With the `due` of the actor's other work, go on listing the runs."""
-        self.due, listed = due, self._store.post.runs
+        self.due, listed = due, self._node.failed
         if due is not None and self.aside:
             listed[self._actor] = self
         elif listed.get(self._actor) is self:
@@ -62,14 +62,14 @@ class RunsAside:
         """Resume or remove the runs, by default all. Return their ids, or why that was not saved."""
         kind, key = self._actor
         try:
-            cell = cast("DurableCell", self._store.post.cell_of(kind, key))
+            cell = cast("TransactionalCell", self._node.relay.cell_of(kind, key))
         except CallError as error:
             return [], f"{error.args[0]}; try again"
         chosen: list[Run] = []
 
         async def stage() -> None:
-            chosen[:] = cell.open_runs().stage_verdict(ids, is_retry=is_retry)
+            chosen[:] = self._node.open(cell).stage_verdict(ids, is_retry=is_retry)
 
-        if (why := await cell.upkeep.run(stage)) is not None:
+        if (why := await cell.maintenance.run(stage)) is not None:
             return [], f"{cell.name}: {why}"
         return [run.id for run in chosen], None

@@ -19,7 +19,7 @@ from ...activation.outcomes import timed_out
 from .table import Run
 
 if TYPE_CHECKING:
-    from ..durable_cell import DurableCell
+    from ..turn.cell import TransactionalCell
 
 SEARCHED = 256
 """The messages of a mailbox among which a withdrawn ask with an idempotency key is looked for."""
@@ -30,7 +30,7 @@ Call = tuple[Sink, int]
 class Askers:
     """The asks of one activation. `Run.askers` has those of one run, and only this class changes it."""
 
-    def __init__(self, cell: DurableCell) -> None:
+    def __init__(self, cell: TransactionalCell) -> None:
         """Start with none."""
         self._cell = cell
         self._by_call: dict[Call, tuple[Run, Envelope]] = {}
@@ -95,7 +95,7 @@ class Askers:
         return True
 
 
-def withdraw_early(cell: DurableCell, sink: Sink, number: int) -> None:
+def withdraw_early(cell: TransactionalCell, sink: Sink, number: int) -> None:
     """Keep an ask from counting whose caller has gone before its run was saved. The run still begins."""
     for envelope in (cell.current, *islice(cell.queue or (), SEARCHED)):
         if envelope is not None and envelope.message.options.resumable and (sink, number) in _calls(envelope):

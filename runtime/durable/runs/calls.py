@@ -70,7 +70,7 @@ class StepCall:
         owner = getattr(function, "__self__", None)
         is_turn = owner is cell.actor and not _holds_no_turn(own_message(cell.kind.actor, cell.actor, function))
         is_keyed = isinstance(owner, ActorRef) and self._takes_key(owner, function)
-        if (unsaved := cell.store.unsaved_steps.take(id)) is not None:
+        if (unsaved := of.runs.node.unsaved_steps.take(id)) is not None:
             await of.finish(step, unsaved)
             return
         was_begun = record.status == Status.BEGUN or (self._once and record.status == Status.ABANDONED and record.tries)
@@ -262,7 +262,7 @@ class StepCall:
         has_own_key = bool(options and options.idempotency_key)
         keyed = ref if has_own_key else using(ref, idempotency_key=call_key(id, step.record.attempt))
         is_limited = bool(options and options.timeout) or bool(message.options.timeout and not is_child)
-        item, parents, repeats = of.runs.table.item_of(of.run, step.record.name), cell.store.parents, 0
+        item, parents, repeats = of.runs.table.item_of(of.run, step.record.name), of.runs.node.parents, 0
         may_park = is_child and not is_limited and parents.can_wake(cell)
         while True:
             ask = StepAsk(cell.row.name, item, may_park, step.record.is_parked, self._once, is_limited)

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import MAYBE_EXECUTED, CallError, CodecError, RunCancelled, Unreachable
 
 from ...activation.idempotency import Remembered
-from ..turn.recorded_turns import stored_failure, stored_result
 from .failures import leaves, mark_final, stored_error
+from .keyed_calls import stored_failure, stored_result
 from .parents import parent_in
 from .records import as_text, for_retry
 from .status import Event, RunStatus, end_of
@@ -72,7 +72,7 @@ class Endings:
 
     def _park(self, run: Run) -> None:
         cell = self._cell
-        if run in self._ending or cell.spawn_state is not None or not cell.store.parents.is_agreed:
+        if run in self._ending or cell.spawn_state is not None or not self._runs.node.parents.is_agreed:
             return
         for asker in self._askers.waiting(run):
             if (step := StepAsk.of(asker)) is not None and step.may_park and asker.sink is not None:
@@ -82,7 +82,7 @@ class Endings:
 
     async def _wake_and_end(self, run: Run, parent: StepAsk, value: Any, error: BaseException | None) -> None:
         has_asked = self._ending[run]
-        if await self._cell.store.parents.wake(parent, self._cell.name) and error is not None:
+        if await self._runs.node.parents.wake(parent, self._cell.name) and error is not None:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(has_asked.wait(), PARENT_PATIENCE)
         self._owed.discard(run)
@@ -184,7 +184,7 @@ class Endings:
         what = f"{cell.name}.{run.head.method} was dropped by an operator"
 
         def tell() -> None:
-            cell.store.parents.wake_soon(run.records, cell.name)
+            self._runs.node.parents.wake_soon(run.records, cell.name)
             self._answer(run, None, CallError(what, certainty=MAYBE_EXECUTED, actor=cell.name))
 
         assert cell.transaction is not None

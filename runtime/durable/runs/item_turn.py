@@ -12,16 +12,17 @@ from ringcast.clock import monotonic
 
 from ...activation.cell import NOT_NOW
 from ...activation.envelope import Envelope
-from ..rows.reminder_table import NO_REMINDERS
 from ..turn.inline_save import InlineSave
 from ..turn.kept_state import SLICED_STATE
 from ..turn.transaction import Transaction
 
 if TYPE_CHECKING:
-    from ..durable_cell import DurableCell
+    from ...stores import Write
+    from ..turn.cell import TransactionalCell
+    from .table import RunTable
 
 
-def save_items_now(cell: DurableCell, envelope: Envelope, stage: Callable[[], object]) -> Any:
+def save_items_now(cell: TransactionalCell, envelope: Envelope, table: RunTable, stage: Callable[[], object]) -> Any:
     """Save what `stage` adds to the open transaction, if the actor is idle. Return the same as `Cell.run_now`."""
     state, begin = cell.state, cell.store.begin
     if (
@@ -29,7 +30,7 @@ def save_items_now(cell: DurableCell, envelope: Envelope, stage: Callable[[], ob
         or cell.task is not None
         or not (cell.life.is_serving and cell.is_sound and cell.host.gate.is_open)
         or (cell.side is not None and cell.side.blocking)
-        or (cell.reminders.known is not NO_REMINDERS and cell.reminders.outgrow_row)
+        or cell.must_wait
         or len(state.last_saved) > SLICED_STATE
         or state.has_unchecked_reads
         or state.has_stray_change()
@@ -41,12 +42,22 @@ def save_items_now(cell: DurableCell, envelope: Envelope, stage: Callable[[], ob
     turn = _ItemTurn(cell, envelope, marks=False)
     try:
         stage()
-        write = (None if turn.replies else cell.row.next_items()) or turn.plan(state.last_saved)[0]
+        write = (None if turn.replies else _like_last(cell, table)) or turn.plan(state.last_saved)[0]
     except Exception:  # an ordinary turn hits the same error, and reports it
         turn.roll_back()
         turn.end_inline()
         return NOT_NOW
     return turn.end_inline() if write is None else InlineSave(turn, None, write, state.last_saved).start(begin)
+
+
+def _like_last(cell: TransactionalCell, table: RunTable) -> Write | None:
+    """Return the next write without planning it, if it is the last one with other items."""
+    last, items = cell.row.last_write, cell.items
+    if last is None or items is None or not items.changes or items.has_new_head:
+        return None
+    if len(cell.participants) > 1 or table.settled_at is not None or not table.will_have_runs:
+        return None
+    return cell.row.like(last, tuple(items.changes.items()))
 
 
 class _ItemTurn(Transaction):

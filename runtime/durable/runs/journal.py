@@ -16,8 +16,8 @@ from ...activation.envelope import Envelope
 from .item_turn import save_items_now
 
 if TYPE_CHECKING:
-    from ..durable_cell import DurableCell
-    from .table import Run
+    from ..turn.cell import TransactionalCell
+    from .table import Run, RunTable
 
 Change = Callable[[], object]
 """Adds something to the open transaction. After a failed write it is called again."""
@@ -40,9 +40,11 @@ class Journal:
 
     task = None
 
-    def __init__(self, cell: DurableCell, on_unwritable: Callable[[Run, Exception], None]) -> None:
+    def __init__(
+        self, cell: TransactionalCell, table: RunTable, on_unwritable: Callable[[Run, Exception], None]
+    ) -> None:
         """Start with nothing to write. `on_unwritable` hears of a change that has raised, and was dropped."""
-        self._on_unwritable = on_unwritable
+        self._table, self._on_unwritable = table, on_unwritable
         self._cell, self.peer = cell, cell.host.node_id
         self.envelope = Envelope(_message(cell.kind.name), (self,), sink=self)
         self._waiting: list[tuple[Change, Run | None, asyncio.Future[None] | None]] = []
@@ -86,7 +88,7 @@ class Journal:
         if self._is_ended:
             return
         cell, self._is_inline = self._cell, True
-        if (result := save_items_now(cell, self.envelope, self._stage)) is NOT_NOW:
+        if (result := save_items_now(cell, self.envelope, self._table, self._stage)) is NOT_NOW:
             self._is_inline, self._staged = False, 0
             cell.request_turn(self)
         elif result is not SUSPENDED:

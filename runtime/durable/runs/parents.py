@@ -31,7 +31,8 @@ from .step_asks import StepAsk, waiting_steps
 if TYPE_CHECKING:
     from ...activation.host import Host
     from ..access.node_store import NodeStore
-    from ..durable_cell import DurableCell
+    from ..outbox.relay import Relay
+    from ..turn.cell import TransactionalCell
 
 _RECORD = OWN + PARENT
 
@@ -52,9 +53,9 @@ def parent_in(records: dict[str, Record]) -> StepAsk | None:
 class Parents:
     """One node's steps that wait for children, and its wake-ups of others."""
 
-    def __init__(self, host: Host, store: NodeStore) -> None:
+    def __init__(self, host: Host, store: NodeStore, relay: Relay) -> None:
         """Start with no step."""
-        self._host, self._store = host, store
+        self._host, self._store, self._relay = host, store, relay
         self._listening: dict[str, asyncio.Future[None]] = {}
         self._has_seen_older = False
 
@@ -76,7 +77,7 @@ class Parents:
 
     # ---- the parent's side -----------------------------------------------------------------------
 
-    def can_wake(self, cell: DurableCell) -> bool:
+    def can_wake(self, cell: TransactionalCell) -> bool:
         """Return whether any node could find an actor by the name of its row."""
         is_plain = cell.spawn_state is None and not cell.kind.actor.by_value
         return is_plain and cell.row.name == self._store.row_of(cell.kind.actor, cell.key)
@@ -97,16 +98,20 @@ class Parents:
 
     async def answer(self, row: str, item: str) -> None:
         """Have a step ask its child again, also if this node crashes right afterwards. Raise `CallError` if not."""
+        from .runs import Runs
+
         name, key = actor_of_row(row) or ("", "")
         kind = self._host.kinds.named(name)
-        cell = cast("DurableCell", self._store.post.cell_of(kind, key)) if kind.is_durable else None
+        cell = cast("TransactionalCell", self._relay.cell_of(kind, key)) if kind.is_durable else None
 
         async def unsettle() -> None:
             self._ring(item)
-            if cell is not None and cell.runs is not None:
-                cell.runs.settling.unsettle()
+            if cell is not None and (runs := cell.participant(Runs)) is not None:
+                runs.settling.unsettle()
 
-        if (why := "its class is not durable there" if cell is None else await cell.upkeep.run(unsettle)) is not None:
+        if (
+            why := "its class is not durable there" if cell is None else await cell.maintenance.run(unsettle)
+        ) is not None:
             raise CallError(f"{display(name, key)} could not be woken: {why}", certainty=NOT_SENT)
 
     # ---- the child's side ------------------------------------------------------------------------

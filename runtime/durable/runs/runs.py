@@ -28,9 +28,10 @@ from ...activation.delivery import Delivery, Unanswered
 from ...activation.envelope import ClientSink, Envelope
 from ...activation.idempotency import Remembered
 from ...flow.slices import TASK, Job
-from ..outbox.relay import RECENT
+from ..outbox.batches import RECENT
+from ..outbox.outbox import Outbox
 from ..rows.row_items import AT_ONCE, RowItems
-from ..turn.recorded_turns import require_retry, stored_reply
+from ..turn.participant import Participant, Stage
 from ..turn.transaction import transact
 from .aside import RunsAside
 from .askers import Askers
@@ -39,6 +40,7 @@ from .endings import Endings
 from .failures import mark_final, raised_again
 from .gate import REPLAY_PATIENCE
 from .journal import Journal
+from .keyed_calls import require_retry, stored_reply
 from .parents import parent_in, parent_record
 from .records import CANCEL, Head, Status, printable
 from .settling import Settling, rest_of
@@ -49,7 +51,9 @@ from .steps import Pass
 from .table import Run, RunTable
 
 if TYPE_CHECKING:
-    from ..durable_cell import DurableCell
+    from ...stores import Write
+    from ..turn.cell import TransactionalCell
+    from .node_runs import NodeRuns
 
 RUNS_MAX, BYTES_MAX = 10_000, 64 << 20
 """The most runs of one actor, and the most bytes of their arguments. While it is active, all are in memory."""
@@ -58,10 +62,11 @@ LIVED = 120.0
 """Seconds after which a resumed run has shown that it was not the cause of earlier crashes."""
 
 
-class Runs:
+class Runs(Participant):
     """The runs of one activation.
 
     Attributes:
+        node: The parts that the runs of its node share.
         cell: The activation.
         table: The runs, and their unsaved changes.
         journal: Saves what the runs do.
@@ -70,14 +75,17 @@ class Runs:
         endings: Ends the runs.
     """
 
-    def __init__(self, cell: DurableCell, items: RowItems) -> None:
+    stage = Stage.SCHEDULE
+
+    def __init__(self, node: NodeRuns, cell: TransactionalCell, items: RowItems) -> None:
         """Start with no run."""
-        self.cell, self.table, self.journal = cell, RunTable(items), Journal(cell, self._block_unwritable)
+        self.node, self.cell, self.table = node, cell, RunTable(items)
+        self.journal = Journal(cell, self.table, self._block_unwritable)
         self.settling = Settling(cell.host.loop, self.table, self.journal)
         self.askers = Askers(cell)
         self.endings = Endings(self)
         self.is_closed = False
-        self._aside = RunsAside(cell.store, cell.kind, cell.key)
+        self._aside = RunsAside(node, cell.kind, cell.key)
         self._delayed: set[Run] = set()
         self._lived: asyncio.TimerHandle | None = None
         self._saved_state = b""
@@ -135,7 +143,7 @@ class Runs:
         if run.status is RunStatus.WAITING:
             self._start(run)
             return
-        has_survived = self.cell.store.post.survived.pop(run.id, run.head.lost) < run.head.lost
+        has_survived = self.node.relay.survived.pop(run.id, run.head.lost) < run.head.lost
 
         def stage() -> None:
             if has_survived:
@@ -228,7 +236,7 @@ class Runs:
 
     def close(self) -> None:
         """Put the runs away, because the activation ends."""
-        survived = self.cell.store.post.survived
+        survived = self.node.relay.survived
         if self.is_closed:
             return
         self.is_closed = True
@@ -270,10 +278,15 @@ class Runs:
 
     # ---- for the transaction ---------------------------------------------------------------------
 
-    @property
-    def has_changes(self) -> bool:
-        """Whether the running turn has anything to write about runs."""
+    def prepare(self) -> bool:
+        """Return whether the running turn has anything to write about runs."""
         return self.table.has_changes
+
+    def add_to(self, write: Write, state: bytes) -> Write:
+        """Make the row due when its runs need an activation. No poll wakes a spawned actor."""
+        if self.cell.spawn_state is not None:
+            return write
+        return write._replace(due=self.settling.due_in_row(write.due, self.cell.host.dates.now))
 
     def commit(self) -> None:
         """Record that the running turn was written, and act on that."""
@@ -354,7 +367,7 @@ class Runs:
         self.table.stage_new(run)
         if (step := StepAsk.of(envelope)) is not None:
             self.table.stage_record(run, parent_record(step))
-        if isinstance(sink, Delivery) and cell.outbox is not None and cell.outbox.is_cancelled(sink):
+        if isinstance(sink, Delivery) and (outbox := cell.participant(Outbox)) and outbox.is_cancelled(sink):
             self.table.stage_cancellation(run)
         return run
 

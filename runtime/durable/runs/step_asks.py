@@ -25,7 +25,7 @@ from .failures import mark_final
 from .records import Record, Status, from_value
 
 if TYPE_CHECKING:
-    from ..durable_cell import DurableCell
+    from ..turn.cell import TransactionalCell
 
 STEP_RECEIPT = RECEIPT * 2
 """Begins the keys of the receipts. Release 0.3 leaves them alone, unless it erases their actor."""
@@ -72,7 +72,7 @@ class StepAsk(NamedTuple):
                 return None
 
 
-def parking(cell: DurableCell, envelope: Envelope) -> BaseException:
+def parking(cell: TransactionalCell, envelope: Envelope) -> BaseException:
     """Return the answer that tells a step to wait until it is woken. One that does not know of that asks again."""
     error = cell.error(CallTimeout, envelope.message, f"{cell.name}.{envelope.message.name} goes on", MAYBE_EXECUTED)
     vars(error)[_PARKING] = True
@@ -87,7 +87,7 @@ def is_parking(error: BaseException) -> bool:
 # ---- receipts ----------------------------------------------------------------------------------------------------
 
 
-async def reply_in_receipt(cell: DurableCell, envelope: Envelope, key: str) -> bytes | None:
+async def reply_in_receipt(cell: TransactionalCell, envelope: Envelope, key: str) -> bytes | None:
     """Return the stored reply to a step, if there is one. Raise `StepInterrupted` if only its beginning is stored."""
     items, item = cell.open_items(), STEP_RECEIPT + key
     if cell.shared is not None and item in cell.shared.stored_replies and item not in items.changes:
@@ -104,7 +104,7 @@ async def reply_in_receipt(cell: DurableCell, envelope: Envelope, key: str) -> b
     return reply
 
 
-def stage_receipt(cell: DurableCell, ask: StepAsk, key: str, reply: bytes | None) -> None:
+def stage_receipt(cell: TransactionalCell, ask: StepAsk, key: str, reply: bytes | None) -> None:
     """Add a receipt to the open transaction. Without a reply it says that the handler is about to run."""
     if (collector := cell.store.collector) is not None:
         collector.note_receipt(cell.row.name, STEP_RECEIPT + key, b"")

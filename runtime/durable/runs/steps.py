@@ -164,7 +164,7 @@ class Pass:
         self.gate.close()
         for name, step in self.steps.items():
             if step.phase is ENDING and step.is_outside and step.record.status == _DONE and not has_ended:
-                self.cell.store.unsaved_steps.keep(step_id(self.run.id, name), step.record)
+                self.runs.node.unsaved_steps.keep(step_id(self.run.id, name), step.record)
             if step.task.cancelling() <= step.cancelling:
                 step.task.cancel()
             step.wake()

@@ -115,7 +115,7 @@ class Waits:
 
         def ring() -> None:
             if due is not None and cell.host.dates.now() < due:  # also after the date was taken back
-                cell.store.alarms.call_at(due, ring)
+                of.runs.node.alarms.call_at(due, ring)
             elif conditions is not None:
                 conditions.expire(waiter)
             elif not waiter.done():
@@ -135,7 +135,7 @@ class Waits:
             with self.waiting(step, Wait(due, condition), waiter):
                 return await waiter
         finally:
-            cell.store.alarms.cancel(ring)
+            of.runs.node.alarms.cancel(ring)
             if conditions is not None:
                 conditions.remove(waiter)
 

@@ -3,8 +3,8 @@
 A rollback decodes the last save into the objects that the state consists of; see `state_parts`. Where that may leave an
 attribute ahead of the state, the actor is *made anew* instead.
 
-A change of the state outside any turn is *stray*. It is saved soon after by a turn of its own (`upkeep`); if that is
-impossible, it is logged.
+A change of the state outside any turn is *stray*. It is saved soon after by a turn of its own (`maintenance`); if that
+is impossible, it is logged.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from .state_parts import NOTED_MAX, StateParts
 
 if TYPE_CHECKING:
     from ....actors.durable import DurableActor
-    from ..durable_cell import DurableCell
+    from .cell import TransactionalCell
 
 SLICED_STATE = 128 << 10
 """The encoded size in bytes above which a state is checked for changes in slices."""
@@ -53,7 +53,7 @@ class KeptState:
         "parts",
     )
 
-    def __init__(self, cell: DurableCell) -> None:
+    def __init__(self, cell: TransactionalCell) -> None:
         """Start with no state."""
         self._cell = cell
         self.form = cell.store.form_of(cell.kind.actor)
@@ -75,21 +75,19 @@ class KeptState:
 
     # ---- encoding --------------------------------------------------------------------------------
 
-    def load(self, actor: DurableActor[Any], row: Claimed) -> None:
-        """Give an actor that has not run its ``__init__`` the state and the reminders of a row."""
+    def load(self, actor: DurableActor[Any], row: Claimed) -> ReminderTable:
+        """Give an actor that has not run its ``__init__`` the state of a row. Return the rest of the payload."""
         cell = self._cell
         if row.payload is None:
-            actor.state, cell.reminders.known = actor.initial_state(), NO_REMINDERS
-            cell.store.find_former_names(cell.kind.actor)
+            actor.state, in_row = actor.initial_state(), NO_REMINDERS
+            cell.store.on_no_state(cell.kind.actor)
         else:
             actor.state, in_row = self._unpack(row.payload, row.schema, actor)
-            if cell.reminders.pages is None:
-                cell.reminders.known = in_row
         # A migrated state is not written until it changes. Rollbacks restore this encoding of it.
         self.last_saved = self.pack(actor)
-        self.encode_reminders()
         if cell.spawn_state is None and not cell.kind.name.startswith(BUILT_IN):
             self._start_reads = StartReads.watch(actor)
+        return in_row
 
     def note_collection_use(self) -> None:
         """Record that the actor uses a stored collection, which matters only while it starts."""
@@ -132,14 +130,6 @@ class KeptState:
         """Compare a large state with the last save, unless the handler `method` has probably changed it."""
         return not self.form.writers.get(method) and await self.form.packs_to(self._actor.state, self.last_saved)
 
-    def encode_reminders(self) -> bool:
-        """Encode the reminders that were set, and return whether any differs from the last save."""
-        cell, known = self._cell, self._cell.reminders.known
-        try:
-            return known is not NO_REMINDERS and bool(known.changes(cell.store.codec.pack))
-        except CodecError as error:
-            raise CodecError(f"{cell.name}: the arguments of a reminder cannot be stored: {error}") from error
-
     def _unpack(self, payload: bytes, schema: int, actor: DurableActor[Any]) -> tuple[Any, ReminderTable]:
         """Decode the state and the reminders, or raise a `StoreError` that names the actor."""
         try:
@@ -158,7 +148,7 @@ class KeptState:
         cell = self._cell
         self._background_ver = cell.row.version + cell.is_saving
         self._may_have_strayed = True
-        cell.upkeep.later()
+        cell.maintenance.later()
 
     @property
     def has_background_work(self) -> bool:
@@ -168,7 +158,7 @@ class KeptState:
     def note_stray_change(self) -> None:
         """Have a stray change saved at once."""
         self._may_have_strayed = True
-        self._cell.upkeep.soon(0.0)
+        self._cell.maintenance.soon(0.0)
 
     def has_stray_change(self) -> bool:
         """Return whether the state differs from the last save. Call it only between transactions."""
@@ -195,7 +185,7 @@ class KeptState:
         """Undo a turn, back to what `mark` returned or else to the last save; see `Transaction` for the flags."""
         cell, parts, before = self._cell, self.parts, before or self.last_saved
         if cell.row.is_stale and before != self.last_saved:
-            cell.upkeep.report_loss("the actor's last save has failed")
+            cell.maintenance.report_loss("the actor's last save has failed")
         elif has_company and self.snapshot() != before:
             what = "a turn is rolled back, and with it whatever a task changed in the state meanwhile"
             cell.host.log.warning(what, actor=cell.name, advice=USE_A_TURN)
@@ -214,13 +204,12 @@ class KeptState:
         """Return a new state from a `snapshot`."""
         return self.form.unpack(payload, self.form.schema, self._actor)[0]
 
-    def restore(self, payload: bytes, *, is_savepoint: bool = False) -> None:
+    def restore(self, payload: bytes) -> None:
         """Go back to `last_saved`, or to a later `snapshot`: one from outside a transaction, or a savepoint."""
         cell, actor = self._cell, self._actor
         if cell.actor is None or cell.row.is_stale:
             return  # the actor never started, or is about to end
         try:
-            cell.reminders.roll_back(cell.store, is_savepoint=is_savepoint)
             saved, _ = self._unpack(payload, self.form.schema, actor)
             parts, self.parts = self.parts or StateParts(None, 1), None
             if cell.kind.name.startswith(BUILT_IN):
@@ -231,9 +220,13 @@ class KeptState:
             if payload == self.last_saved:
                 self.last_saved = self.pack()  # sets may have another order now
         except (StoreError, CodecError, TypeError) as error:  # the state's class rejects the values that were saved
-            cell.row.is_stale = True
-            cell.host.log.error("a state cannot be undone, so its activation ends", actor=cell.name, exc_info=error)
-        cell.reminders.arm()
+            self.cannot_be_undone(error)
+
+    def cannot_be_undone(self, error: Exception) -> None:
+        """End the activation, because what it has saved does not decode."""
+        cell = self._cell
+        cell.row.is_stale = True
+        cell.host.log.error("a state cannot be undone, so its activation ends", actor=cell.name, exc_info=error)
 
     def _renew_for_holder(self, parts: StateParts) -> None:
         cell, advice = self._cell, "keep a key or an index instead, and look the part up in self.state"

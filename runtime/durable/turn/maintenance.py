@@ -21,7 +21,7 @@ from ...activation.cell import UPKEEP
 from ...activation.delivery import Delivery
 
 if TYPE_CHECKING:
-    from ..durable_cell import DurableCell
+    from .cell import TransactionalCell
 
 SOON = 0.05
 """Seconds before delivered messages and removed items are deleted."""
@@ -32,12 +32,12 @@ LATER, CHECKED_BYTES_PER_SECOND = 1.0, 2 << 20
 USE_A_TURN = "change the state in a handler, or inside `async with self.context.turn():`"
 
 
-class Upkeep:
+class Maintenance:
     """Plans and runs such turns for one cell."""
 
     __slots__ = ("_cell", "_due", "_is_running", "_timer", "_version")
 
-    def __init__(self, cell: DurableCell) -> None:
+    def __init__(self, cell: TransactionalCell) -> None:
         """Start with nothing planned."""
         self._cell = cell
         self._timer: asyncio.TimerHandle | None = None
@@ -77,46 +77,49 @@ class Upkeep:
         if cell.life.is_fenced:
             if cell.state.has_stray_change():
                 self.report_loss("its node was declared lost")
-        elif cell.state.has_stray_change() or (cell.outbox is not None and cell.outbox.has_leftovers):
+        elif cell.state.has_stray_change() or self._has_participant_garbage:
             with contextlib.suppress(StoreError, CodecError, TypeError):  # a loss is reported
                 await cell.run_own_turn(self._tidy)
 
     @property
-    def _has_leftovers(self) -> bool:
+    def _has_garbage(self) -> bool:
         """Whether delivered messages or removed items wait to be deleted."""
-        items, outbox = self._cell.items, self._cell.outbox
-        return items is not None and (items.has_garbage or (outbox is not None and outbox.has_leftovers))
+        items = self._cell.items
+        return (items is not None and items.has_garbage) or self._has_participant_garbage
+
+    @property
+    def _has_participant_garbage(self) -> bool:
+        return any(participant.has_garbage for participant in self._cell.participants)
 
     def _look(self) -> None:
         cell = self._cell
         self.cancel()
         if cell.actor is None or cell.life.is_ending or cell.host.ended is not None:
             return
-        if self._is_running or (cell.transaction is not None and not self._has_leftovers):
+        if self._is_running or (cell.transaction is not None and not self._has_garbage):
             self.later()
-        elif cell.row.version != self._version and self._has_leftovers and not (cell.items and cell.items.has_garbage):
+        elif cell.row.version != self._version and self._has_garbage and not (cell.items and cell.items.has_garbage):
             self.soon()  # the actor is busy, and its own writes delete what was delivered
-        elif self._has_leftovers or cell.state.has_stray_change():  # an empty turn would keep the actor from going idle
+        elif self._has_garbage or cell.state.has_stray_change():  # an empty turn would keep the actor from going idle
             self._is_running = True
             cell.host.background(self._take_turn())
 
     async def _take_turn(self) -> None:
         error, items = await self.run(self._tidy), self._cell.items
         self._is_running = False
-        if items is not None and self._has_leftovers:
-            self.soon(LATER if error is not None else 0.0 if items.has_garbage else SOON)
+        if self._has_garbage:
+            self.soon(LATER if error is not None else 0.0 if items and items.has_garbage else SOON)
 
     async def _tidy(self) -> None:
-        """Delete leftovers and save the state, as the work of a transaction."""
+        """Delete garbage and save the state, as the work of a transaction."""
         cell = self._cell
-        transaction = cell.require_transaction("upkeep")
+        transaction = cell.require_transaction("maintenance")
         transaction.before = None  # a state that cannot be saved must not stay
         is_stray = cell.state.snapshot() != cell.state.last_saved
         try:
             if cell.items is not None:
                 await cell.items.sweep()
-            if cell.outbox is not None:
-                cell.outbox.plan()
+            transaction.has_changed |= self._has_participant_garbage
             await transaction.save_early()
         except (StoreError, CodecError, TypeError) as error:
             if is_stray:

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 from ...activation.envelope import Envelope
 
 if TYPE_CHECKING:
-    from ..durable_cell import DurableCell
+    from .cell import TransactionalCell
 
 LARGE_STATE = 2 * 1024
 """The encoded size in bytes above which not every call is checked."""
@@ -32,7 +32,7 @@ class ReadGuard:
 
     __slots__ = ("_steps", "cell", "has_found_change")
 
-    def __init__(self, cell: DurableCell) -> None:
+    def __init__(self, cell: TransactionalCell) -> None:
         """Start with no handler called."""
         self.cell = cell
         self.has_found_change = False

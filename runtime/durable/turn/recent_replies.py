@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from ...activation.idempotency import REMEMBERED_MAX
 from ...stores import Reply
-from ..outbox.intake import SHARED_MAX
+from .savepoint import SHARED_MAX
 
 KEEP_ROUND = 1024
 """The number of replies that an actor stores between two prunings, each of which walks over all that stay."""

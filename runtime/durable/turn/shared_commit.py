@@ -17,7 +17,7 @@ import contextlib
 from collections.abc import Generator
 from contextvars import Context, copy_context
 from itertools import islice, takewhile
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringcast.clock import monotonic
 from ringcast.errors import CodecError, StoreError
@@ -26,18 +26,13 @@ from ....actors.blame import Blame, blame
 from ....actors.turn import Turn, set_turn
 from ...activation.delivery import Delivery, Unanswered
 from ...activation.envelope import Envelope
-from ...activation.idempotency import Remembered
 from ...activation.mailbox import uncharge
 from ...activation.outcomes import classify_error
-from ..outbox.intake import SHARED_MAX
-from ..rows.reminder_table import NO_REMINDERS
-from ..rows.row_names import reply_key
-from ..runs.step_asks import STEP_RECEIPT, StepAsk
-from .savepoint import NO_CHANGES, Savepoint
+from .savepoint import NO_CHANGES, SHARED_MAX, Savepoint
 from .transaction import Transaction
 
 if TYPE_CHECKING:
-    from ..durable_cell import DurableCell
+    from .cell import TransactionalCell
 
 ITEMS_MAX = 1024
 """The changed items from which no further turn joins: each savepoint copies them."""
@@ -61,7 +56,7 @@ class SharedTurn(Transaction):
 
     __slots__ = ("_shared",)
 
-    def __init__(self, cell: DurableCell, envelope: Envelope, shared: SharedCommit) -> None:
+    def __init__(self, cell: TransactionalCell, envelope: Envelope, shared: SharedCommit) -> None:
         """Open the transaction of the cell's current turn."""
         super().__init__(cell, envelope)
         self._shared: SharedCommit | None = shared
@@ -96,7 +91,7 @@ class SharedCommit:
         stored_replies: What the store has for the keys of the waiting calls.
     """
 
-    def __init__(self, cell: DurableCell) -> None:
+    def __init__(self, cell: TransactionalCell) -> None:
         """Start with no turn."""
         self._cell = cell
         self.writing: asyncio.Task[None] | None = None
@@ -172,7 +167,8 @@ class SharedCommit:
         self._begin(envelope)
         try:
             if look_up is not None:
-                await self._look_up(look_up)
+                with contextlib.suppress(StoreError):  # after a failure, each turn reads its own
+                    await cell.look_ahead(look_up)
             value = await cell.run_transaction(envelope)
         except asyncio.CancelledError as cancelled:
             self.is_closed = True
@@ -195,20 +191,6 @@ class SharedCommit:
         """Open the transaction of the running turn."""
         return SharedTurn(self._cell, envelope, self)
 
-    async def _look_up(self, envelopes: list[Envelope]) -> None:
-        """Read the stored replies and the receipts of all turns at once. After a failure, each reads its own."""
-        cell = self._cell
-        keys = [reply_key(one.message.name, one.sink.key) for one in envelopes if isinstance(one.sink, Remembered)]
-        senders = [one.sink.sender for one in envelopes if isinstance(one.sink, Delivery)]
-        with contextlib.suppress(StoreError):
-            if keys := list(filter(cell.row.may_have_reply, keys)):
-                self.stored_replies = await cell.store.replies(cell.row.name, keys)
-            if steps := [STEP_RECEIPT + cast("Remembered", one.sink).key for one in envelopes if StepAsk.of(one)]:
-                self.stored_replies |= dict.fromkeys(steps) | await cell.store.find_items(cell.row.name, steps)
-            if senders:
-                await cell.open_items().load_receipts(senders)
-                await cell.store.post.look_ahead(cell, (one.sink for one in envelopes), cell.open_items().lacks_receipt)
-
     # ---- the end of a turn -----------------------------------------------------------------------
 
     def takes(self, turn: SharedTurn) -> bool:
@@ -216,15 +198,18 @@ class SharedCommit:
         cell, state = self._cell, self._cell.state
         if self._failure is not None:
             raise self._failure
-        if turn.deleted or turn.spoiled_by or turn.has_saved or (cell.runs is not None and cell.runs.has_changes):
+        if turn.deleted or turn.spoiled_by or turn.has_saved:
             return False
         if len(packed := state.pack()) > cell.store.max_state_bytes // 2:  # so that it fails alone if it is too large
             return False
-        if has_changed := packed != (self._state or state.last_saved):
-            if not cell.row.is_stored:  # a later turn may go back to the initial state, which is not stored
+        has_changed = packed != (self._state or state.last_saved)
+        if has_changed and not cell.row.is_stored:  # a later turn may go back to the initial state, which is not stored
+            return False
+        for participant in cell.participants:
+            if not participant.may_share(has_changed):
                 return False
-            cell.row.check_entries()
-        state.encode_reminders()
+        for participant in cell.participants:
+            participant.prepare()
         if (whole := self._whole) is None:
             self._whole, self._parts = (whole := turn), state.parts
             turn.stand_for_all()
@@ -252,7 +237,7 @@ class SharedCommit:
         self._point.install(cell)
         if cell.items is not None:
             cell.items.note_rollback()
-        cell.state.restore(turn.before or self._state, is_savepoint=True)
+        cell.state.restore(turn.before or self._state)
         return True
 
     # ---- the write -------------------------------------------------------------------------------
@@ -328,19 +313,14 @@ class SharedCommit:
             self._fail(error)
         else:
             self._whole = None
-            cell.reminders.arm()
             await whole.release()
         self.writing = None
         self._answer()
 
     @contextlib.contextmanager
     def _at_savepoint(self, whole: Transaction, *, is_written: bool = False) -> Generator[None]:
-        """Hide what the running turn has changed in items, outbox, runs and reminders."""
+        """Hide what the running turn has changed beside the state."""
         cell, running, later = self._cell, self._cell.transaction, Savepoint.of(self._cell)
-        known = cell.reminders.known
-        touched = {} if known is NO_REMINDERS else known.touched()
-        if touched:
-            cell.reminders.roll_back(cell.store, is_savepoint=True)
         self._point.install(cell)
         cell.transaction = whole
         try:
@@ -350,15 +330,10 @@ class SharedCommit:
             later.install(cell)
             if is_written:
                 written.subtract(cell)
-            for name, reminder in touched.items():
-                if reminder is not None:
-                    known[name] = reminder
-                elif name in known:
-                    del known[name]
 
     @contextlib.contextmanager
     def _earlier_state(self) -> Generator[None]:
-        """Give the actor the state of the savepoint, for the functions of its indexes."""
+        """Give the actor the state of the savepoint, for participants that derive something from it."""
         actor: Any = self._cell.actor
         live, actor.state = actor.state, self._cell.state.decoded(self._state)
         try:

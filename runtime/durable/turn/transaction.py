@@ -1,12 +1,12 @@
 """The path of a durable turn: load, run, save, release.
 
-1. **Load.** An activation claims its row and decodes the state, once (`load`).
+1. **Load.** An activation claims its row and decodes the state, once (`row_claim`, `kept_state`).
 2. **Run.** A `Transaction` is open while the handler runs. It holds back the turn's *effects*: tells, spawns and
    timers. They are validated and copied when the handler requests them.
-3. **Save.** If the state, a reminder, a collection or the outbox has changed, one write stores them all, on condition
-   that the row's version is unchanged.
+3. **Save.** If the state, an item or a `Participant` has changed, one write stores them all, on condition that the
+   row's version is unchanged.
 4. **Release.** Only then do the effects run, in order, and the caller gets the reply. If the process dies in between,
-   the effects are lost, as any told message may be; `outbox` has the messages that are not.
+   the effects are lost, as any told message may be.
 
 A turn that raises or cannot be saved is rolled back, and its effects are dropped.
 
@@ -26,41 +26,25 @@ from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CodecError, StaleActivatio
 from ....actors.turn import Turn
 from ...activation.cell import NOT_NOW, UPKEEP
 from ...activation.envelope import Envelope
-from ...stores import Claimed, Reply, Write, Written
-from ..reminders.reminder_pages import ReminderPages
-from ..rows.reminder_table import NO_REMINDERS
+from ...stores import Reply, Write, Written
 from .awaited_calls import AwaitedCalls
 from .inline_save import InlineSave
 from .kept_state import SLICED_STATE
 from .row_claim import ItemChanges
 
 if TYPE_CHECKING:
-    from ....actors.durable import DurableActor
     from ...activation.runner import Runner
     from ...activation.timers import CellTimer
-    from ..durable_cell import DurableCell
+    from .cell import TransactionalCell
 
 Effect = Callable[[], Awaitable[None] | None]
-
-
-# ---- 1. load -------------------------------------------------------------------------------------
-
-
-def load(cell: DurableCell, actor: DurableActor[Any], row: Claimed) -> None:
-    """Give a new actor the content of the row that `RowClaim.take` has claimed, and resume the work that it holds."""
-    cell.state.load(actor, row)
-    cell.reminders.saved()
-    if cell.outbox is not None:
-        cell.outbox.commit()  # begins to deliver what was loaded
-    if cell.items is not None and cell.items.has_garbage:
-        cell.upkeep.soon()
 
 
 # ---- 2. run --------------------------------------------------------------------------------------
 
 
 async def transact(
-    cell: DurableCell, running: Awaitable[Any], envelope: Envelope, reply_of: Callable[[Any], Reply] | None = None
+    cell: TransactionalCell, running: Awaitable[Any], envelope: Envelope, reply_of: Callable[[Any], Reply] | None = None
 ) -> Any:
     """Run a coroutine that has not started as the transaction of the cell's current turn; see `Transaction.finish`."""
     if cell.state.has_unchecked_reads:
@@ -76,7 +60,7 @@ class Transaction:
         turn: The running turn.
         deleted: The encoded initial state that `delete_state` has set. The save deletes the state if it still is that.
         timers: The timers that the turn has made.
-        has_changed: Whether the next save writes in any case, because turns that share it have changed the state.
+        has_changed: Whether the next save writes in any case, as when turns that share it have changed the state.
         has_failed_save: Whether a save of the turn has raised.
         has_saved: Whether a save has written something or released effects, which no rollback takes back.
         is_in_doubt: Whether the last early save was cancelled or got no answer, so that it may have been written.
@@ -110,7 +94,7 @@ class Transaction:
         "turn",
     )
 
-    def __init__(self, cell: DurableCell, envelope: Envelope, marks: bool = True) -> None:
+    def __init__(self, cell: TransactionalCell, envelope: Envelope, marks: bool = True) -> None:
         """Open the transaction of the cell's current turn. One that `marks` the state can undo changes of it."""
         self.cell = cell
         self.turn = Turn(cell, cell.turn, envelope)
@@ -182,16 +166,15 @@ class Transaction:
     async def _save(self) -> None:
         cell, state = self.cell, self.cell.state
         is_same = len(state.last_saved) > SLICED_STATE and await state.is_unchanged(self.method)
-        reminders = cell.reminders
-        has_reminders = reminders.known is not NO_REMINDERS
-        if has_reminders and reminders.outgrow_row and await cell.store.allows_reminder_pages(cell.row.name):
-            reminders.pages = ReminderPages()
+        for participant in cell.participants:
+            if participant.must_wait:
+                await participant.before_save()
         write, packed = self.plan(state.last_saved if is_same else None)
         if write is not None:
             await self.commit(write, packed)
             self.has_saved, self.is_in_doubt = True, False
         self.deleted = None
-        reminders.saved()
+        self._release_participants()
         if self.effects:
             await self.release()
 
@@ -210,7 +193,7 @@ class Transaction:
             or runner.task.cancelling()
             or len(cell.state.last_saved) > SLICED_STATE
             or (self._calls is not None and self._calls.lack_await)
-            or (cell.reminders.known is not NO_REMINDERS and cell.reminders.outgrow_row)
+            or (cell.participants and cell.must_wait)
         ):
             return NOT_NOW
         try:
@@ -235,15 +218,15 @@ class Transaction:
         has_changed = packed != state.last_saved or self.has_changed
         if len(packed) > SLICED_STATE:
             state.form.writers[self.method] = has_changed
-        if is_deletion := packed == self.deleted and not cell.reminders.known:
+        if is_deletion := packed == self.deleted:
             has_changed = cell.row.is_stored
-        if cell.reminders.known is not NO_REMINDERS:
-            has_changed |= state.encode_reminders()
-        if cell.items is not None:
-            has_changed |= cell.items.has_changes or (cell.outbox is not None and cell.outbox.has_changes)
-            has_changed |= cell.runs is not None and cell.runs.has_changes
+        has_records = False
+        for participant in cell.participants:
+            has_records |= participant.prepare()
+        has_changed |= has_records or (cell.items is not None and cell.items.has_changes)
         if has_changed or self.items or self.is_in_doubt or self.replies:
-            return cell.row.next_write(packed, self.items, self.replies, is_deletion=is_deletion), packed
+            is_used = bool(self.replies) or (has_records and not self.is_maintenance)
+            return cell.row.next_write(packed, self.items, self.replies, is_deletion, is_used), packed
         if is_deletion:  # nothing was stored, but this initial state may differ from the last
             state.last_saved, state.parts = packed, None
         return None, packed
@@ -285,26 +268,26 @@ class Transaction:
         # A built-in actor commits once in a turn, so this is the write that a sent message takes effect with.
         await self.commit(cell.row.next_write(packed, self.items + items + self.receipt), packed)
         self.receipt = ()
-        cell.reminders.saved()
+        self._release_participants()
 
     # ---- 4. release ------------------------------------------------------------------------------
 
     def committed(self, write: Write, packed: bytes) -> None:
-        """Make a committed write the point to which the actor rolls back, and let its sent messages go."""
+        """Make a committed write the point to which the actor rolls back."""
         cell = self.cell
-        self.items, self.replies, self.before = (), (), None
+        self.items, self.replies, self.before, self.has_changed = (), (), None, False
         cell.state.last_saved, cell.state.parts = packed, None
         cell.row.committed(write)
         if (items := cell.items) is not None:
             items.commit()
-            if cell.outbox is not None:
-                cell.outbox.commit()
-            if cell.runs is not None:
-                cell.runs.commit()
             if items.has_garbage:
-                cell.upkeep.soon()
-        if cell.reminders.known is not NO_REMINDERS:
-            cell.reminders.written()
+                cell.maintenance.soon()
+        for participant in cell.participants:
+            participant.commit()
+
+    def _release_participants(self) -> None:
+        for participant in self.cell.participants:
+            participant.release()
 
     async def release(self) -> None:
         """Run the effects in order. Errors are only logged, because the turn is already saved."""
@@ -321,8 +304,8 @@ class Transaction:
         """Close a saved inline turn, which has no effects, and free the actor."""
         cell = self.cell
         cell.transaction = None
-        if cell.reminders.known is not NO_REMINDERS:
-            cell.reminders.saved()
+        if cell.participants:
+            self._release_participants()
         cell.release()
 
     # ---- or else: roll back ----------------------------------------------------------------------
@@ -340,11 +323,9 @@ class Transaction:
         self.drop_effects()
         if cell.items is not None:
             cell.items.roll_back()
-        if cell.outbox is not None:
-            cell.outbox.roll_back()
-        if cell.runs is not None:
-            cell.runs.roll_back()
-        has_failed_save = (self.is_over or self.has_failed_save) and not self.is_upkeep
+        for participant in cell.participants:
+            participant.roll_back()
+        has_failed_save = (self.is_over or self.has_failed_save) and not self.is_maintenance
         cell.state.roll_back(self.before, has_company=self.has_company, has_failed_save=has_failed_save)
 
     @property
@@ -354,14 +335,14 @@ class Transaction:
         return name
 
     @property
-    def is_upkeep(self) -> bool:
-        """Whether no handler or hook runs in the turn; see `upkeep`."""
+    def is_maintenance(self) -> bool:
+        """Whether no handler or hook runs in the turn; see `maintenance`."""
         return self.method == UPKEEP
 
     @property
     def runs_no_handler(self) -> bool:
-        """Whether the turn is upkeep, or only starts a run."""
-        return self.is_upkeep or self.turn.envelope.message.options.resumable
+        """Whether the turn is maintenance, or only starts a run."""
+        return self.is_maintenance or self.turn.envelope.message.options.resumable
 
     @property
     def is_partly_saved(self) -> bool:

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ringcast.errors import CodecError, NotAllowed
 
 from ....actors.naming import find_class, wire_name
+from ...durable.rows.value_format import ValueFormat
 from ...tasks.options import check_function, declared, is_async, name_of, unwrapped
-from ..value_format import ValueFormat
 from .lookups import Origin, call_watching
 
 if TYPE_CHECKING:

@@ -21,9 +21,10 @@ from ....actors.keys import plain_key
 from ....actors.messages import TIMEOUT_MAX
 from ....actors.turn import running_turn
 from ....actors.verbs import using
+from ...durable.rows.value_format import checked_count
 from ...flow.wakeup import Signal
 from ...stores.interfaces import settle
-from ..value_format import Handle, checked_count, checked_seconds, key_text
+from ..handle import Handle, checked_seconds, key_text
 from .cache_parts import CachePart, Caches
 from .functions import CodeMissing, Function, pack_functions
 from .parts import PARTS, DictPart, Part

@@ -15,7 +15,8 @@ from ringcast.errors import NOT_SENT, NodeStopped, StoreError
 from ....actors.queues import FailedItem, Queue
 from ....actors.supervision import Backoff
 from ....actors.turn import running_turn
-from ..value_format import Handle, checked_count, checked_seconds, key_text
+from ...durable.rows.value_format import checked_count
+from ..handle import Handle, checked_seconds, key_text
 from .ledger_owner import LedgerOwner, MemoryQueueOwner, QueueOwner
 from .ledger_session import Session, Sessions, Taking, session_of, withdraw
 from .queue_ledger import is_isolated

@@ -15,9 +15,10 @@ from ....actors.queues import FailedItem
 from ....actors.shared import checked_name
 from ....actors.supervision import Backoff
 from ....actors.topics import Cursor, Inbox, Topic, WhenFull
+from ...durable.rows.value_format import ValueFormat
 from ...flow.wakeup import Signal
+from ..handle import key_text
 from ..topics.kept_names import KeptNames
-from ..value_format import ValueFormat, key_text
 from .handles import id_of
 from .ledger import Lane
 from .ledger_owner import LogOwner

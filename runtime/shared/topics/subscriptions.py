@@ -184,7 +184,7 @@ class Subscription(Timer):
             try:
                 if not message.options.resumable:
                     await getattr(using(cell.me, timeout=TIMEOUT_MAX), terms.method)(value)
-                elif why := await durable.upkeep.run(partial(durable.invoke, Envelope(message, (value,)))):
+                elif why := await durable.maintenance.run(partial(durable.invoke, Envelope(message, (value,)))):
                     raise cell.error(CallError, message, f"{cell.name}.{terms.method} was not begun: {why}")
                 return
             except Exception as error:

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from ringcast.runtime.activation import idempotency
+from ringcast.runtime.durable.runs import keyed_calls as recorded_turns
 from ringcast.runtime.durable.runs.branches import Branches
 from ringcast.runtime.durable.runs.calls import StepCall
 from ringcast.runtime.durable.runs.gate import Gate
 from ringcast.runtime.durable.runs.runs import Runs
 from ringcast.runtime.durable.runs.steps import Pass
 from ringcast.runtime.durable.runs.waits import Rest, Waits
-from ringcast.runtime.durable.turn import recorded_turns
 from tests.simulation.workflows.trial import FAULTS, violations
 
 Patch = pytest.MonkeyPatch

@@ -165,7 +165,7 @@ class Trial:
         """Each run ends. Only a child may be put aside, if it fails after its parent has stopped waiting."""
         found = [("run-stopped", name) for (name, _), passes in self.log.passes.items() if not passes[-1].has_ended]
         for node in self.c.running:
-            listed = await node.run(lambda node: node._parts.store.post.answer("unsent", None))
+            listed = await node.run(lambda node: node._parts.durable.unsent.answer("unsent", None))
             found += [("run-put-aside", str(one)) for one in listed["messages"] if "Declined" not in one["error"]]
         errors = [str(entry) for entry in self.c.sim.log if entry.level == "error"]
         return found + [("error", text) for text in errors if not ("put aside" in text or "nothing awaits" in text)]

@@ -57,9 +57,7 @@ def _guest(origin: Node | Context, name: Name) -> Lodger:
 def frequent_walks() -> AbstractContextManager[object]:
     if "ends" not in record.on:
         return nullcontext()
-    return mock.patch.multiple(
-        "ringcast.runtime.durable.access.node_store", PRUNE_INTERVAL=WALK, FIRST_PRUNE=(10.0, WALK)
-    )
+    return mock.patch.multiple("ringcast.runtime.durable.poll", PRUNE_INTERVAL=WALK, FIRST_PRUNE=(10.0, WALK))
 
 
 async def visit(node: Node, rng: Random) -> None:

@@ -21,9 +21,9 @@ from ringcast import Node, NodeConfig, testing
 from ringcast.repeated_lines import RepeatedLines
 from ringcast.runtime.codec.codec import Codec
 from ringcast.runtime.durable.access.node_store import NodeStore
+from ringcast.runtime.durable.rows import value_format
 from ringcast.runtime.durable.rows.row_format import RowFormat
-from ringcast.runtime.shared import value_format
-from ringcast.runtime.shared.value_format import ValueFormat
+from ringcast.runtime.durable.rows.value_format import ValueFormat
 from ringcast.runtime.stores import MemoryStore
 from tests.unit.runtime.codec.releases import ADDING, CHANGES, KINDS, PLACES, SHAPES, Cell, Release, Seen
 

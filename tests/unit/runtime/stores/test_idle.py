@@ -38,9 +38,7 @@ async def test_the_versions_of_rows_are_read(kind: str, request: pytest.FixtureR
 async def test_an_idle_node_is_nearly_silent(
     kind: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(
-        "ringcast.runtime.durable.access.node_store.FIRST_PRUNE", (0.0, 0.0)
-    )  # the next is an hour later
+    monkeypatch.setattr("ringcast.runtime.durable.poll.FIRST_PRUNE", (0.0, 0.0))  # the next is an hour later
     server: Server = request.getfixturevalue(kind)
     await empty(server.address)
     sent: list[float] = []
@@ -60,7 +58,9 @@ async def test_an_idle_node_is_nearly_silent(
         async with Node(discovery=[], hosts=[Thing.__module__], store=address) as node, waiting_readers(node, 10):
             # Each reader looks once more after its last write. The rate is measured over a time, so this sleeps.
             await asyncio.sleep(12)
-            collector = node._parts.store.collector  # on a busy machine, it still removes the readers' empty rows
+            collector = (
+                node._parts.durable.retention.collector
+            )  # on a busy machine, it still removes the readers' empty rows
             while collector is not None and collector._is_running:  # noqa: ASYNC110
                 await asyncio.sleep(0.1)
             began = time.monotonic()

@@ -160,7 +160,7 @@ def total(cluster: testing.Cluster, name: str) -> float:
 
 async def operate(cluster: testing.Cluster, what: str, ids: list[str] | None = None) -> list[Any]:
     """Make a request of `ringcast state` at every node, and return the messages or ids that they name."""
-    answers = [await one.run(lambda node: node._parts.store.post.answer(what, ids)) for one in cluster.running]
+    answers = [await one.run(lambda node: node._parts.durable.unsent.answer(what, ids)) for one in cluster.running]
     return [found for answer in answers for found in answer["messages" if what == "unsent" else "ids"]]
 
 

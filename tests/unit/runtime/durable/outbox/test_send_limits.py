@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from ringcast import DurableActor, MailboxFull, Node, stored_dict, stored_list, testing
-from ringcast.runtime.durable.outbox.relay import Post
+from ringcast.runtime.durable.outbox.relay import Relay
 from ringcast.runtime.stores import MemoryStore
 
 BLOB = 1000
@@ -91,13 +91,13 @@ async def test_a_small_collection_reads_little_of_its_large_neighbour(monkeypatc
 async def test_a_message_is_repeated_after_an_unexpected_error_on_its_way_in(
     monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
-    original = getattr(Post, step)
+    original = getattr(Relay, step)
 
     def fail_once(*_: object) -> None:
-        monkeypatch.setattr(Post, step, original)
+        monkeypatch.setattr(Relay, step, original)
         raise RuntimeError("once")
 
-    monkeypatch.setattr(Post, step, fail_once)
+    monkeypatch.setattr(Relay, step, fail_once)
     async with testing.cluster(1) as cluster:
         process = cluster.ref(Process, 0)
         await process.charge()

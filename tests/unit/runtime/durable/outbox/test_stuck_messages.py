@@ -54,7 +54,7 @@ class Visit(DurableActor[int], name="test.StuckVisit", idle_after=10):
 
 
 async def operate(cluster: testing.Cluster, what: str, ids: list[str] | None = None) -> list[Any]:
-    answers = [await one.run(lambda node: node._parts.store.post.answer(what, ids)) for one in cluster.running]
+    answers = [await one.run(lambda node: node._parts.durable.unsent.answer(what, ids)) for one in cluster.running]
     assert not [error for answer in answers for error in answer["errors"]]
     return [found for answer in answers for found in answer["messages" if what == "unsent" else "ids"]]
 

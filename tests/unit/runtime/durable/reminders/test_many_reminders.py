@@ -87,7 +87,7 @@ async def test_actors_that_are_due_together_are_served_a_few_per_loop_iteration(
     ringcast_node: Node, ringcast_store: Store
 ) -> None:
     fired.clear()
-    ringcast_node._parts.store.alarms.stop()  # leaves the reminders to the next node
+    ringcast_node._parts.durable.alarms.stop()  # leaves the reminders to the next node
     await asyncio.gather(*(ringcast_node.ref(Planner, key).plan(0, 1) for key in range(MANY)))
     await ringcast_node.leave()
     async with Node(discovery=[], store=ringcast_store), asyncio.timeout(60):

@@ -15,7 +15,7 @@ import pytest
 from ringcast import At, DurableActor, Node, StoreError
 from ringcast.actors.actor import actor_type
 from ringcast.errors import NOT_SENT
-from ringcast.runtime.durable.inspection.admin import StoredActor
+from ringcast.runtime.durable.inspection.admin import ShownActor
 from ringcast.runtime.durable.rows.agenda import Agenda
 from ringcast.runtime.stores import MemoryStore, Write, Written
 
@@ -71,8 +71,8 @@ async def node(store: WatchedStore) -> AsyncIterator[Node]:
         yield node
 
 
-def admin(node: Node) -> StoredActor:
-    return StoredActor(node._parts.host, node._parts.store, node._parts.host.kinds.of(actor_type(Diary)), 0)
+def admin(node: Node) -> ShownActor:
+    return ShownActor(node._parts.durable.retention, node._parts.host.kinds.of(actor_type(Diary)), 0)
 
 
 async def shown(node: Node) -> dict[int, float]:
@@ -146,7 +146,7 @@ async def test_reminders_stay_in_the_row_if_a_member_or_the_store_lacks_pages(
 async def test_the_next_node_fires_paged_reminders_once_and_in_order(tmp_path: Path) -> None:
     options: dict[str, Any] = {"discovery": [], "hosts": [__name__], "store": f"sqlite:///{tmp_path}/state.db"}
     async with Node(**options) as node:
-        node._parts.store.alarms.stop()
+        node._parts.durable.alarms.stop()
         for number in range(20):
             await node.ref(Diary, 0).change({number: 1.0})
     async with Node(**options) as node, asyncio.timeout(60):

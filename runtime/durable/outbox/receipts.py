@@ -12,10 +12,10 @@ from ringcast.errors import NOT_SENT, CodecError, StoreError
 
 from ...stores import RemovingStore
 from ...stores.interfaces import RECEIPT
-from ..outbox.outbox import Sent, line_name
+from ..retention.rules import SPAN, is_waiting
 from ..rows.row_format import is_headless
 from ..rows.row_items import AT_ONCE, decode
-from .rules import SPAN, is_waiting
+from .outbox import Sent, line_name
 
 if TYPE_CHECKING:
     from ...codec.codec import Codec

@@ -16,42 +16,26 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import hashlib
-import math
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
 import msgpack
 
 from ringcast.errors import NOT_SENT, CodecError, StoreError
 
-from ...actors.keys import plain_key
-from ...actors.topics import classes_of
-from ...discovery.partitions.ring import check_key
-from ..codec.outdated import outdated
-from ..codec.records import kind_of
-from ..codec.unknown_fields import Carried, Fields, carrying
-from ..durable.rows.state_format import ATTRIBUTES, StateForm
+from ....actors.topics import classes_of
+from ...codec.outdated import outdated
+from ...codec.records import kind_of
+from ...codec.unknown_fields import Carried, Fields, carrying
+from .state_format import ATTRIBUTES, StateForm
 
 if TYPE_CHECKING:
-    from .shared import Shared
+    from ...codec.codec import Codec
 
 T = TypeVar("T")
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 _SMALL_MAP, _MAP_16, _SMALL_TEXT, _TEXT_8 = 0x80, 0xDE, 0xA0, 0xD9
-
-KEY_MAX = 400
-"""Characters above which a key is stored as a digest."""
-
-
-def key_text(key: object) -> str:
-    """Return the unambiguous ASCII text of a key. Stored data depends on it. Raise `TypeError` for an invalid key."""
-    if type(key) is not str and type(key) is not int:
-        key = plain_key(key)
-    check_key(key)
-    text = ascii(key)
-    return text if len(text) <= KEY_MAX else f"#{hashlib.blake2b(text.encode(), digest_size=32).hexdigest()}"
 
 
 def checked_count(option: str, value: int, most: int = 1 << 63) -> int:
@@ -61,13 +45,6 @@ def checked_count(option: str, value: int, most: int = 1 << 63) -> int:
     if value > most:
         raise ValueError(f"{option}={value}: it takes at most {most:,}")
     return value
-
-
-def checked_seconds(option: str, value: float) -> float:
-    """Return `value`, or raise `ValueError` unless it is a finite duration."""
-    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value < math.inf:
-        raise ValueError(f"{option}={value!r:.100}: it takes a finite number of seconds, at least 0")
-    return float(value)
 
 
 def _schema_of(packed: bytes) -> tuple[int, int]:
@@ -116,18 +93,32 @@ def _class_name_in(packed: bytes) -> str | None:
     return cast("str", _msgpack.unpackb(packed[start:end])) if packed.startswith(packed[first:start], end) else None
 
 
+class _Limits(Protocol):
+    codec: Codec
+    max_state_bytes: int
+
+
+class HasStore(Protocol):
+    """Gives the node's present store, which changes if the node is started again."""
+
+    @property
+    def store(self) -> _Limits:
+        """The store's codec and limit."""
+        ...
+
+
 class ValueFormat:
-    """Checks, encodes and decodes the values of one shared object."""
+    """Checks, encodes and decodes the values of one shared object or stored collection."""
 
     def __init__(
-        self, shared: Shared, what: str, of: Any, schema: int = 1, migrate: Callable[[Any, int], Any] | None = None
+        self, holder: HasStore, what: str, of: Any, schema: int = 1, migrate: Callable[[Any, int], Any] | None = None
     ) -> None:
         """Describe values of the type `of`. `what` names the object in errors."""
         if migrate is not None and not callable(migrate):
             raise TypeError(f"migrate={migrate!r:.100}: it takes a function of the old value and its schema")
         self.what, self.of, self.schema, self.migration = what, of, checked_count("schema", schema), migrate
         self.classes = classes_of(of)
-        self._shared = shared
+        self._holder = holder
         self._form = StateForm(of, schema)
         self._has_records = any(cls is object or kind_of(cls) is not None for cls in self.classes)
 
@@ -139,7 +130,7 @@ class ValueFormat:
             CodecError: If it cannot be encoded without pickle.
             StoreError: If it is too large.
         """
-        store = self._shared.store
+        store = self._holder.store
         if not isinstance(value, self.classes):
             wanted = getattr(self.of, "__qualname__", self.of)
             raise TypeError(f"{self.what} holds {wanted}, not {type(value).__qualname__}: {value!r:.100}")
@@ -170,7 +161,7 @@ class ValueFormat:
 
     def _unpack(self, packed: bytes, *, has_key: bool) -> tuple[Any, Any]:
         try:
-            codec, form = self._shared.store.codec, self._form
+            codec, form = self._holder.store.codec, self._form
             form.check_not_newer(schema := _schema_of(packed)[0])
             migrates = self.migration is not None and schema < self.schema
             _, content, key = form.unpack(codec, packed, for_migration=migrates)
@@ -197,7 +188,7 @@ class ValueFormat:
     def _stored_fields(self, packed: bytes) -> object:
         """Return an instance of a subclass as the fields that were stored, as `migrate` gets one of the class."""
         code, payload = _msgpack.unpackb(packed, strict_map_key=False)[1]
-        parts = self._shared.store.codec.unpack_stored(payload, for_migration=True)
+        parts = self._holder.store.codec.unpack_stored(payload, for_migration=True)
         fields: Any = outdated(code, parts, CodecError("it is the fields of a record"))
         if len(parts) > 2 and parts[2].__class__ is dict and "attributes" in parts[2]:
             fields[ATTRIBUTES] = parts[2]["attributes"]
@@ -224,30 +215,9 @@ class ValueFormat:
             return self.unpack_item(packed)
         except StoreError:
             with contextlib.suppress(CodecError):
-                return self._shared.store.codec.unpack_stored(packed, for_migration=True)[1]
+                return self._holder.store.codec.unpack_stored(packed, for_migration=True)[1]
         return packed
 
     def migrate(self, old: Any, schema: int) -> Any:
         """See `Migrates`."""
         return old if self.migration is None else self.migration(old, schema)
-
-
-class Handle:
-    """The base of the objects through which an application uses a queue or a dict."""
-
-    def __init__(self, shared: Shared, kind: str, name: str, of: Any, **schema: Any) -> None:
-        """Describe the object; this sends nothing."""
-        if unknown := schema.keys() - {"schema", "migrate"}:
-            raise TypeError(f"a {kind} has no option {min(unknown)!r}")
-        self.name = name
-        self._shared = shared
-        self._what = f"{kind} {name!r}"
-        self._format = ValueFormat(shared, self._what, of, **schema)
-
-    def __reduce__(self) -> NoReturn:
-        """Raise `TypeError`: a handle is bound to its node."""
-        raise TypeError(f"{self._what} cannot be sent; send its name, and open it there")
-
-    def __repr__(self) -> str:
-        """Show the kind and the name."""
-        return f"<{self._what}>"

@@ -13,18 +13,18 @@ from ringcast.errors import ConfigError, StoreError
 from ....actors.indexes import Index
 from ....actors.ref import is_spawned
 from ....discovery.partitions.groups import BUILT_IN
-from ..inspection.admin import plain
+from ..indexes.build import batches
+from ..indexes.finder import Finder
+from ..indexes.keys import LIST
+from ..indexes.saved_states import bare
 from ..rows.class_names import stored_name
 from ..rows.row_names import actor_of_row, row_prefix
-from .build import batches
-from .finder import Finder
-from .keys import LIST
-from .saved_states import bare
+from .admin import plain
 
 if TYPE_CHECKING:
     from ....actors.actor import ActorType
     from ...activation.kinds import Kind
-    from .node_indexes import NodeIndexes
+    from ..indexes.node_indexes import NodeIndexes
 
 PATIENCE = 1.0
 """Seconds to wait for an index; less than the command's default timeout."""

@@ -1,0 +1,94 @@
+"""Shows operators a node's unsent messages and failed runs, and retries or drops them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import RingcastError
+
+from ....actors.ref import is_spawned
+from ...transport import verbs
+from ..rows.row_names import actor_of_row
+from .orphaned_messages import OrphanedMessages
+
+if TYPE_CHECKING:
+    from ...activation.host import Host
+    from ..access.node_store import NodeStore
+    from ..outbox.outbox import Outbox
+    from ..outbox.relay import Relay
+    from ..runs.aside import RunsAside
+    from ..runs.node_runs import NodeRuns
+
+PEER_PATIENCE = 0.5
+"""Seconds that a search for orphaned messages waits for the other members."""
+
+LISTED = 1000
+"""The most messages that a node lists for an operator."""
+
+
+class Unsent:
+    """The answers to `ringcast state unsent`, `retry` and `drop` on one node."""
+
+    def __init__(self, host: Host, store: NodeStore, relay: Relay, runs: NodeRuns) -> None:
+        self._host, self._store, self._relay, self._runs = host, store, relay, runs
+
+    @property
+    def _holders(self) -> list[Outbox | RunsAside]:
+        return [*self._relay.outboxes, *self._runs.failed.values()]
+
+    def stats(self) -> dict[str, int]:
+        """Return counts, by name."""
+        return {
+            "messages_sent": self._relay.delivered,
+            "messages_unsent": sum(outbox.waiting for outbox in self._relay.outboxes),
+            "messages_put_aside": sum(len(holder.aside) for holder in self._holders),
+        }
+
+    def troubles(self, limit: int) -> list[dict[str, Any]]:
+        """Describe up to `limit` messages that are put aside, or that hold up their line."""
+        return list(islice(chain.from_iterable(holder.troubles() for holder in self._holders), limit))
+
+    async def answer(self, what: str, ids: list[str] | None) -> dict[str, Any]:
+        """Answer ``unsent``, or ``retry sent`` or ``drop sent`` for these ids, or for all that are put aside."""
+        orphaned, members = OrphanedMessages(self._host, self._store, self._inactive), self._host.kinds.members
+        if min((id for id, member in members.items() if member.store), default=None) == self._host.node_id:
+            await orphaned.search()
+        if what == "unsent":
+            stats, listed = self.stats(), orphaned.described()
+            for message in listed:
+                stats["messages_put_aside" if message["is_put_aside"] else "messages_unsent"] += 1
+            stats["runs_put_aside"] = sum(len(runs.aside) for runs in self._runs.failed.values())
+            return {"messages": (self.troubles(LISTED) + listed)[:LISTED], "errors": orphaned.errors, **stats}
+        wanted = None if ids is None else frozenset(ids)
+        outboxes = [holder for holder in self._holders if holder.holds(wanted)]
+        is_retry, run_ids = what == "retry sent", {id for runs in self._runs.failed.values() for id in runs.aside}
+        results = await asyncio.gather(*(outbox.resolve(wanted, is_retry=is_retry) for outbox in outboxes))
+        done = [id for found, _ in results for id in found] + await orphaned.resolve(wanted, is_retry=is_retry)
+        errors = [why for _, why in results if why] + orphaned.errors
+        return {"ids": done, "runs": len(run_ids.intersection(done)), "errors": errors}
+
+    async def senders(self, rows: list[str]) -> list[str]:
+        """Return those of some rows whose outboxes are on this node."""
+        return list({outbox.row for outbox in self._relay.outboxes}.intersection(rows))
+
+    async def _inactive(self, rows: list[str]) -> list[str]:
+        """Return those of some rows whose outboxes are on no member. One that does not answer may have any."""
+        active: set[str] = set()
+
+        async def ask(node: str) -> None:
+            with contextlib.suppress(RingcastError, TimeoutError):
+                async with asyncio.timeout(PEER_PATIENCE):
+                    active.update(await self._store.call(node, verbs.SENDERS(rows)))
+                return
+            kinds = self._host.kinds
+            for row in rows:
+                name, key = actor_of_row(row) or ("", "")
+                if is_spawned(key) or (kinds.is_known(name) and kinds.owner_or_none(kinds.named(name), key) == node):
+                    active.add(row)
+
+        if rows:
+            await asyncio.gather(*map(ask, self._host.kinds.members))
+        return [row for row in rows if row not in active]

@@ -1,0 +1,88 @@
+"""`DurableLayer`: puts the durable features of one node together. No other file knows them all."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from ..transport import verbs
+from .collections.stored_collections import Collections
+from .durable_cell import CellServices, DurableCell
+from .indexes.indexing import Indexing
+from .inspection.orphans import Orphans
+from .inspection.unsent import Unsent
+from .outbox.relay import Relay
+from .poll import Poll
+from .reminders.alarms import Alarms
+from .retention.retention import Retention
+from .runs.node_runs import NodeRuns
+
+if TYPE_CHECKING:
+    from ..activation.host import Host
+    from ..stores import Store
+    from .access.node_store import NodeStore
+    from .outbox.relay import Locate, NodeCalls
+    from .turn.participant import Feature
+
+
+class DurableLayer:
+    """The durable features of one run of a node."""
+
+    def __init__(self, host: Host, store: NodeStore, system: NodeCalls, locate: Locate, *, is_limited: bool) -> None:
+        self._host, self.store = host, store
+        self.alarms = Alarms(host, store)
+        self.relay = Relay(host, store)
+        self.runs = NodeRuns(host, store, self.alarms, self.relay)
+        self.indexing = Indexing(host, store, system.timeout)
+        self.retention = Retention(host, store, self.runs, self.indexing)
+        self.unsent = Unsent(host, store, self.relay, self.runs)
+        self._orphans = Orphans(host)
+        self._poll = Poll(host, store, self.runs, self.retention, self._orphans)
+        # A row is loaded in this order. Indexes come first, because they may need the row claimed again.
+        self._features: list[Feature] = [
+            self.indexing,
+            self.relay,
+            self.runs,
+            self.retention,
+        ]
+        services = CellServices(store, self._features, self.alarms, self.relay, self.runs, Collections(store))
+        host.durable_cell = partial(DurableCell, services)
+        store.call, store.on_open = system.call, self._begin
+        self.relay.connect(system, locate, is_limited=is_limited)
+        system.serve(verbs.SENDERS, self.unsent.senders)
+        system.serve(verbs.INDEXES, lambda name: self.indexing.indexes.standing(name))
+        system.serve(verbs.ERASE, self.retention.answer_erase)
+        system.serve(verbs.WAKE_PARENT, self.runs.parents.answer)
+
+    def _begin(self, store: Store) -> None:
+        self.store.on_no_state = partial(self._orphans.search_once, store)
+        self.retention.begin(store)
+        self._host.background(self._poll.run(store))
+        self._follow()
+
+    def _follow(self) -> None:
+        for feature in self._features:
+            feature.follow()
+
+    def look(self, hosted: frozenset[str]) -> None:
+        """Follow a change of the classes that this node hosts."""
+        self.store.look(hosted)
+        self._follow()
+
+    def view_changed(self) -> None:
+        """Check the store against the new view, and take up the work of newly owned actors."""
+        self._poll.view_changed()
+        self.store.check()
+        for feature in self._features:
+            feature.view_changed()
+
+    def stats(self) -> dict[str, int | float]:
+        """Return counts, by name."""
+        return {**self.store.stats(), **self.unsent.stats()}
+
+    async def stop(self) -> None:
+        """End the background work, and close the store."""
+        self.alarms.stop()
+        if self.retention.collector is not None:
+            await self.retention.collector.finish()
+        await self.store.stop()

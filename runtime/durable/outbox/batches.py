@@ -1,0 +1,51 @@
+"""The values that a sender's outbox and its target's node exchange about a batch of messages."""
+
+from __future__ import annotations
+
+import enum
+from typing import Any, NamedTuple
+
+Target = tuple[str, Any, "str | None"]
+"""The parts of a ref: the class's name, the plain key, and for a spawned actor the node where it started."""
+
+RECENT = 10_000
+"""The ids of delivered messages that a node remembers, which spares actors without receipts most repetitions."""
+
+
+class Outcome(enum.Enum):
+    """What became of the first message of a batch that has not taken effect. The values are on the wire."""
+
+    GOES_ON = 0
+    """There is none, or it is still running: call again at once."""
+    WAITS = 1
+    """Its target cannot run it now. This is no fault of the message."""
+    FAILED = 2
+    """Its handler has raised."""
+    GIVEN_UP = 3
+    """Its handler has raised on the last try, and it will not take effect under this number."""
+
+
+class Try(enum.IntEnum):
+    """What to do with the first message of a batch. On the wire; the first release with `send` takes it for a bool."""
+
+    AGAIN = 0
+    LAST = 1
+    """Give it up if its handler raises."""
+    NO_MORE = 2
+    """Give it up without running it."""
+
+
+class Report(NamedTuple):
+    """The answer to a batch: how many messages have taken effect, and what stopped the next.
+
+    `silent` is the node that may have begun the batch, if it has not answered.
+    """
+
+    done: int
+    outcome: Outcome = Outcome.GOES_ON
+    why: str = ""
+    silent: str | None = None
+
+
+Origin = tuple[str, str]
+"""The row of a sender, and the prefix of its messages' items."""

@@ -1,0 +1,156 @@
+"""Polls the store for rows that are due, and has their actors activated on time.
+
+Every `POLL_INTERVAL` seconds the node queries the rows that are due soon, and expects those that it owns. If two nodes
+both consider themselves the owner, the claim decides. An active actor fires its own reminders.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import random
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, cast
+
+from ringcast.clock import monotonic
+from ringcast.errors import StoreError
+
+from ...actors.actor import ActorType
+from ...actors.ref import is_spawned
+from ..flow.slices import UPDATE, Job, run_to_end
+from .reminders.alarms import LOOKAHEAD
+from .reminders.date_mark import DateMark
+from .rows.row_items import AFTER_PARKED, AT_ONCE, PARKED
+from .rows.row_names import actor_of_row
+
+if TYPE_CHECKING:
+    from ..activation.host import Host
+    from ..stores import Store
+    from .access.node_store import NodeStore
+    from .durable_cell import DurableCell
+    from .inspection.orphans import Orphans
+    from .retention.retention import Retention
+    from .runs.node_runs import NodeRuns
+
+PAGE = 500
+"""Rows per query."""
+
+POLL_INTERVAL = 5.0
+"""Seconds between polls for reminders that are due soon."""
+
+PRUNE_INTERVAL = 3600.0
+"""Seconds between deletions of expired replies."""
+
+FIRST_PRUNE = 10.0, 60.0
+"""The range of seconds from a node's start to its first deletion. A process may live for much less than an hour."""
+
+_ClassOf = Callable[[str], ActorType | None]
+
+
+class Poll:
+    """The polling of one node."""
+
+    def __init__(self, host: Host, store: NodeStore, runs: NodeRuns, retention: Retention, orphans: Orphans) -> None:
+        self._host, self._store, self._runs, self._retention, self._orphans = host, store, runs, retention, orphans
+        self._suspect_until = 0.0
+        """Until the next poll has ended: the due time up to which rows may have been planned at a wrong date."""
+        self._date_mark = DateMark(host.dates, host.node_id)
+        self._look_again = asyncio.Event()
+        host.dates.listen(self._on_step)
+
+    def view_changed(self) -> None:
+        """Poll at once, for the actors that this node may have gained."""
+        self._date_mark.view_changed()
+        self._look_again.set()
+
+    def _on_step(self, fall: float) -> None:
+        """Mark the step in the store at once."""
+        self._suspect(fall)
+        self._look_again.set()
+
+    def _suspect(self, fall: float) -> None:
+        """After a step back, wake the actors whose reminders may repeat within the step, and so need a restart."""
+        if fall:
+            self._suspect_until = max(self._suspect_until, time.time() + 2 * fall + LOOKAHEAD)
+            self._look_again.set()
+
+    async def run(self, store: Store) -> None:
+        """Poll for due reminders and delete expired replies, until cancelled."""
+        prune_at = monotonic() + random.Random(self._host.node_id).uniform(*FIRST_PRUNE)
+        while True:
+            self._look_again.clear()
+            await self._store.look_for_return()
+            try:
+                await self._date_mark.update(store)
+            except StoreError as error:
+                self._host.log.warning("a step of the date could not be noted in the store", error=str(error))
+            try:
+                await self._look_for_due(store)
+                if monotonic() > prune_at:
+                    prune_at = monotonic() + PRUNE_INTERVAL
+                    self._host.background(self._prune(store))  # it may take minutes, and must not delay reminders
+            except StoreError as error:
+                self._host.log.warning("the query for due reminders failed", error=str(error))
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(POLL_INTERVAL):
+                    await self._look_again.wait()
+
+    async def _prune(self, store: Store) -> None:
+        try:
+            await store.prune(self._host.dates.earliest())
+        except StoreError as error:
+            self._host.log.warning("expired replies could not be deleted", error=str(error))
+        if self._retention.collector is not None:
+            await self._retention.collector.walk()
+
+    async def _look_for_due(self, store: Store) -> None:
+        class_of = functools.cache(self._store.class_of)
+        last, is_first = None if self._runs.parents.must_poll() else AFTER_PARKED, True
+        before = max(time.time() + LOOKAHEAD, self._suspect_until)
+        while True:
+            page = await store.due(before, last, PAGE)
+            if is_first and (len(page) < PAGE or page[-1][0] != PARKED):
+                is_first = False
+                self._suspect(self._date_mark.read(page))
+            doubtful: list[tuple[float, str, Any]] = []
+            await run_to_end(self._expect_each(page, class_of, doubtful))
+            for due, name, written in doubtful:
+                self._expect_if_idle(due, name, await self._store.key_of(store, name, written), class_of)
+            if len(page) < PAGE:
+                if self._suspect_until <= before:
+                    self._suspect_until = 0.0
+                return
+            last = page[-1]
+
+    def _expect_each(
+        self, page: list[tuple[float, str]], class_of: _ClassOf, doubtful: list[tuple[float, str, Any]]
+    ) -> Job:
+        """Expect the reminders of some rows. Add those to `doubtful` whose key only the row's mark can tell."""
+        for due, row in page:
+            yield UPDATE
+            if (found := actor_of_row(row)) is None or is_spawned(found[1]):
+                continue
+            if self._store.may_be_former(found[1]):
+                doubtful.append((due, *found))
+            else:
+                self._expect_if_idle(due, *found, class_of)
+
+    def _expect_if_idle(self, due: float, name: str, key: Any, class_of: _ClassOf) -> None:
+        if (actor := class_of(name)) is None:
+            if due < time.time():
+                self._orphans.report_overdue(name, key, is_reminder=due > AT_ONCE)
+            return
+        kinds = self._host.kinds
+        kind = kinds.of(actor)
+        cell = kind.cells.get(key)
+        is_active = cell is not None and cell.actor is not None and not cell.life.is_ending
+        if (
+            is_active and due != AT_ONCE and self._store.span_of(actor) is not None
+        ):  # an actor may expire while it is read
+            is_active = bool(cast("DurableCell", cell).reminders.known)
+        if cell is None and (aside := self._runs.failed.get((kind, key))) is not None and aside.due is not None:
+            due = aside.due
+        if not is_active and kinds.owner_or_none(kind, key) == self._host.node_id:
+            self._runs.alarms.expect(kind, key, min(due, time.time()) if due <= self._suspect_until else due)

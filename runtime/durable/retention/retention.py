@@ -1,0 +1,110 @@
+"""`Retention`: connects expiry, erasure and the garbage collector to a node. Each is imported when it is first used."""
+
+from __future__ import annotations
+
+import functools
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import ConfigError
+
+from ....discovery.partitions.groups import BUILT_IN
+from ...stores import with_removal
+from ..turn.participant import Feature
+from .time_to_live import TimeToLive
+
+if TYPE_CHECKING:
+    from ....actors.ref import ActorRef
+    from ...activation.host import Host
+    from ...activation.kinds import Kind
+    from ...stores import Claimed, Store
+    from ..access.node_store import NodeStore
+    from ..indexes.indexing import Indexing
+    from ..runs.node_runs import NodeRuns
+    from ..turn.cell import TransactionalCell
+    from .collector import Collector
+    from .expiry import Expiry
+
+
+class Retention(Feature):
+    """The end of one node's data. A deletion also removes index entries and runs, and so it needs those features.
+
+    Attributes:
+        collector: Removes empty rows and receipts, once a store that allows it is open.
+    """
+
+    def __init__(self, host: Host, store: NodeStore, runs: NodeRuns, indexing: Indexing) -> None:
+        self.host, self.store, self.runs, self.indexing = host, store, runs, indexing
+        self.alarms, self._relay = runs.alarms, runs.relay
+        self.collector: Collector | None = None
+        self.alarms.diverts = self._diverts
+
+    async def load(self, cell: TransactionalCell, claimed: Claimed) -> Claimed:
+        """Have the writes of a class with ``expire_after`` say when the state expires."""
+        if (span := self.store.span_of(cell.kind.actor)) is not None and cell.spawn_state is None:
+            cell.join(TimeToLive(cell, span))
+        return claimed
+
+    def woken_for_nothing(self, cell: TransactionalCell) -> None:
+        """Correct the row's `due`, which may stem from an ``expire_after`` that is gone."""
+        if cell.row.is_stored and self.collector is not None and not cell.kind.name.startswith(BUILT_IN):
+            self.expiry.look(cell.kind, cell.key, is_due=False)
+
+    def ended(self, cell: TransactionalCell) -> None:
+        """Have a row removed that the activation leaves empty."""
+        if cell.row.version and not cell.row.is_stored and self.collector is not None:
+            self.collector.note_row(cell.row.name, cell.kind, cell.key)
+
+    def view_changed(self) -> None:
+        """Look at the rows that this node may have gained."""
+        self.follow()
+        if self.collector is not None:
+            self.collector.resume()
+
+    def begin(self, store: Store) -> None:
+        """Begin to collect in the store, which has been opened."""
+        from .collector import Collector
+
+        try:
+            self.collector = Collector(self.host, self.store, with_removal(store))
+            self.store.collector, self._relay.senders = self.collector, self.collector.senders
+        except ConfigError as error:
+            is_withheld = hasattr(store, "remove_rows")  # an earlier release used it, wherever it came from
+            log = self.host.log.warning if is_withheld else self.host.log.info
+            log("rows of deleted actors and receipts are kept", reason=str(error))
+
+    @functools.cached_property
+    def expiry(self) -> Expiry:
+        """Deletes the states that have expired."""
+        from .expiry import Expiry
+
+        expiry = Expiry(self)
+        self.alarms.is_diverted = lambda: expiry.is_busy
+        return expiry
+
+    def _diverts(self, kind: Kind, key: Any) -> bool:
+        if self.store.store_id is None or self.store.span_of(kind.actor) is None:
+            return False
+        self.expiry.look(kind, key)
+        return True
+
+    def follow(self) -> None:
+        """Have the rows of the hosted classes with ``expire_after`` checked for their age."""
+        host = self.host
+        if host.kinds.view is not None and host.ended is None:
+            for actor in self.store.hosted:
+                if getattr(actor.cls, "__expire_after__", None) and not host.is_leaving:
+                    kind = host.kinds.named(actor.name)
+                    if self.store.span_of(kind.actor) is not None:
+                        self.expiry.walk(kind)
+
+    async def erase(self, ref: ActorRef) -> bool:
+        """See `Node.erase`."""
+        from .erasure import erase
+
+        return await erase(self.host, self.store, ref)
+
+    async def answer_erase(self, class_name: str, key: Any, blob: bytes | None) -> tuple[bool, str]:
+        """Erase an actor that this node owns; see `Erasure.answer`."""
+        from .erasure import Erasure
+
+        return await Erasure(self, self.host.kinds.learn(class_name, blob), key).answer()
