@@ -21,6 +21,7 @@ S = TypeVar("S")
 _STATE: Any = S
 _PLAIN = ("initial_state", "migrate")
 _SPAN_MAX = 1000 * 365.25 * 86400
+_VIEW_BYTES_MAX = 63  # PostgreSQL would cut a longer name
 
 
 class DurableActor(Actor, Generic[S]):
@@ -39,6 +40,8 @@ class DurableActor(Actor, Generic[S]):
     Beside the class keywords of `Actor`, ``shares_commit=True`` gives that option of `handler` to all that save.
     ``expire_after=``, in seconds or as a `timedelta`, deletes the state of a keyed actor that has saved nothing for
     that long, and has no reminder, run or unsent message. Subclasses inherit it; ``None`` turns it off.
+    ``sql_view=`` names a read-only view in PostgreSQL or SQLite, with each actor's ``key`` and ``state`` as JSON. A
+    subclass has other rows, and so does not inherit it.
 
     Attributes:
         state: The state, loaded before ``__init__`` runs. Mutate it or assign a new value.
@@ -49,6 +52,7 @@ class DurableActor(Actor, Generic[S]):
     schema: ClassVar[int] = 1
     __is_durable__ = True
     __expire_after__: ClassVar[float | None] = None
+    __sql_view__: ClassVar[str | None] = None
     __indexes__: ClassVar[tuple[DeclaredIndex[Any], ...]] = ()
     __state_type__: ClassVar[Any] = None
     __state_parameter__: ClassVar[Any] = _STATE
@@ -58,6 +62,7 @@ class DurableActor(Actor, Generic[S]):
         *,
         shares_commit: bool | None = None,
         expire_after: float | timedelta | EllipsisType | None = ...,
+        sql_view: str | None = None,
         **keywords: Unpack[ClassKeywords],
     ) -> None:
         """Validate the state type, schema and handlers of a new subclass."""
@@ -67,6 +72,7 @@ class DurableActor(Actor, Generic[S]):
             cls.__shares_commit__ = bool(shares_commit)
         if expire_after is not ...:
             cls.__expire_after__ = _span(cls, expire_after)
+        cls.__sql_view__ = _view_name(cls, sql_view)
         super().__init_subclass__(**keywords)
         _find_state_type(cls)
         _check(cls)
@@ -102,6 +108,18 @@ def _span(cls: type, given: object) -> float | None:
             f"1,000 years, or None"
         )
     return float(seconds)
+
+
+def _view_name(cls: type, given: object) -> str | None:
+    if given is None:
+        return None
+    is_name = isinstance(given, str) and given.isprintable() and 0 < len(given.encode()) <= _VIEW_BYTES_MAX
+    if not is_name or str(given).lower().startswith(("ringcast_", "sqlite_", "pg_")):
+        raise TypeError(
+            f"class {cls.__qualname__}: sql_view={given!r:.100}; it takes a name of 1 to {_VIEW_BYTES_MAX} bytes that "
+            f"does not begin with ringcast_, sqlite_ or pg_"
+        )
+    return str(given)
 
 
 def _find_state_type(cls: type[DurableActor[Any]]) -> None:

@@ -1,15 +1,19 @@
 """The *tokens* by which a member announces which indexes it maintains.
 
 There is one for each index, and one for the whole set of a class. They stand for the class's schema too, because a
-`migrate` may change any value.
+`migrate` may change any value. An SQL view counts as an index. Its token also stands for the names of the state's
+fields and the members of its enums, so a release that changes these writes the JSON anew.
 """
 
 from __future__ import annotations
 
 import base64
+import contextlib
+import functools
 import hashlib
+import inspect
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, get_args, get_origin, get_type_hints
 
 if TYPE_CHECKING:
     from .actor import ActorType
@@ -21,17 +25,29 @@ _FEATURE = "hosting indexes "
 """Begins the features that hold tokens. Like all that begin with ``hosting``, they change with the hosted classes."""
 
 
+SQL_VIEW = "(sql_view)"
+"""The name under which a class's view is among its indexes."""
+
+
+def has_indexes(actor: ActorType) -> bool:
+    """Return whether a class has an index or an SQL view."""
+    return bool(getattr(actor.cls, "__indexes__", ()) or getattr(actor.cls, "__sql_view__", None))
+
+
 def tokens_of(actor: ActorType) -> tuple[str, dict[str, str]]:
     """Return the token of a durable class's set of indexes, and that of each by its name."""
     cls: Any = actor.cls
     name = actor.options.name or actor.name.partition("@")[0]
-    tokens = {one.name: _token(f"{name} {cls.schema:d} {one.name} {one.version}") for one in cls.__indexes__}
+    versions = {one.name: f"{one.version}{' many' * one.many}" for one in cls.__indexes__}
+    if cls.__sql_view__:
+        versions[SQL_VIEW] = _shape_of(cls)
+    tokens = {index: _token(f"{name} {cls.schema:d} {index} {version}") for index, version in versions.items()}
     return _token(" ".join(tokens.values())), tokens
 
 
 def announced_by(actor: ActorType) -> list[str]:
     """Return the tokens that a host of a class announces."""
-    if not getattr(actor.cls, "__indexes__", ()):
+    if not has_indexes(actor):
         return []
     of_set, of_indexes = tokens_of(actor)
     return [of_set, *of_indexes.values()]
@@ -47,6 +63,27 @@ def announced(features: Mapping[str, str]) -> set[str]:
     """Return the tokens among a member's features."""
     parts = (text for name, text in features.items() if name.startswith(_FEATURE))
     return {text[at : at + _TOKEN] for text in parts for at in range(0, len(text), _TOKEN)}
+
+
+@functools.lru_cache(256)
+def _shape_of(cls: Any) -> str:
+    """Describe the fields and the members that the annotations of a class's state lead to."""
+    kinds, shapes = [cls.__state_type__], list[str]()
+    for kind in kinds:
+        inner = [get_origin(kind), *get_args(kind), getattr(kind, "__value__", None)]  # the last is that of an alias
+        is_class = bool(inspect.isclass(kind))
+        if is_class and (members := getattr(kind, "__members__", None)):
+            values = {name: one.value for name, one in members.items() if isinstance(one.value, str | int | float)}
+            shapes.append(repr(values))
+        elif is_class and (fields := getattr(kind, "model_fields", None)) is not None:
+            shapes.append(" ".join([*fields, *getattr(kind, "model_computed_fields", ())]))
+            inner += [one.annotation for one in fields.values()]
+        elif is_class and (fields := getattr(kind, "__struct_fields__", getattr(kind, "__dataclass_fields__", ()))):
+            shapes.append(" ".join(fields))
+            with contextlib.suppress(NameError, TypeError):
+                inner += get_type_hints(kind).values()
+        kinds += [one for one in inner if one is not None and all(one is not seen for seen in kinds)]
+    return ";".join(sorted(set(shapes)))
 
 
 def _token(text: str) -> str:

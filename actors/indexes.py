@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import inspect
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, cast
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar, cast, overload
 
 from .turn import refuse_between_steps
 
@@ -28,6 +29,9 @@ class Stateful(Protocol[S_co]):
 
 NAME_BYTES_MAX = 60
 
+VALUES_MAX = 256
+"""The most values of one state in an index with ``many=True``."""
+
 
 @dataclass(frozen=True, slots=True)
 class Found(Generic[S, V]):
@@ -35,7 +39,7 @@ class Found(Generic[S, V]):
 
     Attributes:
         key: The actor's key.
-        value: What the index function gives for the state.
+        value: What the index function gives for the state. With ``many=True``, the one value that was found.
         state: A copy of the saved state.
         cursor: Continues the search behind this result, as ``after=``. It needs no quoting in a URL.
     """
@@ -54,6 +58,7 @@ class Index(Generic[S, V]):
     name: str
     version: int
     function: Callable[[S], V | None]
+    many: bool = False
 
     def __repr__(self) -> str:
         """Show the class and the attribute."""
@@ -63,7 +68,9 @@ class Index(Generic[S, V]):
 class DeclaredIndex(Generic[V]):
     """The result of `index`. As an attribute of a class it gives that class's `Index`."""
 
-    def __init__(self, function: Callable[[Any], V | None], version: int, expose: bool | None = None) -> None:
+    def __init__(
+        self, function: Callable[[Any], Any], version: int, expose: bool | None = None, many: bool = False
+    ) -> None:
         """Check the arguments of `index`."""
         if not callable(function) or inspect.iscoroutinefunction(function):
             raise TypeError(f"index({function!r:.100}): it takes a plain function of the state")
@@ -71,7 +78,9 @@ class DeclaredIndex(Generic[V]):
             raise TypeError(f"index(…, version={version!r:.100}): it takes a whole number, at least 1")
         if expose is not None and type(expose) is not bool:
             raise TypeError(f"index(…, expose={expose!r:.100}): it takes True, for clients to use the index, or False")
-        self.name, self.function, self.version, self.expose = "", function, version, expose
+        if type(many) is not bool:
+            raise TypeError(f"index(…, many={many!r:.100}): it takes True, if the function gives several values")
+        self.name, self.function, self.version, self.expose, self.many = "", function, version, expose, many
 
     def __set_name__(self, owner: type, attribute: str) -> None:
         """Take the attribute's name."""
@@ -84,22 +93,50 @@ class DeclaredIndex(Generic[V]):
 
     def __get__(self, actor: object, owner: type[DurableActor[S]], /) -> Index[S, V]:
         """Return the index of this very class. A subclass has its own, as it has its own rows."""
-        return Index(owner, self.name, self.version, self.function)
+        return Index(owner, self.name, self.version, self.function, self.many)
 
 
-def index(function: Callable[[Any], V | None], *, version: int = 1, expose: bool | None = None) -> DeclaredIndex[V]:
+@overload
+def index(
+    function: Callable[[Any], V | None], *, version: int = 1, expose: bool | None = None, many: Literal[False] = False
+) -> DeclaredIndex[V]: ...
+
+
+@overload
+def index(
+    function: Callable[[Any], Iterable[V] | None], *, version: int = 1, expose: bool | None = None, many: Literal[True]
+) -> DeclaredIndex[V]: ...
+
+
+def index(
+    function: Callable[[Any], Any], *, version: int = 1, expose: bool | None = None, many: bool = False
+) -> DeclaredIndex[Any]:
     """Declare an index in the body of a `DurableActor`: ``by_customer = index(lambda state: state.customer)``.
 
     Its entries are saved with the state, so `Node.find` shows a change as soon as the call has returned.
 
     Args:
         function: Gives the value of a state, or None to leave the actor out. It must depend on the state alone. A value
-            is a str, bytes, number, bool, UUID, enum member, date, time, datetime, timedelta, or a tuple of these.
-        version: Raise it when the function changes. The index is then built again in the background.
+            is a str, bytes, number, bool, UUID, enum member, date, time, datetime, timedelta, or a tuple of these
+            and None.
+        version: Raise it when the function, or the values of an enum in it, change. The index is then built again in
+            the background.
         expose: Whether clients may `find` and `count` with it. One such index also lets them `read`, so they see the
             whole state of every actor of the class. By default as the class's ``expose``, with a warning if that is on.
+        many: Whether the function gives up to 256 values, such as a list of tags. The actor is found under each.
     """
-    return DeclaredIndex(function, version, expose)
+    return DeclaredIndex(function, version, expose, many)
+
+
+def values_of(index: Index[Any, Any] | DeclaredIndex[Any], state: object) -> list[Any]:
+    """Return the values under which an index has a state. Besides the function's errors, raise if they are too many."""
+    if (found := cast("Any", index).function(state)) is None or not index.many:
+        return [] if found is None else [found]
+    if isinstance(found, str | bytes):
+        raise TypeError("with many=True the function gives a list or a set of values, and not one text")
+    if len(values := list(islice(found, VALUES_MAX + 1))) > VALUES_MAX:
+        raise ValueError(f"it has more than {VALUES_MAX} values, which is the most with many=True")
+    return [value for value in values if value is not None]
 
 
 def open_indexes(actor: ActorType) -> list[DeclaredIndex[Any]]:
@@ -140,6 +177,7 @@ class IndexAccess(ABC):
         reverse: bool = False,
         after: str | None = None,
         limit: int | None = None,
+        stale_ok: bool = False,
     ) -> AsyncIterator[Found[S, V]]:
         """Iterate over the actors in an index, in the order of their values, and then of their keys.
 
@@ -156,23 +194,31 @@ class IndexAccess(ABC):
             reverse: Whether to begin with the highest.
             after: The `Found.cursor` of the last result of the previous page.
             limit: The most results.
+            stale_ok: Whether to answer at once from the entries that exist, also during a build. Actors may be missing.
 
         Raises:
-            TypeError: If a bound is not a value that an index can hold.
+            TypeError: If a bound is not a value that an index can hold, or of another kind than the entries.
             ValueError: If the cursor is not from this index, or a bound is NaN, too long or too deep.
-            StoreError: If the store is unavailable, or the index is not whole within the ask timeout.
+            StoreError: If the store is unavailable, or the index is not whole within the ask timeout, or its entries
+                disagree with the states. A state that does not load is logged and left out.
             NotAllowed: If the index is closed to this client.
         """
         refuse_between_steps("find()", _AS_STEP)
-        found = self._open("finder").find(index, equal, start, stop, reverse, after, limit)
+        found = self._open("finder").find(index, equal, start, stop, reverse, after, limit, stale_ok)
         return cast("AsyncIterator[Found[S, V]]", found)
 
     async def count(
-        self, index: Index[Any, Any], equal: object = ..., *, start: object = None, stop: object = None
+        self,
+        index: Index[Any, Any],
+        equal: object = ...,
+        *,
+        start: object = None,
+        stop: object = None,
+        stale_ok: bool = False,
     ) -> int:
-        """Return the number of actors that `find` would give. It reads no states."""
+        """Return the number of results that `find` would give, without loading their states."""
         refuse_between_steps("count()", _AS_STEP)
-        return cast("int", await self._open("finder").count(index, equal, start, stop))
+        return cast("int", await self._open("finder").count(index, equal, start, stop, stale_ok))
 
     async def read(self, ref: Stateful[S], /) -> S | None:
         """Return a copy of a keyed actor's saved state, or None if it has none.

@@ -22,6 +22,10 @@ from .tables import print_line
 
 FOUND_AT_ONCE = 1000
 
+_PYDANTIC = click.option(
+    "--pydantic", is_flag=True, help="Print the JSON that pydantic would write, with enums by value and ISO durations."
+)
+
 
 @click.group()
 def state() -> None:
@@ -91,6 +95,8 @@ def erase(options: QueryOptions, wanted: str, key: str, kind: str | None, yes: b
         print_json(found)
     else:
         print_line(f"{found['actor']}{': erased' if found['erased'] else ' had no stored state; nothing is left'}")
+        if not found["erased"]:
+            click.echo("Nothing was found under this key, so nothing was erased.", err=True)
         if not found["erased"] and kind is None:
             print_line("The key was taken as text. If it is of another type, add --int, --uuid or --tuple.")
 
@@ -106,10 +112,12 @@ def erase(options: QueryOptions, wanted: str, key: str, kind: str | None, yes: b
 @click.option("--after", metavar="CURSOR", help="Continue behind the result with this cursor.")
 @click.option("--limit", type=click.IntRange(1), help="Print at most this many. By default all.")
 @click.option("--count", is_flag=True, help="Print only the number of actors.")
+@_PYDANTIC
 def find(options: QueryOptions, /, wanted: str, limit: int | None, **query: Any) -> None:
     """Print the actors in an index as JSON Lines, without activating them.
 
-    A VALUE is JSON, such as 7 or '["acme", false]', or else a plain text.
+    A VALUE is JSON, such as 7 or '["acme", false]', or else a plain text. Enums, times, UUIDs and decimals
+    are taken as this command prints them.
     Exits with code 1 if the index is not whole yet.
     """
 
@@ -129,9 +137,11 @@ def find(options: QueryOptions, /, wanted: str, limit: int | None, **query: Any)
 @state.command()
 @query_options
 @click.argument("wanted", metavar="CLASS")
-def export(options: QueryOptions, wanted: str) -> None:
+@_PYDANTIC
+def export(options: QueryOptions, wanted: str, pydantic: bool) -> None:
     """Print the key and the saved state of each actor of a class as JSON Lines, without activating any.
 
+    Stored lists and dicts are not printed.
     Exits with code 1 if a state does not load. The others are still printed.
     """
 
@@ -139,11 +149,13 @@ def export(options: QueryOptions, wanted: str) -> None:
         request, after, failed = await _asking_host(options, "export states", wanted), None, 0
         seen: set[int] = set()  # Redis may list a row twice
         while True:
-            page = await request({"after": after})
+            page = await request({"after": after, "pydantic": pydantic})
+            if after is None and (names := ", ".join(page.get("collections", ()))):
+                click.echo(on_one_line(f"Note: the export leaves out the stored lists and dicts: {names}"), err=True)
             for group in page["groups"]:
                 for rows in _within_request([row for row in group if hash(row) not in seen]):
                     seen.update(map(hash, rows))
-                    answer = await request({"rows": rows})
+                    answer = await request({"rows": rows, "pydantic": pydantic})
                     click.echo("".join(f"{line}\n" for line in answer["lines"]), nl=False)
                     for error in answer["errors"]:
                         click.echo(on_one_line(error), err=True)
@@ -166,7 +178,14 @@ async def _asking_host(options: QueryOptions, what: str, wanted: str) -> Callabl
     """Return a function that sends requests to one host of a class."""
     inquiry = options.inquiry()
     place = await inquiry.locate(wanted, "str", "")
-    return lambda details: inquiry.request(place, what, {"class": place["class"], "by": operator(), **details})
+
+    async def request(details: Answer) -> Answer:
+        answer = await inquiry.request(place, what, {"class": place["class"], "by": operator(), **details})
+        if details["pydantic"] and not answer.get("pydantic"):
+            raise click.ClickException(f"node {place['id']} runs an earlier release of ringcast, without --pydantic")
+        return answer
+
+    return request
 
 
 @state.command()
@@ -298,4 +317,7 @@ def _ask_owner(options: QueryOptions, what: str, wanted: str, key: str, kind: st
     inquiry = options.inquiry()
     place = run(inquiry.locate(wanted, kind, key))
     answer = run(inquiry.request(place, what, {"class": place["class"], "kind": kind, "key": key, "by": operator()}))
+    if kind == "str" and key != key.strip() and not any(map(answer.get, ("stored", "deleted", "erased"))):
+        hint = f"the key {key!r} begins or ends with a space, a CR or other white space. Did you mean {key.strip()!r}?"
+        click.echo(f"Hint: {hint}", err=True)
     return {"actor": place["actor"], "class": place["class"], "node": place["id"]} | answer

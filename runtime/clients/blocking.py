@@ -135,18 +135,29 @@ class BlockingClient(TopicAccess, QueueWriterAccess):
         reverse: bool = False,
         after: str | None = None,
         limit: int | None = None,
+        stale_ok: bool = False,
     ) -> Generator[Found[R, V], None, None]:
         """Iterate over the actors in an index: ``for one in shop.find(Order.by_customer, "ann")``; see `Node.find`."""
 
         def begin(client: Client) -> AsyncIterator[Found[R, V]]:
-            return client.find(index, equal, start=start, stop=stop, reverse=reverse, after=after, limit=limit)
+            return client.find(
+                index, equal, start=start, stop=stop, reverse=reverse, after=after, limit=limit, stale_ok=stale_ok
+            )
 
         begin(self._model)  # checks the arguments, and sends nothing
         return self._items(begin, copy_context())
 
-    def count(self, index: Index[Any, Any], equal: object = ..., *, start: object = None, stop: object = None) -> int:
+    def count(
+        self,
+        index: Index[Any, Any],
+        equal: object = ...,
+        *,
+        start: object = None,
+        stop: object = None,
+        stale_ok: bool = False,
+    ) -> int:
         """Return the number of actors that `find` would give."""
-        return self._current().run(lambda client: client.count(index, equal, start=start, stop=stop))
+        return self._current().run(lambda client: client.count(index, equal, start=start, stop=stop, stale_ok=stale_ok))
 
     def read(self, ref: DurableActor[R], /) -> R | None:
         """Return a copy of a keyed actor's saved state, or None; see `Node.read`."""

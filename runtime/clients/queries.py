@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 from typing import TYPE_CHECKING, Any
 
+from ringcast.errors import CodecError, StoreError
+from ringcast.logger import get_logger
+
+from ...actors.indexes import values_of
 from ...actors.keys import plain_key
 from ...actors.ref import UnknownRef, unknown_messages
+from ..durable.indexes.keys import value_part
 from ..durable.indexes.saved_states import SavedStates
 from ..links.authorization import QUERY
 
@@ -37,16 +43,43 @@ class ClientSource:
         return self._states[actor]
 
     async def page(
-        self, actor: ActorType, index: Index[Any, Any], within: Bounds, limit: int, *, reverse: bool
+        self,
+        actor: ActorType,
+        index: Index[Any, Any],
+        within: Bounds,
+        limit: int,
+        *,
+        reverse: bool,
+        stale_ok: bool = False,
     ) -> tuple[list[Hit], str | None]:
         """See `Source`."""
         asked = self._patience, index.name, index.version, *within, limit, reverse
-        hits, last = await self._ask(actor, "find", QUERY, *asked)
+        hits, last = await self._query(actor, "find", asked, stale_ok=stale_ok)
         return hits, last
 
-    async def count(self, actor: ActorType, index: Index[Any, Any], within: Bounds) -> int:
+    def opened(
+        self, actor: ActorType, index: Index[Any, Any], hit: Hit, stale_within: Bounds | None
+    ) -> tuple[Any, Any] | None:
+        """See `Source`. The node has compared the entry with the state."""
+        try:
+            state = self.states(actor).load(*hit[1:])
+        except StoreError as error:
+            get_logger("ringcast").error("an actor is left out of a query", index=repr(index), error=error.args[0])
+            return None
+        if not index.many:
+            return index.function(state), state
+        return next((one for one in values_of(index, state) if hit[0].startswith(value_part(one))), None), state
+
+    async def count(self, actor: ActorType, index: Index[Any, Any], within: Bounds, *, stale_ok: bool = False) -> int:
         """See `Source`."""
-        return int(await self._ask(actor, "count", QUERY, self._patience, index.name, index.version, *within))
+        asked = self._patience, index.name, index.version, *within
+        return int(await self._query(actor, "count", asked, stale_ok=stale_ok))
+
+    async def _query(self, actor: ActorType, method: str, asked: tuple[object, ...], *, stale_ok: bool) -> Any:
+        if stale_ok:
+            with contextlib.suppress(CodecError):  # release 0.3 takes no such argument, and waits for its index
+                return await self._ask(actor, method, QUERY, *asked, True)
+        return await self._ask(actor, method, QUERY, *asked)
 
     async def read(self, actor: ActorType, key: Any) -> tuple[int, bytes] | None:
         """See `Source`."""

@@ -197,6 +197,7 @@ class Run:
             self.http.open(self)
         await self.providers.open()
         await self.parts.store.start(classes)
+        await self.parts.durable.indexing.views_were_tried()
         row = await open_row(self.options, self.parts.profile, self.parts.store)
         await self.membership.start(row)
         await first_view

@@ -301,7 +301,8 @@ def settle(done: asyncio.Future[Any], result: Any, error: Exception | None, /) -
 class Store(Protocol):
     """Storage for rows. A request that cannot be served raises `StoreError` with certainty NOT_SENT.
 
-    An optional attribute ``is_new`` tells the node's log whether `open` has created the store.
+    An optional attribute ``is_new`` tells the node's log whether `open` has created the store. An optional method
+    ``date()`` returns the Unix time by the server's clock, which then has a say in whether a state has expired.
     """
 
     name: str

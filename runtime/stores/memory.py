@@ -158,6 +158,9 @@ class MemoryStore:
         await asyncio.sleep(0)
         return len(self._items.get(id, _NO_ITEMS).places(low, high))
 
+    async def create_view(self, name: str, prefix: str) -> None:
+        """Do nothing, so that a test can run a class with ``sql_view``."""
+
     async def remove_rows(self, rows: Sequence[tuple[str, int]], *, with_replies: bool = False) -> list[str]:
         """See `RemovingStore`."""
         await asyncio.sleep(0)

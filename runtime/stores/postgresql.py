@@ -58,6 +58,7 @@ from .postgresql_floor import guard_floor, renew_guard
 from .postgresql_register import PostgreSQLRegister
 from .postgresql_server import FAILURES, TIMEOUT, PostgreSQLServer, Verdict, verdict
 from .postgresql_tables import prepare, prepare_items, require_visible, warnings
+from .postgresql_views import create_view
 from .versions import Versions
 
 __all__ = ["PostgreSQLStore"]
@@ -388,6 +389,16 @@ class PostgreSQLStore:
         """See `IndexStore`."""
         await self._require_items()
         return cast("int", (await self._fetch(sql.COUNT_ENTRIES, id, low, high))[0][0])
+
+    async def create_view(self, name: str, prefix: str) -> None:
+        """See `ViewStore`. If the role may not, the error tells an administrator what to run."""
+        await self._require_items()
+        if why := await self._repeatable(lambda connection: create_view(connection, self.name, name, prefix)):
+            raise StoreError(f"{self.name}: {why}", certainty=NOT_SENT)
+
+    async def date(self) -> float:
+        """Return the Unix time by the server's clock; see `Store`."""
+        return cast("float", (await self._fetch("SELECT extract(epoch FROM clock_timestamp())::float8"))[0][0])
 
     async def remove_rows(self, rows: Sequence[tuple[str, int]], *, with_replies: bool = False) -> list[str]:
         """See `RemovingStore`. If the role may not, the error tells an administrator what to run."""

@@ -17,24 +17,24 @@ from typing import Any, NamedTuple, cast
 
 import asyncpg
 
-__all__ = ["RowSecurity", "keep_private", "open_to_visitors", "row_security"]
+__all__ = ["VISITORS", "RowSecurity", "keep_private", "open_to_visitors", "row_security"]
 
 _asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
 
-_VISITORS = "'anon', 'authenticated', 'anonymous', 'web_anon'"
+VISITORS = "'anon', 'authenticated', 'anonymous', 'web_anon'"
 """The roles as which Supabase, Neon and PostgREST run the requests from the web."""
 
 _TABLES = """to_regclass('ringcast_state'), to_regclass('ringcast_reply'), to_regclass('ringcast_store'),
     to_regclass('ringcast_item')"""
 
-_GRANTEES = f"""SELECT DISTINCT coalesce(quote_ident(rolname), 'PUBLIC') AS role, rolname IN ({_VISITORS}) AS is_visitor
+_GRANTEES = f"""SELECT DISTINCT coalesce(quote_ident(rolname), 'PUBLIC') AS role, rolname IN ({VISITORS}) AS is_visitor
     FROM pg_class CROSS JOIN aclexplode(relacl) LEFT JOIN pg_roles ON pg_roles.oid = grantee
     WHERE pg_class.oid = ANY ($1::text[]::regclass[]) AND grantee <> relowner ORDER BY role"""
 
 _OPEN = f"""SELECT string_agg(DISTINCT oid::regclass::text, ', ') AS tables, string_agg(DISTINCT role, ', ') AS roles
-    FROM pg_class, (SELECT rolname::text FROM pg_roles WHERE rolname IN ({_VISITORS}) AND rolname <> current_user
+    FROM pg_class, (SELECT rolname::text FROM pg_roles WHERE rolname IN ({VISITORS}) AND rolname <> current_user
         UNION SELECT 'public') AS visitor (role)
-    WHERE oid IN ({_TABLES}) AND NOT relrowsecurity AND has_schema_privilege(role, relnamespace, 'USAGE')
+    WHERE oid IN ({{}}) AND NOT relrowsecurity AND has_schema_privilege(role, relnamespace, 'USAGE')
     AND has_table_privilege(role, oid, 'SELECT, INSERT, UPDATE, DELETE')"""
 
 # Permissive policies add rows, and restrictive ones take rows away. "*" is FOR ALL, and "r" is FOR SELECT.
@@ -82,9 +82,10 @@ async def keep_private(connection: Any, tables: list[str]) -> list[str]:
     return [row["role"] for row in grantees if not row["is_visitor"]]
 
 
-async def open_to_visitors(connection: Any) -> str:
-    """Return a warning if visitors or all roles may use a table, and otherwise an empty string."""
-    [(tables, roles)] = await _look_up(connection, _OPEN) or [(None, None)]
+async def open_to_visitors(connection: Any, view: str | None = None) -> str:
+    """Return a warning if visitors or all roles may use a table, or else this view; otherwise an empty string."""
+    asked = (_OPEN.format(_TABLES),) if view is None else (_OPEN.format("to_regclass($1)"), view)
+    [(tables, roles)] = await _look_up(connection, *asked) or [(None, None)]
     if tables is None:
         return ""
     return (

@@ -21,7 +21,7 @@ from ringcast.logger import get_logger
 
 from .postgresql_access import keep_private, open_to_visitors, row_security
 
-__all__ = ["DURABLY", "TABLES", "prepare", "prepare_items", "require_visible", "warnings"]
+__all__ = ["DURABLY", "TABLES", "create", "prepare", "prepare_items", "require_visible", "warnings"]
 
 _asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
 
@@ -106,21 +106,22 @@ async def require_visible(connection: Any, store: str) -> None:
 async def prepare_items(connection: Any, store: str) -> str:
     """Create the table of items beside the others if it is missing. Return why it is unusable, or an empty string."""
     table = await connection.fetchval(_ITEMS_NAME)
-    create = _ITEMS.format(table=table)
+    statement = _ITEMS.format(table=table)
     if await connection.fetchval(_MAY_USE_ITEMS, table) is None:
         with contextlib.suppress(_asyncpg.InsufficientPrivilegeError):
-            await _create(connection, store, [table], create)
+            await create(connection, store, [table], statement)
     if await connection.fetchval(_MAY_USE_ITEMS, table):
         secured = await row_security(connection)
         return next((str(one) for one in secured if one.name == "ringcast_item" and one.sees_none), "")
     role = await connection.fetchval("SELECT quote_ident(current_user)")
     return (
         f"indexes, queues, dicts and kept topics need the table {table}, which the role {role} may not create or use. "
-        f"Let an administrator run:\n{create}GRANT SELECT, INSERT, UPDATE, DELETE ON {table} TO {role};"
+        f"Let an administrator run:\n{statement}GRANT SELECT, INSERT, UPDATE, DELETE ON {table} TO {role};"
     )
 
 
-async def _create(connection: Any, store: str, tables: list[str], statements: str) -> None:
+async def create(connection: Any, store: str, tables: list[str], statements: str) -> None:
+    """Run the statements that create some tables or views, and close those to visitors."""
     async with connection.transaction(isolation="read_committed"):
         await connection.execute("SELECT pg_advisory_xact_lock(7214063)")  # concurrent CREATEs would conflict
         new = [table for table in tables if await connection.fetchval("SELECT to_regclass($1) IS NULL", table)]
@@ -145,7 +146,7 @@ async def _make(connection: Any, store: str) -> None:
             store=store,
         )
     try:
-        await _create(connection, store, names.split(", "), TABLES)
+        await create(connection, store, names.split(", "), TABLES)
     except (_asyncpg.InsufficientPrivilegeError, _asyncpg.InvalidSchemaNameError) as error:
         role = await connection.fetchval("SELECT quote_ident(current_user)")
         start = ", in a schema of the role's search_path:\n"

@@ -380,6 +380,11 @@ class RedisStore:
         names = (scripts.STATE + row.decode() for _, row in listed)
         return cast("list[int]", await self._repeatable(*self._script(scripts.SIZES, scripts.ID, *names)))
 
+    async def date(self) -> float:
+        """Return the Unix time by the server's clock; see `Store`."""
+        seconds, microseconds = await self._repeatable("TIME")
+        return int(seconds) + int(microseconds) / 1e6
+
     async def count_entries(self, id: str, low: str, high: str) -> int:
         """See `IndexStore`."""
         asked = self._script(scripts.COUNT_ENTRIES, scripts.ID, scripts.ITEM_KEYS + id)

@@ -52,6 +52,7 @@ from .sqlite_jobs import (
     writing,
 )
 from .sqlite_register import FileRegister
+from .sqlite_views import create_view
 
 __all__ = ["SQLiteStore"]
 
@@ -179,6 +180,11 @@ class SQLiteStore:
     async def count_entries(self, id: str, low: str, high: str) -> int:
         """See `IndexStore`."""
         return await self._do(partial(count_entries, id, low, high))
+
+    async def create_view(self, name: str, prefix: str) -> None:
+        """See `ViewStore`."""
+        if why := await self._do(partial(create_view, name, prefix), pages=2):
+            raise self._file.refusal(why)
 
     async def remove_rows(self, rows: Sequence[tuple[str, int]], *, with_replies: bool = False) -> list[str]:
         """See `RemovingStore`."""

@@ -18,7 +18,9 @@ from ...transport import verbs
 from ..rows.class_names import stored_name
 from ..rows.row_names import row_prefix
 from .build import Build
+from .checks import Checks
 from .entries import Entries
+from .sql_view import SQLView
 from .wholeness import Wholeness
 
 if TYPE_CHECKING:
@@ -58,13 +60,25 @@ class ClassIndexes:
         self._task: asyncio.Task[None] | None = None
         self._log_at = 0.0
         self._log = host.log.bind(actor_class=actor.name)
+        self.checks = Checks(self.entries, self._log)
+        self._sql_view: SQLView | None = None
+        self._creating: asyncio.Task[None] | None = None
+        if name := getattr(actor.cls, "__sql_view__", None):
+            self._sql_view = SQLView(actor, name, self._log)
+            self._creating = host.background(self._sql_view.create(store.index_store()))
         self.view_changed()
+
+    async def view_was_tried(self) -> None:
+        """Wait until the class's SQL view exists, or is known not to."""
+        if self._sql_view is not None:
+            await self._sql_view.was_tried.wait()
 
     def view_changed(self) -> None:
         """Follow the node's view."""
         view, me = self._host.kinds.view, self._host.node_id
         if view is None:
             return
+        self.checks.view_changed()
         by_value = self.actor.by_value
         hosts = [one for one in view.members if (one.hosts_by_value if by_value else self.actor.name in one.hosts)]
         self._known.install(view.lineage, view.number, {one.id: self._tokens_at(one) for one in hosts if one.id != me})
@@ -80,8 +94,10 @@ class ClassIndexes:
 
     def close(self) -> None:
         """Stop building, because another version of the class has taken this one's place."""
-        if self._task is not None:
-            self._task.cancel()
+        for task in filter(None, (self._task, self._creating)):
+            task.cancel()
+        if self._sql_view is not None:
+            self._sql_view.was_tried.set()
 
     def is_whole(self, name: str) -> bool:
         """Return whether an index may answer now. A node without a lease may have missed a view."""
@@ -110,7 +126,8 @@ class ClassIndexes:
     def unfinished(self) -> list[str]:
         """Describe the indexes that are not whole."""
         names = (name for name, token in self._tokens.items() if token not in self._known.whole)
-        return [f"index {self.actor.cls.__qualname__}.{name} is not whole: {self._why_not(name)}" for name in names]
+        lines = [f"index {self.actor.cls.__qualname__}.{name} is not whole: {self._why_not(name)}" for name in names]
+        return [*lines, self._sql_view.lack] if self._sql_view is not None and self._sql_view.lack else lines
 
     async def standing(self) -> verbs.IndexStanding:
         """Answer another node, at once if there is nothing left to do."""

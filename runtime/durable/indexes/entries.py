@@ -1,4 +1,4 @@
-"""Computes the index entries of a class's rows, and adds their changes to writes."""
+"""Computes the index entries of a class's rows and the JSON for its SQL view, and adds their changes to writes."""
 
 from __future__ import annotations
 
@@ -10,9 +10,13 @@ from typing import TYPE_CHECKING, Any, cast
 from ringcast.errors import NOT_SENT, StoreError
 
 from ....actors.index_tokens import tokens_of
+from ....actors.indexes import values_of
+from ....actors.keys import plain_key
 from ....actors.ref import display, is_spawned
 from ...stores import IndexStore, Row, Write
+from ...stores.sql_views import JSON_ITEM
 from ..rows.class_names import stored_name
+from ..rows.json_forms import json_text
 from ..rows.row_items import decode, encode
 from ..rows.row_names import actor_of_row, row_id
 from . import stamps
@@ -41,14 +45,15 @@ def with_entries(write: Write, index: str, old: Keys, new: Keys) -> Write:
     """Return a write that also changes its row's entries from `old` to `new`."""
     if old == new:
         return write
-    changes = (*((key, False) for key in old if key not in new), *((key, True) for key in new if key not in old))
+    kept = set(old).intersection(new)
+    changes = (*((key, False) for key in old if key not in kept), *((key, True) for key in new if key not in kept))
     return Write(*write[:8], (*write.items, (LIST, encode(new) if new else None)), index, changes)
 
 
 async def without_entries(store: IndexStore, class_name: str, write: Write) -> Write:
-    """Return a write that also drops all entries of its row, even those of indexes that the class has no longer."""
+    """Return a write that also drops its row's JSON and entries, even those of indexes that the class has no longer."""
     listed = tuple(key for row in await store.read_rows([write.id], LIST) for key in listed_in(row))
-    return with_entries(write, index_id(class_name), listed, ())
+    return with_entries(write._replace(items=(*write.items, (JSON_ITEM, None))), index_id(class_name), listed, ())
 
 
 class Entries:
@@ -57,12 +62,14 @@ class Entries:
     Attributes:
         id: See `index_id`.
         stamp: See `stamps`.
+        has_view: Whether the class has an SQL view.
     """
 
     def __init__(self, actor: ActorType, states: SavedStates, report: Callable[[StoreError], None]) -> None:
         """Work for a class with indexes. `report` gets the reason for which a repair has left an actor out."""
-        self.actor, self._states, self._report = actor, states, report
+        self.actor, self.states, self._report = actor, states, report
         self._indexes = cast("type[DurableActor[Any]]", actor.cls).__indexes__
+        self.has_view = bool(getattr(actor.cls, "__sql_view__", None))
         self.id = index_id(stored_name(actor))
         self.stamp = base64.b64decode(tokens_of(actor)[0])[: stamps.STAMP_BYTES]
 
@@ -75,8 +82,7 @@ class Entries:
         keys: list[str] = []
         for one in self._indexes:
             try:
-                if (value := one.function(state)) is not None:
-                    keys.append(entry_key(one.name, value, end))
+                keys += sorted({entry_key(one.name, value, end) for value in values_of(one, state)})
             except Exception as cause:  # whatever the application's function raises
                 name = display(self.actor.name, key)
                 what = f"{name}: its state has no value for the index {one.name}: {type(cause).__name__}: {cause}"
@@ -86,25 +92,52 @@ class Entries:
                 failed(error)
         return tuple(keys)
 
+    def json_item(self, key: Any, state: Any) -> bytes | None:
+        """Return the value of a row's `JSON_ITEM`, if the class has a view. A state without JSON is reported."""
+        if not self.has_view:
+            return None
+        try:
+            text = json_text(state)
+        except Exception as error:  # whatever the application's serializers raise
+            name, text = display(self.actor.name, key), "null"
+            self._report(StoreError(f"{name}: its state is null in the SQL view: {error!r:.300}", certainty=NOT_SENT))
+        return f"{json_text(plain_key(key))}\n{text}".encode()
+
     def repair(self, row: Row, *, is_starting: bool = False) -> tuple[Write, Keys]:
-        """Return the write that gives a row the right entries, and these entries.
+        """Return the write that gives a row the right entries and JSON, and these entries.
 
         A row that is left out gets no stamp, so the next build tries it again. An actor that `is_starting` and will run
         needs the stamp, because a build would fence it.
         """
         keys: Keys = ()
         errors: list[StoreError] = []
-        if (payload := bare(row.payload)) is not None:
+        stored, json = row.payload, None
+        if bare(row.payload) is not None:
             if (found := actor_of_row(row.id)) is None:
                 errors.append(StoreError(f"{row.id}: its key is too long for an index", certainty=NOT_SENT))
             elif not is_spawned(key := found[1]):
                 try:
-                    keys = self.of(key, key_part(key), self._states.load(key, row.schema, payload), errors.append)
+                    keys, json, stored = self._derived(key, row, errors.append)
                 except StoreError as error:
                     errors, is_starting = [error], False
         for reason in errors:
             self._report(reason)
         stamp = bytes(stamps.STAMP_BYTES) if errors and not is_starting else self.stamp
         op_id = stamps.repair_operation(stamp, os.urandom(6), row.ver + 1)
-        write = Write(row.id, row.ver, op_id, row.schema, row.payload, row.due)
+        write = Write(row.id, row.ver, op_id, row.schema, stored, row.due, items=((JSON_ITEM, json),))
         return with_entries(write, self.id, listed_in(row), keys), keys
+
+    def _derived(self, key: Any, row: Row, failed: Callable[[StoreError], None]) -> tuple[Keys, bytes | None, bytes]:
+        """Return the entries and the JSON of a row's state, and the payload for which they are right.
+
+        A new field with a factory may get another value at each load. Then the payload takes the value of this one.
+        """
+        stored, end = row.payload or b"", key_part(key)
+        payload = bare(stored) or b""
+        state = self.states.load(key, row.schema, payload)
+        derived = self.of(key, end, state, failed), self.json_item(key, state)
+        if (filled := self.states.filled(row.schema, stored, state)) is not None:
+            again = self.states.load(key, row.schema, payload)
+            if derived != (self.of(key, end, again, lambda _: None), self.json_item(key, again)):
+                stored = filled
+        return *derived, stored

@@ -33,12 +33,25 @@ class Source(Protocol):
         ...
 
     async def page(
-        self, actor: ActorType, index: Index[Any, Any], within: Bounds, limit: int, *, reverse: bool
+        self,
+        actor: ActorType,
+        index: Index[Any, Any],
+        within: Bounds,
+        limit: int,
+        *,
+        reverse: bool,
+        stale_ok: bool = False,
     ) -> tuple[list[Hit], str | None]:
         """Return at most `limit` hits of a whole index, and the key behind which more may follow, if any."""
         ...
 
-    async def count(self, actor: ActorType, index: Index[Any, Any], within: Bounds) -> int:
+    def opened(
+        self, actor: ActorType, index: Index[Any, Any], hit: Hit, stale_within: Bounds | None
+    ) -> tuple[Any, Any] | None:
+        """Return a hit's value and state, or None to leave it out; see `Checks.opened`."""
+        ...
+
+    async def count(self, actor: ActorType, index: Index[Any, Any], within: Bounds, *, stale_ok: bool = False) -> int:
         """Count the entries of a whole index in a range."""
         ...
 
@@ -55,7 +68,15 @@ class Finder:
         self._source = source
 
     def find(
-        self, index: Any, equal: object, start: object, stop: object, reverse: bool, after: object, limit: int | None
+        self,
+        index: Any,
+        equal: object,
+        start: object,
+        stop: object,
+        reverse: bool,
+        after: object,
+        limit: int | None,
+        stale_ok: bool = False,
     ) -> AsyncIterator[Found[Any, Any]]:
         """See `IndexAccess.find`. Wrong arguments raise at once."""
         actor, within = _query("find", index, equal, start, stop)
@@ -66,27 +87,36 @@ class Finder:
             if (key := key_of_cursor(after, salt)) is None:
                 raise ValueError(f"find({index!r}, after={brief(after)}): that is not a cursor of this index")
             within = behind(within, key, reverse=reverse)
-        return self._found(actor, index, within, bool(reverse), limit, salt)
+        return self._found(actor, index, within, bool(reverse), limit, salt, bool(stale_ok))
 
     async def _found(
-        self, actor: ActorType, index: Index[Any, Any], within: Bounds, reverse: bool, left: int | None, salt: int
+        self,
+        actor: ActorType,
+        index: Index[Any, Any],
+        within: Bounds,
+        reverse: bool,
+        left: int | None,
+        salt: int,
+        stale_ok: bool,
     ) -> AsyncIterator[Found[Any, Any]]:
-        load, function = self._source.states(actor).load, index.function
+        source, stale_within = self._source, within if stale_ok else None
         while left != 0:
             with _transient():
-                hits, last = await self._source.page(actor, index, within, min(left or PAGE, PAGE), reverse=reverse)
-            for position, key, schema, payload in hits:
-                state = load(key, schema, payload)
-                yield Found(key, function(state), state, cursor_of(position, salt))
+                size = min(left or PAGE, PAGE)
+                hits, last = await source.page(actor, index, within, size, reverse=reverse, stale_ok=stale_ok)
+            for hit in hits:
+                if (opened := source.opened(actor, index, hit, stale_within)) is not None:
+                    yield Found(hit[1], *opened, cursor_of(hit[0], salt))
+                    left = left and left - 1
             if last is None:
                 return
-            within, left = behind(within, last, reverse=reverse), left and left - len(hits)
+            within = behind(within, last, reverse=reverse)
 
-    async def count(self, index: Any, equal: object, start: object, stop: object) -> int:
+    async def count(self, index: Any, equal: object, start: object, stop: object, stale_ok: bool = False) -> int:
         """See `IndexAccess.count`."""
         actor, within = _query("count", index, equal, start, stop)
         with _transient():
-            return await self._source.count(actor, index, within)
+            return await self._source.count(actor, index, within, stale_ok=bool(stale_ok))
 
     async def read(self, ref: object) -> Any:
         """See `IndexAccess.read`."""

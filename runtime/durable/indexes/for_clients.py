@@ -34,19 +34,22 @@ async def answer(indexes: NodeIndexes, class_name: str, method: str, key: Any, a
 async def _answer(indexes: NodeIndexes, actor: ActorType, method: str, key: Any, args: list[Any]) -> Any:
     states = indexes.states(actor)
 
-    def current(key: Any, schema: int, payload: bytes) -> tuple[int, bytes]:
-        return states.form.schema, states.form.pack(states.load(key, schema, payload))
+    def packed(state: Any) -> tuple[int, bytes]:
+        return states.form.schema, states.form.pack(state)
 
     match method, args:
         case "read", []:
             check_key(key)
-            return None if (saved := await indexes.read(actor, key)) is None else current(key, *saved)
-        case "count", [float(patience), str(name), int(version), str(low), str(high)]:
-            return await indexes.for_others(patience).count(actor, _index(actor, name, version), _bounds(low, high))
-        case "find", [float(patience), str(name), int(version), str(low), str(high), int(limit), bool(reverse)]:
+            return None if (saved := await indexes.read(actor, key)) is None else packed(states.load(key, *saved))
+        case "count", [float(patience), str(name), int(version), str(low), str(high), *stale]:
+            index, within = _index(actor, name, version), _bounds(low, high)
+            return await indexes.for_others(patience).count(actor, index, within, stale_ok=any(stale))
+        case "find", [float(patience), str(name), int(version), str(low), str(high), int(limit), bool(reverse), *stale]:
             index, within, limit = _index(actor, name, version), _bounds(low, high), min(max(limit, 1), PAGE)
-            page, last = await indexes.for_others(patience).page(actor, index, within, limit, reverse=reverse)
-            return [(place, found, *current(found, schema, payload)) for place, found, schema, payload in page], last
+            source = indexes.for_others(patience)
+            page, last = await source.page(actor, index, within, limit, reverse=reverse, stale_ok=any(stale))
+            opened = ((hit, indexes.opened(actor, index, hit, within if any(stale) else None)) for hit in page)
+            return [(*hit[:2], *packed(found[1])) for hit, found in opened if found is not None], last
         case _:
             raise CodecError(f"a malformed {method:.20} of {actor.name}")
 
@@ -57,7 +60,7 @@ def _index(actor: ActorType, name: str, version: int) -> Index[Any, Any]:
         if one.name == name and one not in open_indexes(actor):
             raise NotAllowed(f"the index {actor.name}.{name} is not open to clients: index(…, expose=True) opens it")
         if (one.name, one.version) == (name, version):
-            return Index(cls, name, version, one.function)
+            return Index(cls, name, version, one.function, one.many)
     what = f"the node's {actor.name} has no index {name:.100} of version {version}: run the same code on both"
     raise StoreError(what, certainty=NOT_SENT)
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import ConfigError
 
+from ....actors.index_tokens import has_indexes
 from ..turn.participant import Feature
 from .stamps import stamped_owner
 
@@ -39,9 +40,16 @@ class Indexing(Feature):
             return claimed
         from .own_entries import OwnEntries
 
+        if entries.has_view:
+            await self.views_were_tried()
         own = cell.join(OwnEntries(cell, entries))
         cell.row.operation = own.first_operation()
         return await own.load(cell.row.name, claimed)
+
+    async def views_were_tried(self) -> None:
+        """Wait until the SQL views of the classes in use exist, or are known not to."""
+        if self._indexes is not None:
+            await self._indexes.views_were_tried()
 
     def view_changed(self) -> None:
         """Follow the node's view."""
@@ -60,12 +68,12 @@ class Indexing(Feature):
     def follow(self) -> None:
         """Have the indexes of the hosted classes built, once the store is open."""
         for actor in self._store.hosted:
-            if _has_indexes(actor):
+            if has_indexes(actor):
                 self.entries_of(self._host.kinds.named(actor.name).actor)
 
     def entries_of(self, actor: ActorType) -> Entries | None:
         """Return what keeps a class's index entries; None if it has no index, or the open store can keep none."""
-        if _has_indexes(actor):
+        if has_indexes(actor):
             try:
                 self._store.index_store()
                 return self.indexes.of(actor).entries
@@ -88,7 +96,3 @@ class Indexing(Feature):
     def unfinished(self) -> list[str]:
         """Describe the indexes that are not whole."""
         return [] if self._indexes is None else self._indexes.unfinished()
-
-
-def _has_indexes(actor: ActorType) -> bool:
-    return bool(getattr(actor.cls, "__indexes__", ()))

@@ -7,7 +7,8 @@ of the actor's row, and its key is::
 
 A value that is no tuple counts as a tuple of one. Each part begins with a letter for its kind, and no part begins
 another, so a shorter tuple is a prefix. Numbers of all types are one kind. Parts of different kinds, such as texts and
-numbers, or naive and aware times, are never equal, and sort by that letter.
+numbers, or naive and aware times, are never equal, and sort by that letter. None, which can only be a part of a tuple,
+sorts first.
 
 The actor's own row lists the keys of its entries in the item `LIST`. Stored data depends on all of this.
 """
@@ -18,6 +19,7 @@ import base64
 import binascii
 import hashlib
 import math
+import re
 import reprlib
 import zlib
 from datetime import UTC, date, datetime, time, timedelta
@@ -33,7 +35,7 @@ VALUE_BYTES_MAX = 800
 """Maximum bytes of an encoded value. A store takes keys of 1,000."""
 
 END = "\x01"
-_ABOVE = "\x7f"
+ABOVE = "\x7f"
 """Sorts after every letter that begins a part."""
 
 _KEY_CHARACTERS = 24
@@ -47,6 +49,25 @@ _DIGITS = str.maketrans("0123456789", "9876543210")
 _URL_SAFE = bytes.maketrans(b"+/", b"-_")
 _NUMERALS = bytes.maketrans(bytes(range(10)), b"0123456789")
 _MICROSECOND = timedelta(microseconds=1)
+
+_NONE = "a"
+_KINDS = {
+    "b": "bytes",
+    "c": "a timedelta",
+    "d": "a date",
+    "e": "a naive datetime",
+    "f": "an aware datetime",
+    "g": "a naive time",
+    "h": "an aware time",
+    "n": "a number",
+    "s": "a text",
+    "t": "a tuple",
+    "u": "a UUID",
+}
+_NUMBERS = str.maketrans("lmop", "nnnn")
+_WHOLE = "|".join(f"[{chr(ord('a') + size)}{chr(ord('Z') - size)}].{{{size}}}" for size in range(1, 26))
+_TOKEN = re.compile(f"[sb][^{END}]*{END}|u.{{32}}|o[^!]*!|m[^~]*~|[c-h](?:{_WHOLE})|.", re.DOTALL)
+"""Matches a part that is no tuple, or the beginning or the end of one that is."""
 
 _TOO_LONG = f"the value takes more than {VALUE_BYTES_MAX} bytes, which is the most: use a part or a digest"
 
@@ -68,7 +89,17 @@ def entry_key(name: str, value: object, actor_key: str) -> str:
         TypeError: If the value has a type without an order.
         ValueError: If it is NaN or too long.
     """
-    return f"{name}:{_parts(value)}{END}{actor_key}"
+    return f"{name}:{value_part(value)}{actor_key}"
+
+
+def value_part(value: object) -> str:
+    """Return the text with which a value's entries begin, behind the index's name. Raise as `entry_key` does."""
+    return _parts(value) + END
+
+
+def next_value(position: str) -> str:
+    """Return where the entries of the next value begin, given an entry's key without the index's name."""
+    return "".join(_tokens(position)) + chr(ord(END) + 1)
 
 
 def key_part(key: object) -> str:
@@ -83,8 +114,53 @@ def key_part(key: object) -> str:
 def bounds(equal: object, start: object, stop: object) -> Bounds:
     """Return the range of a query; see `Node.find`. Raise as `entry_key` does."""
     prefix = "" if equal is ... else _parts(equal)
-    low, high = prefix, prefix + _ABOVE
+    low, high = prefix, prefix + ABOVE
+    for bound in (start, stop):
+        if bound is not None and (why := why_incomparable(_parts(bound), [prefix], "equal")):
+            raise TypeError(f"{why}. A bound is a whole value, so it begins with the parts of equal")
     return Bounds(low if start is None else max(low, _parts(start)), high if stop is None else min(high, _parts(stop)))
+
+
+def ends_of(within: Bounds) -> list[str]:
+    """Return the bounds of a range that stand for values: none for ``equal`` alone, and no cursor."""
+    if within.high == within.low + ABOVE:
+        return []
+    return [one for one in within if one and not one.endswith(ABOVE) and "".join(_tokens(one)) == one]
+
+
+def kinds_of(position: str) -> str:
+    """Return a letter for the kind of each part of a bound or an entry."""
+    return "".join(token[0] for token in _tokens(position)).translate(_NUMBERS)
+
+
+def why_incomparable(bound: str, others: list[str], title: str = "the index") -> str:
+    """Say why a bound cannot be compared with those of some entries that are most like it, or return an empty string.
+
+    As for tuples, only the first parts that differ are compared. None goes with every kind.
+    """
+    own, kinds = _tokens(bound), kinds_of(bound)
+    found: dict[int, set[str]] = {}
+    for other in others:
+        pairs = enumerate(zip(own, _tokens(other), strict=False))
+        if (place := next((at for at, (one, its) in pairs if one != its), None)) is None:
+            return ""
+        found.setdefault(place, set()).add(kinds_of(other)[place])
+    place = max(found, default=0)
+    theirs = found.get(place, set()) & _KINDS.keys()
+    if not theirs or kinds[place] in theirs or kinds[place] not in _KINDS:
+        return ""
+    return f"a bound has {_KINDS[kinds[place]]} where {title} has {_KINDS[min(theirs)]}, and these cannot be compared"
+
+
+def _tokens(position: str) -> list[str]:
+    """Split the value with which a bound or an entry begins."""
+    tokens: list[str] = []
+    depth = 0
+    for token in _TOKEN.findall(position):
+        if (depth := depth + (token == "t") - (token == END)) < 0:
+            break
+        tokens.append(token)
+    return tokens
 
 
 def behind(within: Bounds, key: str, *, reverse: bool) -> Bounds:
@@ -115,6 +191,8 @@ def brief(value: object) -> str:
 
 
 def _parts(value: object) -> str:
+    if value is None:
+        raise TypeError("None has no order by itself: it leaves an actor out. As a part of a tuple it sorts first")
     text = _part(cast("object", value) if isinstance(value, tuple) else (value,), VALUE_BYTES_MAX + 2)[1:-1]
     if len(text.encode()) > VALUE_BYTES_MAX:
         raise ValueError(_TOO_LONG)
@@ -145,7 +223,7 @@ def _part(value: object, room: float) -> str:
         case UUID():
             return f"u{value.hex}"
         case _:
-            return _moment(value)
+            return _NONE if value is None else _moment(value)
 
 
 def _moment(value: object) -> str:

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 from bisect import bisect_right
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
-from ringcast.errors import NOT_SENT, CallError
+from ringcast.errors import NOT_SENT, CallError, StoreError
 
-from ....actors.index_tokens import tokens_of
+from ....actors.index_tokens import has_indexes, tokens_of
 from ....actors.indexes import open_indexes
 from ...transport import verbs
 from ..rows.class_names import stored_name
@@ -78,6 +79,11 @@ class NodeIndexes:
         for one in self._classes.values():
             one.view_changed()
 
+    async def views_were_tried(self) -> None:
+        """Wait until the SQL views of the classes in use exist, or are known not to."""
+        for one in list(self._classes.values()):
+            await one.view_was_tried()
+
     def unfinished(self) -> list[str]:
         """Describe the indexes that are not whole."""
         return [line for one in self._classes.values() for line in one.unfinished()]
@@ -85,7 +91,7 @@ class NodeIndexes:
     async def standing(self, class_name: str) -> verbs.IndexStanding:
         """Tell another node which indexes of a class are whole."""
         kind = self.host.kinds.named(class_name)
-        if not (kind.is_here and getattr(kind.actor.cls, "__indexes__", False)):
+        if not (kind.is_here and has_indexes(kind.actor)):
             raise CallError(f"node {self.host.node_id} has no index of {class_name:.200}", certainty=NOT_SENT)
         await self.store.index_store_for(kind.actor)
         return await self.of(kind.actor).standing()
@@ -97,18 +103,25 @@ class NodeIndexes:
         return self._states[actor]
 
     async def page(
-        self, actor: ActorType, index: Index[Any, Any], within: Bounds, limit: int, *, reverse: bool
+        self,
+        actor: ActorType,
+        index: Index[Any, Any],
+        within: Bounds,
+        limit: int,
+        *,
+        reverse: bool,
+        stale_ok: bool = False,
     ) -> tuple[list[Hit], str | None]:
         """See `Source`."""
         store, name = await self.store.index_store_for(actor), f"{index.name}:"
         indexes, end = self.of(actor), monotonic() + self.patience
         while True:
-            await indexes.whole(index.name, end)
+            await self._prepare(store, indexes, index, within, None if stale_ok else end)
             span = indexes.entries.id, name + within.low, name + within.high
             if self._is_for_others and limit > 1:
                 limit = await self._fitting(store, span, limit, reverse=reverse)
             page = await store.entries(*span, limit, reverse=reverse)
-            if indexes.is_whole(index.name):
+            if stale_ok or indexes.is_whole(index.name):
                 break
         if page and self._is_for_others:
             self._largest[indexes.entries.id] = max(len(payload or b"") for *_, payload in page)
@@ -120,6 +133,23 @@ class NodeIndexes:
         ]
         return hits, page[-1][0][len(name) :] if len(page) == limit else None
 
+    async def _prepare(
+        self, store: IndexStore, indexes: ClassIndexes, index: Index[Any, Any], within: Bounds, end: float | None
+    ) -> None:
+        """Wait until the monotonic time `end` for an index to be whole, unless that is None, and check what can be."""
+        if end is not None:
+            await indexes.whole(index.name, end)
+        if indexes.is_whole(index.name):
+            with contextlib.suppress(StoreError) if end is None else contextlib.nullcontext():  # the log has it
+                await indexes.checks.sample(store, index)
+            await indexes.checks.require_comparable(store, index, within)
+
+    def opened(
+        self, actor: ActorType, index: Index[Any, Any], hit: Hit, stale_within: Bounds | None
+    ) -> tuple[Any, Any] | None:
+        """See `Source`."""
+        return self.of(actor).checks.opened(index, hit, stale_within)
+
     async def _fitting(self, store: IndexStore, span: tuple[str, str, str], limit: int, *, reverse: bool) -> int:
         """Return how many entries a page may have. A store that cannot tell sizes is judged by the page before."""
         if (entry_sizes := getattr(store, "entry_sizes", None)) is None:
@@ -128,14 +158,14 @@ class NodeIndexes:
         fit = bisect_right(list(accumulate(sizes)), PAGE_BYTES)
         return max(fit, 1) if fit < len(sizes) else min(limit, fit + 1)  # a page that is not full is the last
 
-    async def count(self, actor: ActorType, index: Index[Any, Any], within: Bounds) -> int:
+    async def count(self, actor: ActorType, index: Index[Any, Any], within: Bounds, *, stale_ok: bool = False) -> int:
         """See `Source`."""
         store, name = await self.store.index_store_for(actor), f"{index.name}:"
         indexes, end = self.of(actor), monotonic() + self.patience
         while True:
-            await indexes.whole(index.name, end)
+            await self._prepare(store, indexes, index, within, None if stale_ok else end)
             count = await store.count_entries(indexes.entries.id, name + within.low, name + within.high)
-            if indexes.is_whole(index.name):
+            if stale_ok or indexes.is_whole(index.name):
                 return count
 
     async def read(self, actor: ActorType, key: Any) -> tuple[int, bytes] | None:

@@ -10,6 +10,8 @@ from ringcast.errors import StaleActivation, StoreError, VersionConflict
 
 from ....actors.ref import is_spawned
 from ...stores import Claimed, Write
+from ...stores.sql_views import JSON_ITEM
+from ..rows.row_format import split_head
 from ..rows.row_names import actor_of_row
 from ..turn.participant import Participant, Stage
 from . import stamps
@@ -23,7 +25,7 @@ if TYPE_CHECKING:
 class OwnEntries(Participant):
     """The entries of one claimed row."""
 
-    __slots__ = ("_cell", "_end", "_entries", "_planned", "_saved")
+    __slots__ = ("_cell", "_end", "_entries", "_has_written", "_planned", "_saved")
 
     stage = Stage.DERIVED
 
@@ -32,6 +34,8 @@ class OwnEntries(Participant):
         self._cell, self._entries = cell, entries
         self._saved: Keys = ()
         self._planned: Keys = ()
+        self._has_written = False
+        """Whether the row has the state as this code has loaded it, with the defaults of new fields."""
         self._end: str | None = None
         """The end of the entries' keys; None if the row's name does not hold the actor's key."""
 
@@ -52,7 +56,7 @@ class OwnEntries(Participant):
             await store.write(write)
         except (StaleActivation, VersionConflict):
             return None
-        return replace(claimed, ver=claimed.ver + 1)
+        return replace(claimed, ver=claimed.ver + 1, payload=split_head(write.payload)[0])
 
     def first_operation(self) -> int:
         """Return the number from which the activation counts its `op_id`s."""
@@ -64,20 +68,31 @@ class OwnEntries(Participant):
         Raises:
             StoreError: If an index has no value that it can hold.
         """
-        cell = self._cell
+        cell, entries, json = self._cell, self._entries, None
+        is_same_state = cell.row.is_stored and state == cell.state.last_saved
         if write.payload is None or is_spawned(cell.key):
             self._planned = ()
-        elif cell.row.is_stored and state == cell.state.last_saved:
+        elif is_same_state and (self._has_written or self._end is None):
             self._planned = self._saved
+            return write
         else:
-            self._planned = self.present()
-        return with_entries(write, self._entries.id, self._saved, self._planned)
+            present = cast("Any", cell.actor).state
+            if is_same_state:  # a state that a build has left out may stay as it is
+                self._planned = entries.of(cell.key, self._end or "", present, lambda _: None)
+            else:
+                self._planned = self.present()
+            json = entries.json_item(cell.key, present)
+        if entries.has_view:
+            write = write._replace(items=(*write.items, (JSON_ITEM, json)))
+        return with_entries(write, entries.id, self._saved, self._planned)
 
     def present(self) -> Keys:
         """Return the entries of the actor's present state; see `add_to` for errors."""
         cell = self._cell
         if self._end is None:
-            raise cell.failure(f"{cell.name:.200} is not saved: its key is too long for a class with an index")
+            raise cell.failure(
+                f"{cell.name:.200} is not saved: its key is too long for a class with an index or a view"
+            )
         try:
             return self._entries.of(cell.key, self._end, cast("Any", cell.actor).state)
         except StoreError as error:
@@ -91,4 +106,4 @@ class OwnEntries(Participant):
 
     def commit(self) -> None:
         """Note that the last planned write is stored."""
-        self._saved = self._planned
+        self._saved, self._has_written = self._planned, True

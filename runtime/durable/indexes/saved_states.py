@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, cast
 
+import msgpack
+
 from ringcast.errors import NOT_SENT, CodecError, StoreError
 
 from ....actors.context import Context
@@ -62,6 +64,25 @@ class SavedStates:
         except (CodecError, TypeError, ValueError, AttributeError):
             return None
         return self._build(content) if is_plain else None
+
+    def filled(self, schema: int, stored: bytes, state: Any) -> bytes | None:
+        """Return a row's payload with the state that was loaded from it, or None if that needs or allows no change.
+
+        A migrated state stays as it is, so that the release before can still read it.
+        """
+        payload = bare(stored)
+        if payload is None or schema != self.form.schema:
+            return None
+        try:
+            content = self.form.pack(state)[len(_BARE) : -1]
+        except (CodecError, TypeError):
+            return None
+        if (rest := payload[len(_BARE) :]).startswith(content):
+            return None
+        reader = cast("Any", msgpack).Unpacker(max_buffer_size=len(rest))
+        reader.feed(rest)
+        reader.skip()
+        return stored[: -len(rest)] + content + rest[cast("int", reader.tell()) :]
 
     def load(self, key: Any, schema: int, payload: bytes) -> Any:
         """Return the state in the result of `bare`, or raise a `StoreError` that names the actor."""

@@ -7,7 +7,7 @@ But every release replaces a row's `owner` when it claims, and its `op_id` when 
 * The `op_id` begins with the stamp: the entries are those of the payload.
 * The `owner` ends with it: whoever can still write keeps them so.
 
-Any other row gets a *repair*, a write of the same payload with the right entries. It raises the version, so it fences
+Any other row gets a *repair*, a write of the same state with the right entries. It raises the version, so it fences
 a late write of a former owner. Its `op_id` ends with the new version, which shows that nobody has claimed the row
 since. An activation repairs its own row before it starts, and claims again if a build was first. So a build never
 fences an actor that runs, and what it has done is recorded in the rows themselves.

@@ -2,27 +2,20 @@
 
 from __future__ import annotations
 
-import enum
 import json
-import math
-from collections import deque
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, cast
+from collections.abc import Callable
+from typing import Any
 
 from ringcast.errors import CodecError
 
-from ...codec.extensions import Code
-from ...codec.records import content_of
 from ..outbox.outbox import Sent
 from ..retention.stored_actor import StoredActor
+from ..rows.json_forms import plain
 from ..rows.reminder_table import Reminder
 from ..rows.row_format import split_head
 from ..rows.row_items import OUTBOX, RESERVED, Extent, Item, RowItems
 from ..runs.description import describe
 from ..runs.table import stored_runs
-
-if TYPE_CHECKING:
-    pass
 
 SHOWN, SHOWN_BYTES = 10, 4096
 """The items that are shown of each collection and of the outbox, and the size above which only that is shown."""
@@ -100,23 +93,3 @@ def _describe(reminder: Reminder) -> dict[str, Any]:
     if reminder.cron is not None:
         return described | {"cron": reminder.cron[0], "tz": reminder.cron[1]}
     return described | {"every": reminder.every}
-
-
-def plain(value: object) -> Any:
-    """Convert a value for display as JSON: records become objects, and what JSON lacks becomes text."""
-    record = content_of(type(value))
-    if isinstance(value, enum.Enum):
-        return value.name
-    if value is None or isinstance(value, str | int) or (isinstance(value, float) and math.isfinite(value)):
-        return value
-    if record is not None and record[0] in (Code.DATACLASS, Code.MODEL, Code.STRUCT):
-        return plain(record[1](value))
-    if isinstance(value, Mapping):
-        fields = cast("Mapping[object, Any]", value)
-        if "__dict__" in fields and "__pydantic_fields_set__" in fields:
-            fields = fields["__dict__"] | (fields.get("__pydantic_extra__") or {})
-        shown = {str(key): plain(item) for key, item in fields.items()}
-        return shown if len(shown) == len(fields) else plain(list(fields.items()))
-    if isinstance(value, list | tuple | set | frozenset | deque):
-        return [plain(item) for item in cast("list[object]", value)]
-    return str(value)

@@ -3,23 +3,22 @@
 from __future__ import annotations
 
 import json
-from datetime import date, datetime, time
-from decimal import Decimal
-from typing import TYPE_CHECKING, Any, cast
-from uuid import UUID
+from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import ConfigError, StoreError
 
 from ....actors.indexes import Index
 from ....actors.ref import is_spawned
+from ....actors.stored import declared_in
 from ....discovery.partitions.groups import BUILT_IN
 from ..indexes.build import batches
 from ..indexes.finder import Finder
 from ..indexes.keys import LIST
 from ..indexes.saved_states import bare
 from ..rows.class_names import stored_name
+from ..rows.json_forms import json_text, plain
 from ..rows.row_names import actor_of_row, row_prefix
-from .admin import plain
+from .printed_values import value_of
 
 if TYPE_CHECKING:
     from ....actors.actor import ActorType
@@ -31,58 +30,29 @@ PATIENCE = 1.0
 
 PAGE_BYTES = 1 << 20
 
-_TAGS: dict[str, Any] = {
-    "bytes": bytes.fromhex,
-    "date": date.fromisoformat,
-    "datetime": datetime.fromisoformat,
-    "decimal": Decimal,
-    "time": time.fromisoformat,
-    "uuid": UUID,
-}
-
-
-def value_of(text: str) -> object:
-    """Parse a value as JSON, in which ``{"date": "2026-01-31"}`` stands for a date; or else a plain text."""
-
-    def typed(found: object) -> object:
-        if isinstance(found, list):
-            return tuple(map(typed, cast("list[object]", found)))
-        if isinstance(found, dict):
-            tagged = list(cast("dict[str, object]", found).items())
-            if len(tagged) != 1 or tagged[0][0] not in _TAGS:
-                raise ValueError(f"an object has one of the keys {', '.join(_TAGS)}")
-            return _TAGS[tagged[0][0]](tagged[0][1])
-        return found
-
-    try:
-        try:
-            found = json.loads(text)
-        except ValueError:
-            return text
-        return typed(found)
-    except RecursionError:
-        raise ValueError("a value is nested too deeply") from None
-
 
 async def answer(indexes: NodeIndexes, kind: Kind, request: dict[str, Any]) -> dict[str, Any]:
     """Return ``lines`` of JSON and the ``after`` of the next request, or a ``count``."""
     if not kind.is_durable or kind.name.startswith(BUILT_IN):
         raise ConfigError(f"{kind.name} is not one of the application's durable classes on node {indexes.host.node_id}")
-    if request["what"] == "export states":
-        return await _export(indexes, kind.actor, request)
-    cls: Any = kind.actor.cls
-    declared = {one.name: Index(cls, one.name, one.version, one.function) for one in cls.__indexes__}
+    answering = _export if request["what"] == "export states" else _find
+    return await answering(indexes, kind.actor, request) | {"pydantic": bool(request.get("pydantic"))}
+
+
+async def _find(indexes: NodeIndexes, actor: ActorType, request: dict[str, Any]) -> dict[str, Any]:
+    cls: Any = actor.cls
+    declared = {one.name: Index(cls, one.name, one.version, one.function, one.many) for one in cls.__indexes__}
     if (index := declared.get(request["index"])) is None:
-        raise ConfigError(f"{kind.name} has no index {request['index']!r}; it has {', '.join(declared) or 'none'}")
-    equal = ... if request["equal"] is None else value_of(request["equal"])
-    start, stop = (None if request[name] is None else value_of(request[name]) for name in ("start", "stop"))
-    finder = Finder(indexes.for_others(PATIENCE))
+        raise ConfigError(f"{actor.name} has no index {request['index']!r}; it has {', '.join(declared) or 'none'}")
+    finder, texts = Finder(indexes.for_others(PATIENCE)), (request["start"], request["stop"])
+    equal = ... if request["equal"] is None else await value_of(request["equal"], finder, index)
+    start, stop = [None if text is None else await value_of(text, finder, index) for text in texts]
     if request["count"]:
         return {"count": await finder.count(index, equal, start, stop)}
     lines: list[str] = []
     size, after = 0, None
     async for found in finder.find(index, equal, start, stop, request["reverse"], request["after"], request["limit"]):
-        lines.append(_line(key=found.key, value=found.value, state=found.state, cursor=found.cursor))
+        lines.append(_line(request, key=found.key, value=found.value, state=found.state, cursor=found.cursor))
         if (size := size + len(lines[-1])) > PAGE_BYTES or len(lines) == request["limit"]:
             after = found.cursor
             break
@@ -95,7 +65,11 @@ async def _export(indexes: NodeIndexes, actor: ActorType, request: dict[str, Any
     prefix = row_prefix(stored_name(actor))
     if "rows" not in request:
         heads, after = await store.heads(prefix, request["after"])
-        return {"groups": list(batches([head for head in heads if head[4]])), "after": after}
+        return {
+            "groups": list(batches([head for head in heads if head[4]])),
+            "after": after,
+            "collections": sorted(declared_in(actor.cls)),
+        }
     lines: list[str] = []
     errors: list[str] = []
     for row in await store.read_rows([name for name in request["rows"] if name.startswith(prefix)], LIST):
@@ -103,11 +77,13 @@ async def _export(indexes: NodeIndexes, actor: ActorType, request: dict[str, Any
         if (payload := bare(row.payload)) is not None and not (named and is_spawned(named[1])):
             key = named and (await indexes.store.keys_in(actor, [row.id]))[0]
             try:
-                lines.append(_line(key=key, state=states.load(key, row.schema, payload)))
+                lines.append(_line(request, key=key, state=states.load(key, row.schema, payload)))
             except StoreError as error:
                 errors.append(error.args[0])
     return {"lines": lines, "errors": errors}
 
 
-def _line(**fields: object) -> str:
-    return json.dumps(plain(fields))
+def _line(request: dict[str, Any], **fields: object) -> str:
+    if request.get("pydantic"):
+        return json_text(fields)
+    return json.dumps(plain(fields, lambda data: bytes(data).hex()))

@@ -14,7 +14,7 @@ import json
 from typing import TYPE_CHECKING, Any
 
 from ....actors.shared import checked_name
-from ...durable.inspection.admin import plain
+from ...durable.rows.json_forms import plain
 from .handles import QueueHandle, id_of
 
 if TYPE_CHECKING:

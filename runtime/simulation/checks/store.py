@@ -134,6 +134,8 @@ class SimulatedStore(MemoryStore):
 
     leftovers = MemoryStore.leftovers
 
+    create_view = MemoryStore.create_view
+
     async def remove_rows(self, rows: Sequence[tuple[str, int]], *, with_replies: bool = False) -> list[str]:
         """See `RemovingStore`."""
         await self._reach()

@@ -29,7 +29,7 @@ from ringcast import (
     submit,
 )
 from ringcast.runtime.cli.commands import cli
-from ringcast.runtime.durable.inspection import admin
+from ringcast.runtime.durable.retention import stored_actor
 from ringcast.runtime.durable.rows.row_names import row_id
 from ringcast.runtime.stores import Claim, Store, Write, with_indexes
 
@@ -132,9 +132,9 @@ async def test_delete_waits_for_the_actor_and_outlasts_its_on_stop(
     sale = ringcast_node.ref(Sale, "lamp")
     await sale.bid("ann")
     busy = submit(sale.linger)
-    monkeypatch.setattr(admin, "STOP_WAIT", 0)
+    monkeypatch.setattr(stored_actor, "STOP_WAIT", 0)
     assert "nothing was deleted" in (await command("state", "delete", "Sale", "lamp")).stderr
-    monkeypatch.setattr(admin, "STOP_WAIT", 30)
+    monkeypatch.setattr(stored_actor, "STOP_WAIT", 30)
     deleting, waiting = asyncio.ensure_future(command("state", "delete", "Sale", "lamp")), submit(sale.bid, "bob")
     while not ringcast_node._parts.store.held_rows and not deleting.done():  # noqa: ASYNC110
         await asyncio.sleep(0.005)

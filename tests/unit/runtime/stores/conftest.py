@@ -57,7 +57,9 @@ async def empty(where: str) -> None:
     drivers: Any = asyncpg, redis.asyncio.Redis  # which have no types, or few
     if where.startswith("postgresql:"):
         connection = await drivers[0].connect(where)
-        await connection.execute("DROP TABLE IF EXISTS ringcast_state, ringcast_reply, ringcast_store, ringcast_item")
+        await connection.execute(
+            "DROP TABLE IF EXISTS ringcast_state, ringcast_reply, ringcast_store, ringcast_item CASCADE"
+        )
         await connection.close()
     elif where.startswith("redis:"):
         async with drivers[1].from_url(where) as client:

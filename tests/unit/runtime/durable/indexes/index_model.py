@@ -6,11 +6,12 @@ A step is the name of a method of `Model` with its arguments. A further rule is 
 from __future__ import annotations
 
 import asyncio
+import json
 import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 import pytest
 from hypothesis import strategies as st
@@ -25,16 +26,22 @@ class Twin:
     level: int = 0
 
 
-Function = Callable[[Twin], tuple[Any, ...] | None]
+Function = Callable[[Twin], Any]
+VIEW = 'all "devices"'
 
 _BY_CUSTOMER: tuple[int, Function] = 1, lambda twin: (twin.customer, twin.level)
+_MANY: tuple[int, Function] = 1, lambda twin: [(letter, twin.level > 0) for letter in twin.customer * 2]
 RELEASES: list[dict[str, tuple[int, Function]]] = [
     {},
     {"by_customer": _BY_CUSTOMER},
-    {"by_customer": _BY_CUSTOMER, "by_level": (1, lambda twin: (twin.level / 2,) if twin.level else None)},
-    {"by_customer": (2, lambda twin: (twin.customer[::-1], -twin.level))},
+    {
+        "by_customer": _BY_CUSTOMER,
+        "by_level": (1, lambda twin: (twin.level / 2,) if twin.level else None),
+        "many": _MANY,
+    },
+    {"by_customer": (2, lambda twin: (twin.customer[::-1], -twin.level)), "many": _MANY},
 ]
-"""The indexes of each release, with their versions."""
+"""The indexes of each release, with their versions. The one named ``many`` has ``many=True``, and comes with `VIEW`."""
 
 
 def release(indexes: dict[str, tuple[int, Function]], schema: int = 1, expire_after: float | None = None) -> Any:
@@ -54,7 +61,10 @@ def release(indexes: dict[str, tuple[int, Function]], schema: int = 1, expire_af
     def migrate(self: Any, old: dict[str, Any], schema: int) -> Twin:
         return Twin(f"{old['customer']} {self.context.key}", old["level"])
 
-    body: dict[str, Any] = {name: index(function, version=version) for name, (version, function) in indexes.items()}
+    body: dict[str, Any] = {
+        name: cast("Any", index)(function, version=version, many=name == "many")
+        for name, (version, function) in indexes.items()
+    }
     body |= {"__module__": __name__, "__orig_bases__": (DurableActor[Twin],), "schema": schema}
     cls = type(
         "Device",
@@ -62,6 +72,7 @@ def release(indexes: dict[str, tuple[int, Function]], schema: int = 1, expire_af
         body | {"put": put, "remove": remove, "migrate": migrate},
         name="fleet.Device",
         expire_after=expire_after,
+        sql_view=VIEW if "many" in indexes else None,
     )
     setattr(sys.modules[__name__], "Device", cls)  # noqa: B010
     return cls
@@ -74,6 +85,8 @@ class Fleet(Protocol):
 
     async def start(self, number: int) -> Any: ...
     async def end(self, number: int, *, is_killed: bool) -> None: ...
+    async def viewed(self) -> list[tuple[str, str]] | None:
+        """Return the keys and states in `VIEW`, or None if the store has no views."""
 
 
 _KEYS = st.integers(0, 5)
@@ -166,20 +179,34 @@ class Model:
                 if not all(name in other and other[name][0] == version for other in codes):
                     with pytest.raises(StoreError, match="is not whole yet"):
                         await node.count(getattr(cls, name))
+                    async for one in node.find(getattr(cls, name), stale_ok=True):
+                        assert one.state == self.saved[one.key]
                     continue
                 try:
                     await self._compare(node, getattr(cls, name), function)
                 except StoreError:
                     if all(other is codes[0] for other in codes):
                         raise
+        if (
+            all(other is codes[0] for other in codes)
+            and "many" in codes[0]
+            and (rows := await self.fleet.viewed()) is not None
+        ):
+            assert sorted((json.loads(key), json.loads(state)) for key, state in rows) == [
+                (key, {"customer": twin.customer.replace("\x00", "\ufffd"), "level": twin.level})
+                for key, twin in sorted(self.saved.items())
+            ]
 
     async def _compare(self, node: Any, by: Any, function: Function) -> None:
-        every = sorted((value, key, replace(twin)) for key, twin in self.saved.items() if (value := function(twin)))
+        values = {key: set(function(twin)) if by.many else {function(twin)} for key, twin in self.saved.items()}
+        every = sorted(
+            (value, key, replace(twin)) for key, twin in self.saved.items() for value in values[key] if value
+        )
 
         async def found(*args: Any, **options: Any) -> list[Any]:
             return [(one.value, one.key, one.state) async for one in node.find(by, *args, **options)]
 
-        assert await found() == every
+        assert await found() == await found(stale_ok=True) == every
         assert await node.count(by) == len(every)
         paged: list[Any] = []
         while page := [

@@ -1,22 +1,26 @@
-"""`find` and `count` agree with a plain filter on every store, through failures and releases; see `index_model`."""
+"""Queries and the SQL view agree with plain Python on each store, through failures and releases; see `index_model`."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import sqlite3
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 from unittest import mock
 
+import asyncpg
 import pytest
 from hypothesis import example, given, settings
 
 from ringcast import Node, NodeConfig, testing
 from ringcast.actors.naming import find_class
+from ringcast.runtime.stores.sql_views import JSON_ITEM, quoted
 from tests.servers import postgresql_server, redis_server
 from tests.unit.runtime.durable.indexes import index_model
-from tests.unit.runtime.durable.indexes.index_model import STEPS, Model
+from tests.unit.runtime.durable.indexes.index_model import STEPS, VIEW, Model
 from tests.unit.runtime.stores.conftest import empty
 
 pytestmark = pytest.mark.slow
@@ -87,6 +91,12 @@ class SimulatedFleet:
         await (self.c.kill if is_killed else self.c.leave)(number)
         await self.c.settled()
 
+    async def viewed(self) -> list[tuple[str, str]]:
+        store = self.c.sim.store
+        heads, _ = await store.heads('["fleet.Device",', None)
+        rows = await store.read_rows([head[0] for head in heads], JSON_ITEM)
+        return [(key, state) for key, state in (row.item.decode().split("\n") for row in rows if row.item)]
+
 
 @settings(max_examples=10, deadline=None)
 @example(ROLLBACK_AND_SECOND_ROLL)
@@ -119,6 +129,20 @@ class RealFleet:
         if is_killed:  # its actors and its build lose the store in the middle of whatever they do
             await (await self.node._parts.store.opened()).close()
         await self.node.leave()
+
+    async def viewed(self) -> list[tuple[str, str]] | None:
+        query = f"SELECT key, state FROM {quoted(VIEW)}"
+        if self.store.startswith("sqlite"):
+            with contextlib.closing(sqlite3.connect(self.store.removeprefix("sqlite:///"))) as file:
+                return file.execute(query).fetchall()
+        if self.store.startswith("redis"):
+            return None
+        driver: Any = asyncpg
+        connection = await driver.connect(self.store)
+        try:
+            return [(key, state) for key, state in await connection.fetch(query)]
+        finally:
+            await connection.close()
 
 
 @pytest.fixture(scope="module", params=["sqlite", "postgresql", "redis"])

@@ -105,7 +105,7 @@ async def test_entries_are_written_only_if_the_value_has_changed() -> None:
         assert [len(one.entries) for one in store.writes if "Shelf" in one.id] == [1, 0, 2, 1]
 
 
-@pytest.mark.parametrize("value", ["raise", float("nan"), ("a", None), [1], "x" * 800])
+@pytest.mark.parametrize("value", ["raise", float("nan"), ("a", [1]), [1], "x" * 800])
 @simulated
 async def test_a_value_that_no_index_can_hold_fails_its_turn(value: Any) -> None:
     async with cluster(1) as c:

@@ -1,0 +1,147 @@
+"""Keeps an index from giving a wrong answer in silence.
+
+An entry is right only while the code computes it for its state. A release can break that without a new version, by a
+changed function or by an enum whose members get other values. So every result is compared with its entry, and in each
+view a sample is compared before the first answer, because `count` reads no states and a query may find nothing. The
+index then refuses. It is not repaired, because hosts with the same tokens would undo each other's repairs.
+
+A bound is compared with the entries beside it, because one of another kind would give all or nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any
+
+from ringcast.clock import monotonic
+from ringcast.errors import NOT_SENT, StoreError
+
+from ....actors.indexes import values_of
+from ....actors.ref import display, is_spawned
+from ..rows.class_names import stored_name
+from ..rows.row_names import actor_of_row, row_id, row_prefix
+from . import keys
+from .entries import listed_in
+from .saved_states import bare
+
+if TYPE_CHECKING:
+    from ....actors.indexes import Index
+    from ...stores import IndexStore, Row
+    from .entries import Entries
+    from .finder import Hit
+
+SAMPLE, SAMPLE_SECONDS = 24, 0.5
+"""The most values, and the most rows, in a sample, and the time after which it takes no further one."""
+
+_ROWS_AT_ONCE = 8
+_RAISE_VERSION = "If its function or an enum in its value has changed, raise its version=, which builds it again"
+
+
+class Checks:
+    """One node's checks of the indexes of one version of a class."""
+
+    def __init__(self, entries: Entries, log: Any) -> None:
+        """Start with nothing checked."""
+        self._entries, self._log = entries, log
+        self._sampled: set[str] = set()
+        self._wrong: dict[str, str] = {}
+        """For each index, the last row whose entry was found wrong. Every later sample has it."""
+        self._comparable: set[tuple[str, str]] = set()
+        """The names of indexes, each with the kinds of a bound that one of its entries has too."""
+        self._sampling = asyncio.Lock()
+
+    def view_changed(self) -> None:
+        """Take new samples, because a node with other code may have written meanwhile."""
+        self._sampled.clear()
+
+    def opened(self, index: Index[Any, Any], hit: Hit, stale_within: keys.Bounds | None) -> tuple[Any, Any] | None:
+        """Return a hit's value and state, or None to leave it out.
+
+        A query that takes stale entries gives its range, and gets the states that belong there now.
+
+        Raises:
+            StoreError: If the entry is not that of its state.
+        """
+        position, key, schema, payload = hit
+        try:
+            state = self._entries.states.load(key, schema, payload)
+            values = {keys.value_part(one): one for one in values_of(index, state)}
+        except Exception as error:  # whatever the application's function raises
+            self._leave_out(index, key, error.args[0] if isinstance(error, StoreError) else repr(error))
+            return None
+        for part, value in values.items():
+            if position.startswith(part):
+                return value, state
+        if stale_within is not None:
+            inside = [value for part, value in values.items() if stale_within.low <= part < stale_within.high]
+            return (inside[0], state) if inside and not index.many else None
+        if values.keys() != set(map(keys.value_part, values_of(index, self._entries.states.load(*hit[1:])))):
+            self._leave_out(index, key, "its value differs with each load, until the actor saves")
+            return None
+        self._wrong[index.name] = row_id(stored_name(self._entries.actor), key)
+        self._sampled.discard(index.name)
+        name = display(self._entries.actor.name, key)
+        what = f"the index {index!r} has {name} under a value that this code does not compute for its state"
+        self._log.error("an index disagrees with the states", error=what, advice=_RAISE_VERSION)
+        raise StoreError(f"{what}. {_RAISE_VERSION}", certainty=NOT_SENT, actor=name)
+
+    def _leave_out(self, index: Index[Any, Any], key: Any, why: str) -> None:
+        name = display(self._entries.actor.name, key)
+        self._log.error("an actor is left out of a query", index=repr(index), actor=name, error=why)
+
+    async def sample(self, store: IndexStore, index: Index[Any, Any]) -> None:
+        """Compare some entries of a whole index with their states, once in a view; see `opened` for errors."""
+        if index.name in self._sampled:
+            return
+        async with self._sampling:
+            if index.name not in self._sampled:
+                rows = await self._chosen(store, f"{index.name}:")
+                if index.name in self._wrong:
+                    rows.insert(0, self._wrong[index.name])
+                for start in range(0, len(rows), _ROWS_AT_ONCE):
+                    for row in await store.read_rows(rows[start : start + _ROWS_AT_ONCE], keys.LIST):
+                        self._compare(index, row)
+                self._sampled.add(index.name)
+
+    async def _chosen(self, store: IndexStore, name: str) -> list[str]:
+        """Return a row for each of an index's first values, and some other rows of the class."""
+        end, after, rows = monotonic() + SAMPLE_SECONDS, name, list[str]()
+        while len(rows) < SAMPLE and monotonic() < end:
+            page = await store.items(self._entries.id, after, 1)
+            if not page or not page[0][0].startswith(name):
+                break
+            rows.append(page[0][1].decode())
+            after = name + keys.next_value(page[0][0].removeprefix(name))
+        if monotonic() < end:
+            heads, _ = await store.heads(row_prefix(stored_name(self._entries.actor)), None)
+            rows += [head[0] for head in heads if head[4]][:SAMPLE]
+        return list(dict.fromkeys(rows))
+
+    def _compare(self, index: Index[Any, Any], row: Row) -> None:
+        """Check a row's entries. One that is missing is only logged, because a build may have left it out."""
+        entries, name = self._entries, f"{index.name}:"
+        if not (actor := actor_of_row(row.id)) or is_spawned(key := actor[1]) or not (payload := bare(row.payload)):
+            return
+        try:
+            wanted = entries.of(key, keys.key_part(key), entries.states.load(key, row.schema, payload))
+        except StoreError:
+            return
+        listed = listed_in(row)
+        if wrong := [one for one in listed if one.startswith(name) and one not in wanted]:
+            self.opened(index, (wrong[0].removeprefix(name), key, row.schema, payload), None)
+        elif any(one.startswith(name) and one not in listed for one in wanted):
+            lacked = display(entries.actor.name, key)
+            self._log.error("an index lacks an actor", index=repr(index), actor=lacked, advice=_RAISE_VERSION)
+
+    async def require_comparable(self, store: IndexStore, index: Index[Any, Any], within: keys.Bounds) -> None:
+        """Raise `TypeError` if a bound is of another kind than the entries beside it."""
+        id, name = self._entries.id, f"{index.name}:"
+        for bound in keys.ends_of(within):
+            if (index.name, kinds := keys.kinds_of(bound)) not in self._comparable:
+                below = await store.entries(id, name, name + bound, 1, reverse=True)
+                above = await store.entries(id, name + bound, name + keys.ABOVE, 1, reverse=False)
+                beside = [entry[0][len(name) :] for entry in (*below, *above)]
+                if why := keys.why_incomparable(bound, beside):
+                    raise TypeError(f"{index!r}: {why}")
+                if any(keys.kinds_of(one).startswith(kinds) for one in beside):
+                    self._comparable.add((index.name, kinds))

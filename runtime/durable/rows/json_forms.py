@@ -1,0 +1,149 @@
+"""Converts values to what JSON can hold, in two forms. No I/O.
+
+`plain` is the form that the commands have always printed, with enums by name. `as_pydantic` gives what pydantic would
+write, also for values that are no models, and without importing it. Neither ever shows an object's address.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import json
+import math
+import re
+from collections import deque
+from collections.abc import Callable, Mapping
+from datetime import date, time, timedelta
+from typing import Any, cast
+
+from ...codec.extensions import Code
+from ...codec.records import content_of, derives
+from ...codec.registered import registered
+
+_ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+")
+_REFUSED = re.compile("[\x00\ud800-\udfff]")
+"""The characters that PostgreSQL's JSON cannot hold."""
+
+_SEQUENCES = list, tuple, set, frozenset, deque
+_encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), check_circular=False).encode
+
+
+def plain(value: object, of_bytes: Callable[[Any], str] = str) -> Any:
+    """Convert a value for display as JSON: records become objects, and what JSON lacks becomes text."""
+    cls = type(value)
+    if isinstance(value, enum.Enum):
+        return value.name
+    if value is None or isinstance(value, str | int) or (isinstance(value, float) and math.isfinite(value)):
+        return value
+    if (record := content_of(cls)) is not None and record[0] in (Code.DATACLASS, Code.MODEL, Code.STRUCT):
+        return plain(record[1](value), of_bytes)
+    if isinstance(value, Mapping):
+        fields = cast("Mapping[object, Any]", value)
+        if "__dict__" in fields and "__pydantic_fields_set__" in fields:
+            fields = fields["__dict__"] | (fields.get("__pydantic_extra__") or {})
+        shown = {_text(key): plain(item, of_bytes) for key, item in fields.items()}
+        return shown if len(shown) == len(fields) else plain(list(fields.items()), of_bytes)
+    if isinstance(value, _SEQUENCES):
+        return [plain(item, of_bytes) for item in cast("list[object]", value)]
+    if isinstance(value, bytes | bytearray | memoryview):
+        return of_bytes(bytes(cast("bytes", value)) if cls is memoryview else value)
+    if derives(cls, "numpy", "ndarray"):
+        return plain(cast("Any", value).tolist(), of_bytes)
+    if (found := registered(cls)) is not None and cast("object", cls.__str__) is object.__str__:
+        return plain(found.dump(value), of_bytes)
+    return _text(value)
+
+
+def as_pydantic(value: Any) -> Any:
+    """Convert a value as pydantic's JSON mode does, but never to JSON that PostgreSQL refuses.
+
+    So NaN and infinity become None, and NUL and lone surrogates U+FFFD. Bytes that are no UTF-8, which pydantic
+    refuses, become hexadecimal. A registered class counts as what its ``dump`` gives.
+    """
+    cls: Any = value.__class__
+    if cls is str:
+        return value if value.isascii() and "\x00" not in value else _REFUSED.sub("\ufffd", value)
+    if cls is int or cls is bool or value is None:
+        return value
+    if cls is float:
+        return value if math.isfinite(value) else None
+    if cls is list:
+        return list(map(as_pydantic, value))
+    if cls is dict:
+        return {_name(key): as_pydantic(item) for key, item in value.items()}
+    return as_pydantic(_simpler(value, cls))
+
+
+def json_text(value: object) -> str:
+    """Return `as_pydantic` as one line of JSON."""
+    return _encode(as_pydantic(value))
+
+
+def _simpler(value: Any, cls: type[Any]) -> object:
+    """Take one step from any other value towards those that JSON has."""
+    if isinstance(value, enum.Enum):
+        return value.value
+    if (serializer := getattr(cls, "__pydantic_serializer__", None)) is not None:
+        try:
+            return serializer.to_python(value, mode="json", warnings=False, fallback=as_pydantic)
+        except ValueError:  # such as bytes that are no UTF-8
+            return serializer.to_python(value, warnings=False)
+    if (found := registered(cls)) is not None:
+        return found.dump(value)
+    if dataclasses.is_dataclass(cls):
+        return {one.name: getattr(value, one.name, None) for one in dataclasses.fields(cls)}
+    if derives(cls, "msgspec", "Struct"):
+        return {name: getattr(value, name) for name in cls.__struct_fields__}
+    if derives(cls, "numpy", "ndarray") or derives(cls, "numpy", "generic"):
+        return found_list if type(found_list := value.tolist()) is not cls else float(value)
+    if isinstance(value, Mapping):
+        return dict(cast("Mapping[object, object]", value))
+    return list(cast("list[object]", value)) if isinstance(value, _SEQUENCES) else _scalar(value)
+
+
+def _scalar(value: object) -> object:
+    match value:
+        case str():
+            return str.__str__(value)
+        case int() | float():
+            return int(value) if isinstance(value, int) else float(value)
+        case date() | time():
+            return re.sub(r"\+00:00$", "Z", value.isoformat())
+        case timedelta():
+            return _duration(value)
+        case bytes() | bytearray() | memoryview():
+            data = bytes(cast("bytes", value))
+            return text if (text := data.decode(errors="ignore")).encode() == data else data.hex()
+        case complex():
+            return str(value).strip("()")
+        case _:
+            return cast("Any", value).pattern if isinstance(value, re.Pattern) else _text(value)
+
+
+def _name(key: object) -> str:
+    """Return the name of a dict's key in a JSON object."""
+    match found := as_pydantic(key):
+        case str():
+            return found
+        case list():
+            return ",".join(map(_name, cast("list[object]", found)))
+        case None:
+            return str(key) if isinstance(key, float) else "None"
+        case _:
+            return _encode(found)
+
+
+def _duration(span: timedelta) -> str:
+    """Write a duration as in ISO 8601, with years of 365 days."""
+    size = abs(span)
+    (years, days), (minutes, whole) = divmod(size.days, 365), divmod(size.seconds, 60)
+    seconds = f"{whole}.{size.microseconds:06}".rstrip("0").rstrip(".")
+    long = "".join(f"{count}{unit}" for count, unit in zip((years, days), "YD", strict=True) if count)
+    short = "".join(f"{count}{unit}" for count, unit in zip(divmod(minutes, 60), "HM", strict=True) if count)
+    short += f"{seconds}S" if seconds != "0" or not size else ""
+    return f"{'-' * (span.days < 0)}P{long}{'T' * bool(short)}{short}"
+
+
+def _text(value: object) -> str:
+    text = str(value)
+    return text if isinstance(value, str | bytes) else _ADDRESS.sub("", text)
