@@ -252,3 +252,10 @@ def apply_key(cell: Cell, envelope: Envelope, once: str | None, codec: Codec) ->
     make_room(remembered)
     envelope.sink = remembered[place] = Remembered(remembered, place, arguments, sink, envelope.number, codec.copy)
     return False
+
+
+def callers_of(envelope: Envelope) -> list[tuple[Sink, int]]:
+    """Return the sink and the number of each call that waits for a message's reply."""
+    if isinstance(sink := envelope.sink, Remembered):
+        return sink.waiting()
+    return [] if sink is None else [(sink, envelope.number)]

@@ -34,7 +34,7 @@ from ..links.authorization import Guard
 from ..links.peers import Peers
 from ..links.revocation import Review, review_peer_calls
 from ..links.sealed_calls import Seals
-from ..routing.forwarded_tells import ForwardedTells
+from ..routing.forwarded_calls import ForwardedCalls
 from ..routing.incoming import Incoming
 from ..routing.node_calls import NodeCalls
 from ..routing.router import Router
@@ -115,7 +115,7 @@ class Parts:
         system.peers = self.peers
         routes = router.routes
         routes.peers, routes.incoming, routes.has_registry = self.peers, incoming, True
-        routes.forwarded_tells = ForwardedTells(host, router.calls, system)
+        routes.forwarded_calls = ForwardedCalls(host, router.calls, system, routes.lost_in_move)
         incoming.peers, incoming.verbs = self.peers, system.verbs
         incoming.seals = seals = self._make_seals()
         incoming.guard = guard = Guard(self.node_id, options.cluster, options.authorize)

@@ -166,7 +166,7 @@ class Incoming:
             sink.on_failure = partial(self._tell_failed, sink.peer, message, key)
         envelope = Envelope(message, sink=sink, number=number, trace=trace, sealed=sealed)
         if hops:
-            self._routes.forwarded_tells.hold(envelope)
+            self._routes.forwarded_calls.hold(envelope)
         _stamp(envelope, link, ttl)
         self._place(link, kind, key, envelope, version, hops, once)
 

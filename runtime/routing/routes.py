@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from ..activation.kinds import Kind
     from ..activation.lease import LeaseWatch
     from ..links.link import Link
-    from .forwarded_tells import ForwardedTells
+    from .forwarded_calls import ForwardedCalls
     from .incoming import Incoming
     from .locations import Locations
 
@@ -129,7 +129,7 @@ class Routes:
         self.host = host
         self.peers: Linked
         self.incoming: Incoming
-        self.forwarded_tells: ForwardedTells
+        self.forwarded_calls: ForwardedCalls
         self.sink: Sink
         self.locations: Locations
         self.locator: Locator
@@ -751,11 +751,11 @@ class Routes:
         if link.is_up and not parcel.pack():
             return
         if sink is not None:
-            self.forwarded_tells.hold(envelope)
+            self.forwarded_calls.hold(envelope)
             if sink == self.sink:
                 if (call := self._calls.get(number)) is not None:
                     call.link = link
-                    self.forwarded_tells.watch(call)
+                    self.forwarded_calls.watch(call)
             else:  # even if the caller's node is the new owner: its call must survive losing the link to this node
                 self.peers.link(sink.peer).send_frame([wire.MOVED, number, owner, self.view_number])
         link.forward(parcel)
@@ -764,7 +764,7 @@ class Routes:
         """Record that a peer forwarded a pending call to `node` under view number `view`."""
         if (call := self._calls.get(number)) is None:
             return
-        self.forwarded_tells.watch(call)
+        self.forwarded_calls.watch(call)
         if node not in self.host.kinds.members and view < self.view_number:
             self._target_gone(number, call, node)
         elif node in self.host.kinds.members:
@@ -775,6 +775,19 @@ class Routes:
                 self.locations.learn(route.kind.name, route.key, member.identity)
                 self.found(route.kind.name, route.key)
                 self._resolve_or_fail(route)  # now, so that the former node has drained before the next message
+
+    def lost_in_move(self, call: Call) -> None:
+        """Resend a forwarded call that no member holds if that is safe, and otherwise fail it."""
+        if may_run_again(call):
+            self._resend([call], is_ahead=False)
+            return
+        actor, method, node = call.route.name, call.message.name, self._node_id
+        why = (
+            f"{actor}.{method} may have been lost while its actor moved: no member has the message, and no answer came "
+            f"to node {node}; send it again if it may run twice"
+        )
+        del self._calls[call.number]
+        call.fail(Unreachable(why, certainty=MAYBE_EXECUTED, actor=actor, method=method, node=node))
 
     def stop(self, why: str) -> None:
         """Fail all queued messages with `NodeStopped`."""

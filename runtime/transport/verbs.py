@@ -154,11 +154,12 @@ DRAIN_ACTOR: Verb[[str, Key], None] = Verb("drain_actor")
 
 PINS: Verb[[Identity, Identity, int, list[Parts]], bool] = Verb("pins", feature=HOSTING)
 
-# ---- from a gateway: `routing.forwarded_tells` ----------------------------------------------------------------------
+# ---- forwarded calls: `routing.forwarded_calls` ----------------------------------------------------------------------
 
 HELD_TELLS: Verb[[str], list[int]] = Verb("held_tells")
+HELD_CALLS: Verb[[str, list[tuple[str, Key]]], list[int]] = Verb("held_calls")
 
-# ---- sent messages: `durable.post` ---------------------------------------------------------------------------------
+# ---- sent messages: `durable.outbox.relay` -------------------------------------------------------------------------
 
 DELIVER: Verb[[str, Key, bytes | None, str, list[Parts], int], Parts] = Verb("deliver")
 DELIVER_TRACED: Verb[[str, Key, bytes | None, str, list[Parts], int, dict[str, str]], Parts] = Verb(

@@ -14,7 +14,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED
 
 from ...activation.envelope import ClientSink, Envelope, Sink
-from ...activation.idempotency import Remembered
+from ...activation.idempotency import Remembered, callers_of
 from ...activation.outcomes import timed_out
 from .table import Run
 
@@ -40,13 +40,13 @@ class Askers:
         if run.askers and not self._is_there(oldest := next(iter(run.askers))):
             self.remove(run, oldest)
         run.askers[envelope] = None
-        for call in _calls(envelope):
+        for call in callers_of(envelope):
             self._by_call[call] = run, envelope
 
     def remove(self, run: Run, envelope: Envelope) -> None:
         """Forget an ask without answering it."""
         del run.askers[envelope]
-        for call in _calls(envelope):
+        for call in callers_of(envelope):
             if self._by_call.get(call, (None, None))[1] is envelope:
                 del self._by_call[call]
 
@@ -73,12 +73,12 @@ class Askers:
 
     def would_hear(self, run: Run) -> bool:
         """Return whether a caller waits for a run, and is connected."""
-        sinks = (sink for envelope in self.waiting(run) for sink, _ in _calls(envelope))
+        sinks = (sink for envelope in self.waiting(run) for sink, _ in callers_of(envelope))
         return any(getattr(sink.inner if isinstance(sink, ClientSink) else sink, "is_up", True) for sink in sinks)
 
     def _is_there(self, envelope: Envelope) -> bool:
         members = self._cell.host.kinds.members
-        return envelope.deadline > monotonic() and any(sink.peer in members for sink, _ in _calls(envelope))
+        return envelope.deadline > monotonic() and any(sink.peer in members for sink, _ in callers_of(envelope))
 
     def withdraw(self, sink: Sink, number: int, *, expired: bool) -> bool:
         """End the wait of an ask, but not its run. Return whether it was found."""
@@ -98,14 +98,8 @@ class Askers:
 def withdraw_early(cell: TransactionalCell, sink: Sink, number: int) -> None:
     """Keep an ask from counting whose caller has gone before its run was saved. The run still begins."""
     for envelope in (cell.current, *islice(cell.queue or (), SEARCHED)):
-        if envelope is not None and envelope.message.options.resumable and (sink, number) in _calls(envelope):
+        if envelope is not None and envelope.message.options.resumable and (sink, number) in callers_of(envelope):
             if isinstance(envelope.sink, Remembered):
                 envelope.sink.dismiss(sink, number)
             elif envelope is cell.current:
                 envelope.deadline = 0.0
-
-
-def _calls(envelope: Envelope) -> list[Call]:
-    if isinstance(sink := envelope.sink, Remembered):
-        return sink.waiting()
-    return [] if sink is None else [(sink, envelope.number)]

@@ -1,9 +1,10 @@
-"""A gateway waits for a forwarded tell as long as a member has it, and no longer."""
+"""A forwarded call without a near deadline is waited for as long as a member has it, and no longer."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
+import math
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -11,7 +12,7 @@ from functools import partial
 import httpx
 import pytest
 
-from ringcast import Actor, Client, Node, handler, tell
+from ringcast import MAYBE_EXECUTED, Actor, Client, Node, Unreachable, handler, tell, using
 from ringcast.http import gateway
 from ringcast.testing import Cluster, ClusterClient, ClusterNode, cluster, simulated
 
@@ -34,6 +35,11 @@ class Mill(Actor, expose=True):
     @handler(read_only=True)
     async def inspect(self) -> None:
         await self.grind(1.0)
+
+    @handler(read_only=True)
+    async def flour(self, seconds: float) -> AsyncIterator[float]:
+        await asyncio.sleep(seconds)
+        yield seconds
 
 
 async def tell_over_http(method: str, node: Node, **arguments: object) -> None:
@@ -83,6 +89,14 @@ async def moving(seconds: float, *, is_http: bool, fails: bool = False) -> Async
         leaving.cancel()
 
 
+async def lose_what_is_forwarded(move: Move) -> None:
+    for node in move.others:
+        await move.c.reset(move.old, node)
+        await move.c.cut(move.old, node)
+    await asyncio.sleep(0.7)
+    await move.c.power_off(move.old)
+
+
 @over_http
 @pytest.mark.parametrize("fails", [False, pytest.param(True, marks=pytest.mark.slow)])
 @simulated(tls=True)
@@ -99,11 +113,7 @@ async def test_tells_end_whose_answers_found_no_connection(is_http: bool, fails:
 @simulated(tls=True)
 async def test_tells_end_that_died_with_the_node_that_was_forwarding_them(is_http: bool) -> None:
     async with moving(0, is_http=is_http) as move:
-        for node in move.others:
-            await move.c.reset(move.old, node)
-            await move.c.cut(move.old, node)
-        await asyncio.sleep(0.7)
-        await move.c.power_off(move.old)
+        await lose_what_is_forwarded(move)
         assert await move.outcome() == (0, TELLS, 0)
 
 
@@ -116,10 +126,49 @@ async def test_slow_tells_are_waited_for(is_http: bool) -> None:
 
 
 @simulated(tls=True)
+async def test_lost_tells_end_beside_nodes_that_speak_only_of_tells() -> None:
+    async with moving(0, is_http=False) as move:
+        for node in move.others:
+            del node.node._router.routes.incoming.verbs["held_calls"]  # as in release 0.3
+        await lose_what_is_forwarded(move)
+        assert await move.outcome() == (0, TELLS, 0)
+
+
+async def follow(node: Node, how: str) -> object:
+    mill = using(node.ref(Mill, "wheat"), timeout=math.inf)
+    try:
+        if how == "stream":
+            return [item async for item in mill.flour(30)]
+        return await (mill.inspect() if how == "read" else mill.grind(30))
+    except Unreachable as error:
+        return error.certainty
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+@pytest.mark.parametrize(("how", "result"), [("stream", [30]), ("ask", None), ("read", None)])
+@simulated
+async def test_a_call_without_a_deadline_ends_only_if_it_is_lost(how: str, result: object, is_lost: bool) -> None:
+    async with cluster(1, hosts=[]) as c:
+        hosts = [await c.add(hosts=[__name__]) for _ in range(3)]
+        await c.settled()
+        old = c.owner(c.ref(Mill, "wheat"))
+        await tell(c.ref(Mill, "wheat").grind, 1.0)
+        call = asyncio.ensure_future(c.node(0).run(partial(follow, how=how)))
+        await asyncio.sleep(0.1)
+        leaving = asyncio.ensure_future(c.leave(old))
+        await asyncio.sleep(0.4)
+        if is_lost:
+            await lose_what_is_forwarded(Move(c, old, [node for node in hosts if node is not old], c.node(0)))
+        assert await asyncio.wait_for(call, 45) == (MAYBE_EXECUTED if is_lost and how != "read" else result)
+        leaving.cancel()
+
+
+@simulated(tls=True)
 async def test_tells_are_waited_for_on_a_node_that_cannot_say_which_it_has() -> None:
     async with moving(6, is_http=False) as move:
         for node in move.others:
-            del node.node._router.routes.incoming.verbs["held_tells"]  # as in release 0.2
+            for verb in ("held_tells", "held_calls"):
+                del node.node._router.routes.incoming.verbs[verb]  # as in release 0.2
         assert await move.outcome() == (TELLS, 0, 0)
 
 
