@@ -23,13 +23,15 @@ if TYPE_CHECKING:
 class Backlog(Line):
     """Measures the turns of one cell, and refuses its messages that would be late."""
 
-    __slots__ = ("_handler", "_latest")
+    __slots__ = ("_handler", "_latest", "turns")
 
     def __init__(self, now: float) -> None:
         """Start measuring with the next turn."""
         super().__init__(now)
         self._handler: str | None = None
         """The handler of the running turn."""
+        self.turns = 1
+        """How many turns share the commit of the running one."""
         self._latest = now
         """The deadline of the newest message that has one."""
 
@@ -55,8 +57,9 @@ class Backlog(Line):
         if self._handler is None:
             self.advance(now, was_busy=False)
         else:
-            self.served(self._handler, now)
+            self.served(self._handler, now, turns=self.turns)
             self._handler = None
+        self.turns = 1
         envelope = queue[0]
         if now > envelope.deadline:
             return False  # it expires, and takes no turn

@@ -116,13 +116,14 @@ class Line:
             self._running += now - self._seen
         self._seen = now
 
-    def served(self, handler: str, now: float, seconds: float | None = None) -> None:
-        """Note the end of a turn. Where turns overlap, give the `seconds` that it took."""
+    def served(self, handler: str, now: float, seconds: float | None = None, *, turns: int = 1) -> None:
+        """Note the end of a turn, or of some `turns` that end together. Where turns overlap, give its `seconds`."""
         self.advance(now)
         if handler not in self._handlers:
             self._handlers[handler] = TurnTime()
         self._handlers[handler].add(self._running if seconds is None else seconds)
-        self._turns.add(self._running)
+        for _ in range(turns):
+            self._turns.add(self._running / turns)
         self._running = 0.0
 
     def missed(self, now: float) -> None:

@@ -153,6 +153,8 @@ class SharedCommit:
         assert cell.queue is not None
         cell.queue.popleft()
         uncharge(envelope)
+        if cell.backlog is not None:
+            cell.backlog.turns += 1
         if cell.parked or cell.deferred:
             cell.room()
 
