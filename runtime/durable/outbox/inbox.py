@@ -32,6 +32,7 @@ async def run_sent(relay: Relay, cell: TransactionalCell, delivery: Delivery, en
                 await cell.invoke(envelope)
 
         await transact(cell, run(), envelope)
+        relay.note_origin(delivery)
         if cell.store.collector is not None:
             cell.store.collector.note_receipt(cell.row.name, *items.receipt_item(sender, receipt))
     items.cache_receipt(sender, receipt)

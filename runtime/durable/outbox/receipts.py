@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import re
-from collections.abc import AsyncIterator
+from collections import OrderedDict
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import aclosing
 from contextvars import Context
+from itertools import starmap
 from typing import TYPE_CHECKING
 
 from ringcast.errors import NOT_SENT, CodecError, StoreError
@@ -29,6 +33,9 @@ COLLECTED = '["ringcast:collected"]'
 PAGE, ROWS = 256, 32
 """The items or ids, and the whole rows, in one read."""
 
+ORIGINS_MAX = 100_000
+"""The lines whose senders' rows a node keeps in mind. For any other, it searches all rows that have work."""
+
 OWN_ROWS = '["ringcast:'
 _LEDGERS = '["ringcast:Queue",', '["ringcast:Log",'
 """Begin the names of ringcast's own rows, and of those among them to which messages can be sent."""
@@ -43,6 +50,7 @@ class Senders:
         """Use an open store."""
         self._store, self._codec = store, codec
         self._searching = asyncio.Lock()
+        self._origins: OrderedDict[str, tuple[str, int]] = OrderedDict()
         self._searches = 0
         self._found: tuple[int, dict[str, int]] = 0, {}
         """The number of the last search that has ended well, and its result."""
@@ -59,10 +67,30 @@ class Senders:
         found = await self._store.find_items(origin[0], [key])
         return key in found and self._decoded(origin[0], (key, found[key])).error is None
 
+    def note_origin(self, line: str, row: str, number: int) -> None:
+        """Remember the row that a line's last message came from, so that `unneeded` has only that to read."""
+        self._origins[line] = row, number
+        if len(self._origins) > ORIGINS_MAX:
+            self._origins.popitem(last=False)
+
     async def unneeded(self, receipts: list[Receipt]) -> list[Receipt]:
         """Return those of some receipts whose senders are done with their messages."""
-        first = await self.first_waiting() if receipts else {}
-        return [one for one in receipts if not is_waiting(one[1].removeprefix(RECEIPT), decode(one[2])[0], first)]
+        numbers = [(key.removeprefix(RECEIPT), decode(value)[0]) for _, key, value in receipts]
+        highest: dict[str, int] = {}
+        for line, number in numbers:
+            if line not in self._origins:
+                first = await self.first_waiting()
+                break
+            row = self._origins[line][0]
+            highest[row] = max(highest.get(row, number), number)
+        else:
+            first, rows = {}, list(highest.items())
+            for start in range(0, len(rows), ROWS):
+                await self._read(rows[start : start + ROWS], first)
+        for line, number in numbers:
+            if line not in first and self._origins.get(line, ("", None))[1] == number:
+                del self._origins[line]
+        return [one for one, told in zip(receipts, numbers, strict=True) if not is_waiting(*told, first)]
 
     async def first_waiting(self) -> dict[str, int]:
         """Return the lowest number that waits in each line, from a search that begins after this call."""
@@ -75,16 +103,23 @@ class Senders:
 
     async def _search(self) -> dict[str, int]:
         first: dict[str, int] = {}
-
-        async def read(row: str) -> None:
-            async for item in items_of(self._store, row, "o"):  # begins the keys of an outbox, and no others
-                if (sent := self._decoded(row, item)).error is None:
-                    line = line_name(row, sent.target[:2])
-                    first[line] = min(first.get(line, sent.number), sent.number)
-
         async for rows in self._rows_with_work():
-            await Context().run(asyncio.gather, *map(read, rows))  # the tasks must not belong to a running turn
+            await self._read([(row, math.inf) for row in rows], first)
         return first
+
+    async def _read(self, rows: Sequence[tuple[str, float]], first: dict[str, int]) -> None:
+        """Add the lowest waiting number of each line to `first`. Each row is read up to the number given with it."""
+
+        async def read(row: str, highest: float) -> None:
+            async with aclosing(items_of(self._store, row, "o")) as items:  # no other keys begin with that
+                async for item in items:
+                    if (sent := self._decoded(row, item)).number > highest:
+                        return
+                    if sent.error is None:
+                        line = line_name(row, sent.target[:2])
+                        first[line] = min(first.get(line, sent.number), sent.number)
+
+        await Context().run(asyncio.gather, *starmap(read, rows))  # the tasks must not belong to a running turn
 
     async def _rows_with_work(self) -> AsyncIterator[list[str]]:
         """Yield at least each row that has a message all the while. Its `due` then stays `AT_ONCE`."""
@@ -102,7 +137,7 @@ class Senders:
             raise StoreError(f"a message in the row {row} does not decode: {error}", certainty=NOT_SENT) from error
 
 
-async def items_of(store: RemovingStore, row: str, prefix: str) -> AsyncIterator[tuple[str, bytes]]:
+async def items_of(store: RemovingStore, row: str, prefix: str) -> AsyncGenerator[tuple[str, bytes]]:
     """Yield a row's items whose keys extend `prefix`. The pages start small, since other items may be large."""
     after, size = prefix, 4
     while True:

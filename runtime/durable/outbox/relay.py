@@ -191,6 +191,11 @@ class Relay(Feature):
         assert isinstance(delivery, Mail)
         return await self._holds(delivery.origin, delivery.sender, delivery.number)
 
+    def note_origin(self, delivery: Delivery) -> None:
+        """Remember where a message is stored whose receipt was saved."""
+        if self.senders is not None and isinstance(delivery, Mail) and delivery.origin is not None:
+            self.senders.note_origin(delivery.sender, delivery.origin[0], delivery.number)
+
     async def look_ahead(
         self, cell: TransactionalCell, sinks: Iterable[object], lacks_receipt: Callable[[str], bool]
     ) -> None:

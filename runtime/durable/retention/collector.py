@@ -6,6 +6,7 @@ feature `ENDS`.
 
 Where earlier releases would start a row at version 1 again (see `RemovingStore.guards_floor`), a receipt of its former
 life would swallow its new messages. There a row that was ever written goes only after all receipts that nobody needs.
+To find those takes a walk over the whole store, so in a large one such rows are *put off*, and share a walk.
 """
 
 from __future__ import annotations
@@ -56,6 +57,9 @@ IDLE_SHARE = 2.0
 PAUSE_MAX = 3.0
 """The longest such pause, or a fifth of it where a round walks the store. On a busy node, a round mostly waits."""
 
+WALK_PRICE = 30.0
+"""The seconds of waiting, plus the rows that wait, which pay for each page of such a walk but the first."""
+
 LAST_ROUND = 2.0
 """Seconds that a stopping node spends on what it has noted."""
 
@@ -91,6 +95,9 @@ class Collector:
         self._host, self._node_store = host, node_store
         self._rows: _Noted[str, tuple[Kind, Any]] = _Noted(ROUND)
         self._receipts: _Noted[tuple[str, str], bytes] = _Noted(RECEIPT_REST)
+        self._put_off: dict[str, Row] = {}
+        self._next_walk = 0.0
+        """The monotonic time at which the rows that are put off get their walk, less a second for each."""
         self._is_running = self._is_walking = self._has_marked = self._is_failing = False
 
     @property
@@ -101,6 +108,10 @@ class Collector:
     @property
     def _may_collect(self) -> bool:
         return self._host.kinds.view is not None and not self.lacking and not self._node_store.is_other
+
+    @property
+    def _has_work(self) -> bool:
+        return bool(self._rows.waiting or self._receipts.waiting or self._put_off)
 
     def note_row(self, row: str, kind: Kind, key: Any) -> None:
         """Remove an actor's row soon, if it is empty then and the actor has ended."""
@@ -114,7 +125,7 @@ class Collector:
 
     def resume(self) -> None:
         """Start the rounds if there is anything to do, and all members allow it."""
-        has_work = not self._is_running and (self._rows.waiting or self._receipts.waiting)
+        has_work = not self._is_running and self._has_work
         if has_work and self._host.ended is None and self._may_collect:
             self._is_running = True
             self._host.background(self._run())
@@ -122,7 +133,7 @@ class Collector:
     async def _run(self) -> None:
         pause, backoff, failures = ROUND, delays(1.0, 600.0), 0
         try:
-            while self._rows.waiting or self._receipts.waiting:
+            while self._has_work:
                 await asyncio.sleep(pause)
                 if not self._may_collect:
                     return
@@ -190,14 +201,27 @@ class Collector:
                     empty.append(found[id])
                 elif id not in found or not _is_ending(*noted[id][0]):
                     del noted[id]
-        if not self.store.guards_floor and any(row.schema for row in empty):
+        if not self.store.guards_floor:
+            for row in empty:
+                if row.schema:
+                    self._put_off[row.id] = row
+                    del noted[row.id]
+            empty = [row for row in empty if not row.schema]
+        for id in await self._remove_empty(empty):
+            del noted[id]
+        if self._put_off and monotonic() + len(self._put_off) >= self._next_walk:
             await self._remove_all_receipts()
+            await self._remove_empty(list(self._put_off.values()))  # one that was claimed since has another version
+            self._put_off.clear()
+
+    async def _remove_empty(self, empty: list[Row]) -> list[str]:
+        removed: list[str] = []
         for rows in _batches(empty):
             self._require_members()
             if spans := [(row.id, SPAN, row.item) for row in rows if row.item and not row.id.startswith(OWN_ROWS)]:
                 await self.store.remove_items(spans)
-            for id in await self.store.remove_rows([(row.id, row.ver) for row in rows]):
-                del noted[id]
+            removed += await self.store.remove_rows([(row.id, row.ver) for row in rows])
+        return removed
 
     def _is_unused(self, row: Row, kind: Kind, key: Any) -> bool:
         host = self._host
@@ -251,7 +275,7 @@ class Collector:
             await asyncio.sleep(RECEIPT_REST)
 
     async def _leftovers(self) -> AsyncIterator[str]:
-        after = None
+        after, pages = None, 0
         while True:
             began = monotonic()
             page, after = await self.store.leftovers(after)
@@ -259,7 +283,9 @@ class Collector:
             for row in page:
                 yield row
             if after is None:
+                self._next_walk = monotonic() + WALK_PRICE * pages
                 return
+            pages += 1
             await asyncio.sleep(pause)
 
 
