@@ -30,6 +30,7 @@ from ringcast import (
     StoreError,
     Unreachable,
 )
+from ringcast.runtime.durable.outbox.receipts import Senders
 from ringcast.runtime.durable.runs.runs import Runs
 from ringcast.runtime.durable.turn.shared_commit import SharedCommit
 from ringcast.runtime.simulation.loop import VirtualLoop
@@ -616,3 +617,8 @@ async def tell_fails_its_actor(real: Method, actor: object, id: int, *args: Any)
 
 
 bug("story", "asks partition", around(Cluster, "heal"))(nothing)
+
+
+@bug("chore-cost", "transfers ballast", around(Senders, "note_origin"))
+def forget_where_a_message_came_from(_: Method, *args: Any) -> None:
+    pass

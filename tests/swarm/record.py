@@ -137,6 +137,8 @@ class Call(Operation):
     is_cancelled_by_nobody: bool = False
     generators: list[str] = field(default_factory=list[str])
     """The processes in which its stream's generator is open."""
+    repetitions: list[tuple[str, int]] = field(default_factory=list[tuple[str, int]])
+    """Each time that ringcast has sent it again: the id of the node that did, or "" for a client, and its number."""
     passed_on: int = 0
     wrapped: int = 0
     """How often the middleware has seen it."""
@@ -408,6 +410,9 @@ class Record:
         self.survey = Survey()
 
         self.calls: dict[int, Call] = {}
+        self.refusals: dict[tuple[str, int], float] = {}
+        """By the calling node's id and the call's number: when an error was first sent to it, which may be lost."""
+        self.ballast_reads = 0
         self.lives: list[Life] = []
         self.ticks: dict[Name, float] = {}
         self.beats: dict[tuple[str, int], float] = {}

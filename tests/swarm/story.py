@@ -13,8 +13,22 @@ from ringcast.testing import Cluster, Quality, cluster, run
 from . import checks
 from .checks.promises import Violation
 from .faults import STORE_DELAY, Faults, first_size
+from .probes import probes
 from .record import record
-from .workload import accounts, actors, beacons, calls, chats, ends, long_work, runs, supervision, tallies, traces
+from .workload import (
+    accounts,
+    actors,
+    ballast,
+    beacons,
+    calls,
+    chats,
+    ends,
+    long_work,
+    runs,
+    supervision,
+    tallies,
+    traces,
+)
 from .workload.load import start_load
 from .workload.operations import TIMEOUT
 from .workload.survey import survey
@@ -26,7 +40,9 @@ REST_MAX = 90.0
 LIMIT = 600.0
 LETTERS = 100_000
 """Dead letters that each process keeps: all of them, for the checks count them."""
-HOSTS = [module.__name__ for module in (accounts, actors, beacons, calls, chats, ends, long_work, runs, tallies)]
+HOSTS = [
+    module.__name__ for module in (accounts, actors, ballast, beacons, calls, chats, ends, long_work, runs, tallies)
+]
 
 Verdict = dict[str, list[str]]
 """The evidence of each kind of violation."""
@@ -51,7 +67,7 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
 
     record.begin(seed, on)
     try:
-        with traces.provider(), ends.frequent_walks():
+        with traces.provider(), ends.frequent_walks(), probes():
             run(story, seed, limit=LIMIT, tls="clients" in on, keeps_log=True)
     except Exception as error:
         if not str(error).startswith("exceptions that nobody caught"):  # the checks list those
@@ -102,6 +118,8 @@ async def _load(c: Cluster, seconds: float) -> None:
     await c.node(0).run(_wake_targets)
     if "kept" in record.on:
         await c.node(0).run(beacons.light)
+    if "ballast" in record.on:
+        await c.node(0).run(ballast.load)
     record.began = c.now
     for node in c.nodes:
         await node.run(start_load)

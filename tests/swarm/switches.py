@@ -18,6 +18,7 @@ FEATURES = {
     "streams": 0.5,
     "cancel": 0.5,  # callers give up
     "timeouts": 0.5,  # short ones
+    "patience": 0.4,  # calls without a deadline
     "keys": 0.5,  # idempotency keys
     "large": 0.5,  # arguments and results
     "slow": 0.5,  # handlers
@@ -55,6 +56,7 @@ FEATURES = {
     "long": 0.35,  # work with a timeout of its own
     "background": 0.35,  # handlers, with context.turn and context.cancel
     "kept": 0.4,  # keep_running and create_task
+    "ballast": 0.4,  # rows that no chore has business with
     "enter": 0.3,  # activations hold a context manager
     "carry": 0.3,
     "middleware": 0.3,

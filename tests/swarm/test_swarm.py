@@ -75,7 +75,7 @@ def test_a_misspelt_switch_is_refused(capsys: pytest.CaptureFixture[str]) -> Non
 
 
 def test_the_swarm_imports_only_the_public_api() -> None:
-    files = [file for file in Path(__file__).parent.rglob("*.py") if file.name != "planted.py"]
+    files = [file for file in Path(__file__).parent.rglob("*.py") if file.name not in ("planted.py", "probes.py")]
     nodes = (node for file in files for node in ast.walk(ast.parse(file.read_text("utf-8"))))
     modules = {node.module or "" for node in nodes if isinstance(node, ast.ImportFrom)}
     assert {module for module in modules if module.startswith("ringcast")} == {"ringcast", "ringcast.testing"}

@@ -14,6 +14,7 @@ def at_rest() -> Iterator[Violation]:
         for check in part.CHECKS:
             yield from check()
     yield from cluster.rest()
+    yield from cluster.chores()
 
 
 def after_leaving() -> Iterator[Violation]:

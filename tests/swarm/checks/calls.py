@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import itertools
+import math
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 
-from ringcast import ActorStopped, CallError, CallTimeout, MailboxFull, NodeStopped
+from ringcast import ActorStopped, CallError, CallTimeout, NodeStopped
 
 from ..record import Call, Name, record
 from ..switches import DATE, HARSH
@@ -76,32 +77,9 @@ def timeouts() -> Iterator[Violation]:
             yield Violation("early-timeout", call)
 
 
-def _is_repeatable(call: Call) -> bool:
-    return call.how == "read" or (call.has_key and call.target.is_durable)
-
-
 def _has_run_as_repetition(call: Call) -> bool:
-    """Return whether a mailbox has dropped a call, and ringcast has sent it again after its connection had ended."""
-    if isinstance(call.outcome, MailboxFull) and not call.is_refused:
-        return True
-    # A sleeping sender's clock stands still, so a call that has expired in the mailbox still has time there.
-    expired = call.sent + call.timeout
-    has_slept = record.was_frozen(call.process, call.sent, expired, by=("suspend",))
-    return _is_repeatable(call) and has_slept and call.runs[0].at > expired
-
-
-def _may_have_lost_its_refusal(call: Call, overtaken: float) -> bool:
-    """Return whether the store may have failed a call before its handler, and a broken connection lost that answer."""
-    run = call.runs[0]
-    ends = {process.partition(".")[0] for process in (call.process, run.life.process)}
-    faults = [fault for fault in record.faults if call.sent - fault.seconds <= fault.at <= run.at]
-    was_refusing = any(fault.kind == "store" and "refuses" in fault.other and fault.at <= overtaken for fault in faults)
-    was_broken = any(
-        (fault.kind in ("cut", "reset") and ends == {fault.machine, fault.other})
-        or (fault.kind in ("partition", "suspend") and ends > {fault.machine})
-        for fault in faults
-    )
-    return _is_repeatable(call) and call.target.is_durable and was_refusing and was_broken
+    """Return whether an attempt was refused before the handler, and ringcast sent it again as that answer was lost."""
+    return any(not one[0] or record.refusals.get(one, math.inf) <= call.runs[0].at for one in call.repetitions)
 
 
 def order() -> Iterator[Violation]:
@@ -119,8 +97,6 @@ def order() -> Iterator[Violation]:
         for first, second in itertools.pairwise(calls):
             one, other = first.runs[0], second.runs[0]
             if other.step > one.step or second.is_beside or {first.how, second.how} <= {"read", "stream"}:
-                continue
-            if _may_have_lost_its_refusal(first, other.at):  # ringcast then repeats it, after later ones have run
                 continue
             has_never_moved = one.life is other.life and one.life.born < record.began
             if has_never_moved or not any(first.sent - MOVING < view < one.at for view in record.views):

@@ -7,10 +7,14 @@ from collections.abc import Iterator
 
 from ..record import record
 from ..switches import HARSH
+from ..workload.ballast import ROWS
+from ..workload.ends import WALK
 from .promises import Violation
 
 LEAVE = 25.0
 """Seconds for a leave. The workload's turns end well before, and `drain_timeout` does not."""
+
+SEARCHES_PER_ERASURE = 2
 
 PLANNED = re.compile("Planned|too many restarts|GeneratorExit")
 OF_THE_STORE = re.compile("StoreError|StaleActivation|VersionConflict")
@@ -30,6 +34,14 @@ def rest() -> Iterator[Violation]:
     for process, began in record.leaving.items():
         if record.gone[process] - began > LEAVE:
             yield Violation("slow-leave", f"{process} from {began:.3f} to {record.gone[process]:.3f}")
+
+
+def chores() -> Iterator[Violation]:
+    """Check that the ballast is read only by searches that have no better lead: after a walk, and for an erasure."""
+    starts = sum(node.starts for node in record.cluster.nodes)
+    walks = starts * (1 + (record.now / WALK if "ends" in record.on else 0))
+    if (searches := record.ballast_reads / ROWS) > walks + SEARCHES_PER_ERASURE * len(record.erasures):
+        yield Violation("chore-cost", f"each idle row was read {searches:.0f} times, in {walks:.0f} walks")
 
 
 def errors() -> Iterator[Violation]:

@@ -90,8 +90,9 @@ PROMISES = {
     "task-twice": "A task runs again only if a node is lost or leaves, and never with retries=0.",
     "task-failed": "A task fails only if a node is lost or leaves.",
     # the cluster
-    "never-ends": "Every operation ends once the faults have healed.",
+    "never-ends": "Every operation ends once the faults have healed, also a call without a deadline.",
     "no-answer": "After the faults, every actor and shared object answers.",
+    "chore-cost": "What a chore reads in the store grows with its work, and not with the rows beside it.",
     "credit-leak": "An idle actor takes tells without making their sender wait.",
     "gauge": "A cluster at rest has no calls, streams or hand-offs under way.",
     "slow-leave": "A node leaves as soon as its turns have ended.",

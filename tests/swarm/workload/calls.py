@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Coroutine
 from random import Random
 from typing import Any
@@ -105,6 +106,8 @@ async def send(origin: Origin, rng: Random, target: Name, *, sender: str = "", b
         passes_on=maybe("outbox", 0.5),
         reminds=maybe("reminders", 0.02 if burst else 0.3),
     )
+    if "patience" in record.on and call.timeout == TIMEOUT and call.id % 3 == 0:
+        call.timeout = math.inf
     record.calls[call.id] = call
     if "carry" in record.on:
         call_id.set(call.id)

@@ -1,0 +1,58 @@
+"""Records what the public API does not show: which calls ringcast repeats, and what it reads in the store."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Generator, Sequence
+from typing import Any
+from unittest import mock
+
+import msgpack
+
+from ringcast.runtime.links.calls import Call, Parcel
+from ringcast.runtime.links.link import Link
+from ringcast.runtime.routing import routes
+from ringcast.runtime.stores import MemoryStore
+from ringcast.runtime.transport import frames
+from ringcast.runtime.transport.turn_effects import outline
+from ringcast.testing import ClusterNode
+
+from .record import record
+from .workload.ballast import is_ballast
+
+_REPEATED = ("work", "work_until_cancelled", "read")
+
+
+def _first_argument(frame: bytes) -> Any:
+    parts, unpack = outline(frame), msgpack.unpackb  # pyright: ignore
+    if parts[0] in (frames.FOR_CLIENT, frames.CALL):
+        return unpack(parts[7][0] if parts[0] == frames.FOR_CLIENT else parts[7])[0][0]  # pyright: ignore
+    return parts[6] if parts[0] == frames.REQUEST else parts[6][0][0]
+
+
+@contextlib.contextmanager
+def probes() -> Generator[None]:
+    queue_again, refuse, read_rows = vars(routes)["queue_again"], Link.refuse, MemoryStore.read_rows
+
+    def note_repetition(call: Call, *, is_ahead: bool) -> None:
+        if call.message.name in _REPEATED and (sent := call.parcel) is not None:
+            party = record.cluster.here()
+            recorded = record.calls.get(_first_argument(sent.frame if isinstance(sent, Parcel) else sent))
+            if recorded is not None:
+                recorded.repetitions.append((party.node.id if isinstance(party, ClusterNode) else "", call.number))
+        queue_again(call, is_ahead=is_ahead)
+
+    def note_refusal(link: Link, number: int, error: list[Any]) -> None:
+        record.refusals.setdefault((link.peer, number), record.now)
+        refuse(link, number, error)
+
+    async def note_reads(store: MemoryStore, ids: Sequence[str], *more: Any, **options: Any) -> Any:
+        record.ballast_reads += sum(map(is_ballast, ids))
+        return await read_rows(store, ids, *more, **options)
+
+    with (
+        mock.patch.object(routes, "queue_again", note_repetition),
+        mock.patch.object(Link, "refuse", note_refusal),
+        mock.patch.object(MemoryStore, "read_rows", note_reads),
+    ):
+        yield
