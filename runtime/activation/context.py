@@ -25,6 +25,7 @@ from .supervised_tasks import create_supervised
 from .timers import CellTimer
 
 if TYPE_CHECKING:
+    from ...actors.actor import Actor
     from ...actors.provided import Provided
     from ...security.identity import Identity
     from .cell import Cell
@@ -276,3 +277,8 @@ def open_transaction() -> Transaction | None:
     cell: Cell = turn.cell
     transaction = cell.transaction
     return transaction if transaction is not None and transaction.turn.number == turn.number else None
+
+
+def cell_of(actor: Actor) -> Cell:
+    """Return the cell of a running actor."""
+    return cast("Cell", actor.context._provider)

@@ -33,7 +33,6 @@ from ringcast.errors import (
 
 from ...actors.ref import ActorRef, display, is_spawned
 from ...actors.turn import Turn, current_turn
-from ...discovery.partitions.groups import BUILT_IN
 from ..codec.codec import Codec
 from ..flow.dead_letters import DeadLetters
 from ..flow.scheduler import Throttle
@@ -111,6 +110,8 @@ class Host(Background):
         self.stops = Throttle(STOPS_PER_ITERATION)
         self.inline_until = 0.0
         self._window_open = False
+        self.on_stream: Callable[[Sink, int, float], None] = lambda sink, number, limit: None
+        """Called when a stream begins, with the seconds that its reader has for each item."""
         self.outflows: dict[Sink, dict[int, Outflow]] = {}
         """The open streams by reader and call number."""
         self.activations = 0
@@ -287,7 +288,7 @@ class Host(Background):
         """Refuse an ask that keeps the last node from leaving, by reviving or refilling an actor; return whether so."""
         is_busy = (cell.queue or cell.current) and not cell.life.is_ending
         is_refilled, actor, now = False, (cell.kind, cell.key), monotonic()
-        if cell.kind.group != BUILT_IN and current_turn.get() is None:
+        if not cell.kind.traits.leaves_last and current_turn.get() is None:
             self._refills[actor] += 1
             has_had_enough = self._refills[actor] > REFILLS_MAX or now > self._refills_until
             if is_busy and has_had_enough and now > self._queues_until:
@@ -517,7 +518,7 @@ class Host(Background):
         If no other member can take over, an actor first handles its queued messages, including new local calls.
         """
         is_awaited = False
-        has_users = any(kind.cells and kind.group != BUILT_IN for kind in self.kinds.by_name.values())
+        has_users = any(kind.cells and not kind.traits.leaves_last for kind in self.kinds.by_name.values())
 
         def may_retire(cell: Cell) -> bool:
             nonlocal is_awaited
@@ -529,7 +530,7 @@ class Host(Background):
                 is_awaited = True
                 return False
             # The last turns may need their locks and topics. A pool must not wait, because it stops its children.
-            if has_users and cell.kind.group == BUILT_IN and cell.spawn_state is None:
+            if has_users and cell.kind.traits.leaves_last and cell.spawn_state is None:
                 return False
             if cell.queue and not self.lifecycle.has_successors():
                 if cell.pause is None:

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING
 
 from ringcast.clock import monotonic
 
-from ...discovery.partitions.groups import BUILT_IN
 from ..flow.slices import CHECK, Job, run_to_end
 
 if TYPE_CHECKING:
@@ -73,4 +72,4 @@ class IdleSweep:
 def _is_idle_since(time: float, cell: Cell) -> bool:
     is_idle = cell.last_used < time and cell.is_idle and cell.spawn_state is None and not cell.life.is_ending
     is_idle = is_idle and not cell.is_kept
-    return is_idle and not (cell.kind.name.startswith(BUILT_IN) and getattr(cell.actor, "__holds_data__", False))
+    return is_idle and not (cell.kind.traits.may_hold_data and getattr(cell.actor, "__holds_data__", False))

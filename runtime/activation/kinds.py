@@ -29,11 +29,12 @@ from ...actors.stored import declared_in
 from ...actors.supervisor import Supervisor
 from ...actors.topics import TOPIC_ENDPOINT
 from ...discovery.member import FEATURE, Member, View, provider_feature
-from ...discovery.partitions.groups import BUILT_IN, BUILT_IN_DURABLE, SHARED, Groups, Wanted, owners_of
+from ...discovery.partitions.groups import SHARED, Groups, Wanted, owners_of
 from ...discovery.partitions.pins import Pins
 from ...discovery.partitions.ring import check_key, key_hash, partition_of
 from ...discovery.partitions.versions import HOSTING, Versions, describe
 from .pages import Pages
+from .traits import traits_of
 
 if TYPE_CHECKING:
     from ...actors.durable import DurableActor
@@ -87,6 +88,7 @@ class Kind:
         "pages",
         "share",
         "supervises",
+        "traits",
         "version",
         "why_not_here",
     )
@@ -133,6 +135,7 @@ class Kind:
         """Whether its actors declare children."""
         self.is_durable = actor is not None and actor.cls.__is_durable__
         """Whether its actors' state is stored."""
+        self.traits = traits_of(name, is_durable=self.is_durable)
         self.can_start_inline = (
             actor is not None and actor.cls.on_start is Actor.on_start and not self.supervises and not self.is_durable
         )
@@ -354,8 +357,8 @@ class Kinds:
         """Return the name of a class's partition group; None if each node runs its own actors of the class."""
         if kind.name == TOPIC_ENDPOINT:
             return None
-        if kind.name.startswith(BUILT_IN):
-            return BUILT_IN_DURABLE if kind.is_durable else BUILT_IN
+        if kind.traits.group is not None:
+            return kind.traits.group
         actor = kind.actor if kind.is_here else None
         if not (actor.by_value if actor is not None else "@" in kind.name):
             return kind.name

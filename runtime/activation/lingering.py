@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Final
 from ringcast.clock import monotonic
 
 from ...actors.messages import TIMEOUT_MAX
-from ...discovery.partitions.groups import BUILT_IN
 from ...discovery.partitions.pins import Key
 from ...discovery.partitions.ring import key_hash, partition_of
 from ...discovery.partitions.table import Share
@@ -79,7 +78,7 @@ class Lingering:
         kind, key = cell.kind, (cell.kind.name, cell.key)
         if self._pins.is_mine(key):
             return True
-        if not (self._may_stay and _has_long_work(cell)) or kind.share is None or kind.name.startswith(BUILT_IN):
+        if not (self._may_stay and _has_long_work(cell)) or kind.share is None or not kind.traits.may_linger:
             return False
         self._since[cell], self._counted[cell] = monotonic(), None
         self._places[key] = kind.share, (partition := partition_of(key_hash(*key)))

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, Protocol
 from ringcast.errors import ConfigError
 
 from ...actors.actor import Actor
-from ...discovery.partitions.groups import BUILT_IN
 from .context import ActivationContext, caller_of
 from .envelope import Envelope
 from .handlers import Invoke
@@ -112,7 +111,7 @@ def around(invoke: Invoke, middleware: Middleware) -> Invoke:
     begin = middleware if _is_async_def(middleware) else awaiting  # a call must run none of its code
 
     def intercepting(cell: Cell, envelope: Envelope) -> Awaitable[Any]:
-        if envelope.message.attribute is None or cell.kind.name.startswith(BUILT_IN):
+        if envelope.message.attribute is None or not cell.kind.traits.is_intercepted:
             return invoke(cell, envelope)
         return begin(Call(cell, envelope), partial(invoke, cell, envelope))
 

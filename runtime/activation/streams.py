@@ -109,6 +109,7 @@ async def stream_turn(cell: Cell, envelope: Envelope, run: Callable[[Envelope], 
     envelope.deadline = math.inf  # a stream outlives the deadline of its request, so its calls must not inherit that
     flows = cell.host.outflows
     outflow = flows.setdefault(sink, {})[number] = Outflow(cell, limit)
+    cell.host.on_stream(sink, number, limit)
     try:
         await run(envelope)
         if outflow.has_gap:

@@ -18,7 +18,6 @@ from ...actors.durable import DurableActor
 from ...actors.messages import Message
 from ...actors.resumable import GuardedState
 from ...actors.stored import Stored
-from ...discovery.partitions.groups import BUILT_IN
 from ..activation.delivery import Delivery
 from ..activation.envelope import Envelope, Sink
 from ..activation.idempotency import Remembered
@@ -133,7 +132,7 @@ class DurableCell(TransactionalCell):
         if self.life.is_ending or self.is_kept:
             self.is_dormant = self.life.is_ending
             return self.is_dormant
-        has_hook = self.kind.actor.cls.on_stop is not Actor.on_stop and not self.kind.name.startswith(BUILT_IN)
+        has_hook = self.kind.actor.cls.on_stop is not Actor.on_stop and self.kind.traits.has_hooks
         is_plain = self.children is None and not self.kind.supervises and not self.runs
         self.is_dormant = has_hook and is_plain and not self.queue and self.items is not None and self.items.has_work
         return self.is_dormant

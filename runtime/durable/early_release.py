@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, cast
 from ringcast.clock import monotonic
 
 from ...actors.actor import Actor
-from ...discovery.partitions.groups import BUILT_IN
 from ..flow.slices import run_slice
 
 if TYPE_CHECKING:
@@ -39,7 +38,7 @@ async def release_idle(host: Host) -> None:
         return cell.is_idle and not (cell.children or cast("DurableCell", cell).reminders.known)
 
     for kind in list(host.kinds.by_name.values()):
-        if not kind.cells or not kind.is_durable or kind.group == BUILT_IN:
+        if not kind.cells or not kind.is_durable:
             continue
         if kind.actor.options.idle_after is not None and kind.actor.cls.on_stop is Actor.on_stop:
             job = host.retire_each(kind.pages.walk(), "idle", is_unused)  # "idle" keeps their watchers

@@ -35,6 +35,7 @@ from ..links.peers import Peers
 from ..links.revocation import Review, review_peer_calls
 from ..links.sealed_calls import Seals
 from ..routing.forwarded_calls import ForwardedCalls
+from ..routing.gone_readers import GoneReaders
 from ..routing.incoming import Incoming
 from ..routing.node_calls import NodeCalls
 from ..routing.router import Router
@@ -116,6 +117,7 @@ class Parts:
         routes = router.routes
         routes.peers, routes.incoming, routes.has_registry = self.peers, incoming, True
         routes.forwarded_calls = ForwardedCalls(host, router.calls, system, routes.lost_in_move)
+        host.on_stream = GoneReaders(host, router.calls, system).watch
         incoming.peers, incoming.verbs = self.peers, system.verbs
         incoming.seals = seals = self._make_seals()
         incoming.guard = guard = Guard(self.node_id, options.cluster, options.authorize)

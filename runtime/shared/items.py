@@ -6,9 +6,10 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
+from ..activation.context import cell_of
 from ..stores.sorted_items import SortedItems
 from ..stores.versions import versions_of
-from .shared import cell_of, shared_of
+from .shared import shared_of
 
 if TYPE_CHECKING:
     from ...actors.durable import DurableActor

@@ -19,12 +19,13 @@ from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, NodeStopped, RingcastError
 
 from ...actors.actor import Actor, actor_type
+from ..activation.context import cell_of
 from ..flow.wakeup import Signal
 from ..routing.node_calls import Again
 from ..transport import verbs
 from .catalog import built_in_class
 from .roll_call import MemberState, Rules
-from .shared import Service, Shared, cell_of, shared_of
+from .shared import Service, Shared, shared_of
 
 if TYPE_CHECKING:
     from ...actors.ref import ActorRef

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, ParamSpec, TypeVar, cast
 from ringcast.errors import NOT_SENT, CallError, NodeStopped, NotAllowed
 
 from ...discovery.partitions.groups import SHARED
+from ..activation.context import cell_of
 from ..transport import verbs
 from ..transport.verbs import Request, Verb
 from .catalog import HANDLES, SERVICES, built_in_class, load
@@ -26,7 +27,6 @@ from .catalog import HANDLES, SERVICES, built_in_class, load
 if TYPE_CHECKING:
     from ...actors.actor import Actor
     from ...discovery.member import Member, View
-    from ..activation.cell import Cell
     from ..activation.host import Host
     from ..durable.layer import DurableLayer
     from ..routing.node_calls import NodeCalls
@@ -249,11 +249,6 @@ class Shared:
         """Tell the services that the node has stopped."""
         for service in list(self._services.values()):
             service.stop(why)
-
-
-def cell_of(actor: Actor) -> Cell:
-    """Return the cell of a running actor."""
-    return cast("Cell", actor.context._provider)
 
 
 def shared_of(actor: Actor) -> Shared:

@@ -158,6 +158,7 @@ PINS: Verb[[Identity, Identity, int, list[Parts]], bool] = Verb("pins", feature=
 
 HELD_TELLS: Verb[[str], list[int]] = Verb("held_tells")
 HELD_CALLS: Verb[[str, list[tuple[str, Key]]], list[int]] = Verb("held_calls")
+AWAITED_CALLS: Verb[[list[int]], list[int]] = Verb("awaited_calls")
 
 # ---- sent messages: `durable.outbox.relay` -------------------------------------------------------------------------
 

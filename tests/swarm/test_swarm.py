@@ -54,6 +54,7 @@ FOUND = {
     "a gateway is removed before it connects to the node that has its client's tells": 586377247,
     "a refusal is lost in a short cut that heals with a longer one": 147428005,
     "a gateway is blocked while the answers to forwarded tells wait for it": 527142342,
+    "a stream without a limit begins after its reader has gone": 681000006,
 }
 
 

@@ -25,7 +25,7 @@ from ....actors.actor import ActorType, actor_type, imported_type, imported_type
 from ....actors.durable import DurableActor
 from ....actors.props import unsubscripted
 from ....actors.ref import is_spawned
-from ....discovery.partitions.groups import BUILT_IN
+from ...activation.traits import traits_of
 from ...stores import (
     Claim,
     Claimed,
@@ -314,7 +314,7 @@ class NodeStore:
         if not actor.cls.__is_durable__:
             raise TypeError(f"keys({actor.cls.__qualname__}): only a DurableActor has stored keys")
         name, too_long = _row_name(actor), 0
-        store = await self._store_for(None if name.startswith(BUILT_IN) else name)
+        store = await self._store_for(name if traits_of(name).has_own_rows else None)
         async for page in with_listing(store).ids(row_prefix(name), PAGE):
             for found in map(actor_of_row, page):
                 if found is None:
@@ -338,7 +338,7 @@ class NodeStore:
     async def claim(self, actor: ActorType, row: str, lineage: str, view: int) -> Claimed | None:
         """Call `Store.claim`; see `_store_for` for further errors."""
         name = self._known(actor)[0]
-        store = await self._store_for(None if name.startswith(BUILT_IN) else name)  # shared objects call `register`
+        store = await self._store_for(name if traits_of(name).has_own_rows else None)  # others call `register`
         owner = self.owner_name(actor)
         with self.failures:
             claimed = await store.claim(Claim(row, lineage, view, owner))
@@ -355,7 +355,7 @@ class NodeStore:
         """
         row = self.row_of(actor, key)
         claimed = await self.claim(actor, row, lineage, view)
-        if claimed is None or actor.name.startswith(BUILT_IN):
+        if claimed is None or not traits_of(actor.name).has_own_rows:
             return row, claimed
         assert self._made is not None, "a claim has opened the store"
         marks = RowMarks(self._made, self._host.node_id)
@@ -512,7 +512,7 @@ class NodeStore:
 
     def has_former_names(self, actor: ActorType, key: Any) -> bool:
         """Return whether release 0.1 may have stored an actor under another name."""
-        return not actor.name.startswith(BUILT_IN) and bool(self._former_keys.of(actor.cls, key))
+        return traits_of(actor.name).has_own_rows and bool(self._former_keys.of(actor.cls, key))
 
     # ---- names and forms ---------------------------------------------------------------------------
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import CodecError, ConfigError, StoreError
 
 from ....actors.ref import display, is_spawned
-from ....discovery.partitions.groups import BUILT_IN
+from ...activation.traits import traits_of
 from ...stores import Claim, Write
 from ..outbox.outbox import Sent, mark_key
 from ..reminders.reminder_pages import ReminderPages
@@ -62,7 +62,7 @@ class OrphanedMessages:
         store, last = await self._store.opened(), AFTER_PARKED
         while page := await store.due(AT_ONCE + 1, last, ROWS):
             last = page[-1]
-            rows = [row for _, row in page if (actor := actor_of_row(row)) and not actor[0].startswith(BUILT_IN)]
+            rows = [row for _, row in page if (actor := actor_of_row(row)) and traits_of(actor[0]).is_inspectable]
             rows = await self._inactive(rows)
             for start in range(0, len(rows), READS):
                 some = rows[start : start + READS]

@@ -15,7 +15,7 @@ from ....actors.actor import Actor, ActorType, imported_type
 from ....actors.durable import DurableActor
 from ....actors.naming import MAIN_MODULES
 from ....actors.ref import display
-from ....discovery.partitions.groups import BUILT_IN
+from ...activation.traits import traits_of
 from ...stores import Store, with_listing
 from ..rows.class_names import classes_below
 from ..rows.row_names import actor_of_row
@@ -68,7 +68,7 @@ class Orphans:
     def _is_orphaned(self, name: str) -> bool:
         kinds = self._host.kinds
         return not (
-            name.startswith(BUILT_IN)
+            not traits_of(name).has_own_rows
             or any(name in member.hosts for member in kinds.members.values())
             or any(name == known.partition("@")[0] for known in kinds.by_name if "@" in known)
             or imported_type(name) is not None

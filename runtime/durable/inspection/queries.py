@@ -10,7 +10,6 @@ from ringcast.errors import ConfigError, StoreError
 from ....actors.indexes import Index
 from ....actors.ref import is_spawned
 from ....actors.stored import declared_in
-from ....discovery.partitions.groups import BUILT_IN
 from ..indexes.build import batches
 from ..indexes.finder import Finder
 from ..indexes.keys import LIST
@@ -33,7 +32,7 @@ PAGE_BYTES = 1 << 20
 
 async def answer(indexes: NodeIndexes, kind: Kind, request: dict[str, Any]) -> dict[str, Any]:
     """Return ``lines`` of JSON and the ``after`` of the next request, or a ``count``."""
-    if not kind.is_durable or kind.name.startswith(BUILT_IN):
+    if not kind.is_durable or not kind.traits.is_inspectable:
         raise ConfigError(f"{kind.name} is not one of the application's durable classes on node {indexes.host.node_id}")
     answering = _export if request["what"] == "export states" else _find
     return await answering(indexes, kind.actor, request) | {"pydantic": bool(request.get("pydantic"))}

@@ -21,7 +21,6 @@ from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, MailboxFull, NotAllowed, RingcastError, StoreError
 
 from ....actors.ref import ActorRef, display, is_spawned
-from ....discovery.partitions.groups import BUILT_IN
 from ...activation.delivery import Delivery, Failure
 from ...activation.envelope import Envelope
 from ...transport import verbs
@@ -319,7 +318,7 @@ class Relay(Feature):
         def judge(error: BaseException) -> Failure:
             is_ending = cell is not None and (cell.actor is None or cell.life.is_ending)
             is_outage = isinstance(error, StoreError) and self._store.failures.count != failures
-            is_outage |= isinstance(error, CallError | StoreError) and kind.name.startswith(BUILT_IN)
+            is_outage |= isinstance(error, CallError | StoreError) and kind.traits.fails_by_outage
             is_blameless = is_outage or (is_ending and isinstance(error, CallError | StoreError))
             return _text(error), not (is_blameless or isinstance(error, MailboxFull))
 

@@ -26,7 +26,6 @@ from ringcast.errors import CodecError, StoreError
 from ....actors.blame import Blame, blame
 from ....actors.method_names import own_message
 from ....actors.reminders import At, Schedule
-from ....discovery.partitions.groups import BUILT_IN
 from ...activation.envelope import Envelope
 from ...activation.timers import require_arguments
 from ..rows.agenda import Agenda
@@ -256,7 +255,7 @@ class Reminders(Participant):
             is_same = old is not None and replace(reminder, misfire=old.misfire) == old
             reminder = old if old and is_same else replace(reminder, misfire=f"once@{cell.row.version}")
         self.keep(reminder)
-        if cell.host.dates.has_stepped and isinstance(when, At) and not cell.kind.name.startswith(BUILT_IN):
+        if cell.host.dates.has_stepped and isinstance(when, At) and cell.kind.traits.is_guarded:
             self._alarms.note_set(cell.name, name)
         if cell.host.tracer is not None:
             causes = self._causes or {}

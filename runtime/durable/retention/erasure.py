@@ -14,7 +14,6 @@ from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, StoreError
 
 from ....actors.ref import ActorRef, display, is_spawned
-from ....discovery.partitions.groups import BUILT_IN
 from ...stores import Claimed, Write, with_removal
 from ...transport import verbs
 from ..indexes.entries import without_entries
@@ -49,7 +48,7 @@ async def erase(host: Host, store: NodeStore, ref: ActorRef) -> bool:
     """Have an actor's owner erase it; see `Node.erase`."""
     kinds, name, key, end = host.kinds, ref._type_name, ref._key, monotonic() + MOVE_PATIENCE
     kind = kinds.named(name) if ref._actor_type is None else kinds.of(ref._actor_type)
-    if is_spawned(key) or name.startswith(BUILT_IN) or (ref._actor_type is not None and not kind.is_durable):
+    if is_spawned(key) or not kind.traits.is_inspectable or (ref._actor_type is not None and not kind.is_durable):
         raise TypeError(f"erase({display(name, key)}): only a keyed DurableActor can be erased")
     actor, was_stored, why = display(name, key), False, ""
     node = kinds.owner(kind, key, None)

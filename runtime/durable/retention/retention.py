@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import ConfigError
 
-from ....discovery.partitions.groups import BUILT_IN
 from ...stores import with_removal
 from ..turn.participant import Feature
 from .time_to_live import TimeToLive
@@ -46,7 +45,7 @@ class Retention(Feature):
 
     def woken_for_nothing(self, cell: TransactionalCell) -> None:
         """Correct the row's `due`, which may stem from an ``expire_after`` that is gone."""
-        if cell.row.is_stored and self.collector is not None and not cell.kind.name.startswith(BUILT_IN):
+        if cell.row.is_stored and self.collector is not None and cell.kind.traits.is_inspectable:
             self.expiry.look(cell.kind, cell.key, is_due=False)
 
     def ended(self, cell: TransactionalCell) -> None:

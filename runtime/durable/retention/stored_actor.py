@@ -15,7 +15,6 @@ from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 
 from ....actors.ref import display, is_spawned
-from ....discovery.partitions.groups import BUILT_IN
 from ...stores import Claimed, Write
 from ..reminders.reminder_pages import ReminderPages
 from ..rows.class_names import stored_name
@@ -44,7 +43,7 @@ class StoredActor:
     def __init__(self, retention: Retention, kind: Kind, key: Any) -> None:
         """Raise `ConfigError` unless `kind` is a durable class of the application."""
         host, store = retention.host, retention.store
-        if not kind.is_durable or kind.name.startswith(BUILT_IN):
+        if not kind.is_durable or not kind.traits.is_inspectable:
             raise ConfigError(f"{kind.name} is not one of the application's durable classes on node {host.node_id}")
         if is_spawned(key):
             raise ConfigError(f"{display(kind.name, key)} is a spawned actor, not a keyed one")

@@ -17,7 +17,6 @@ from ringcast.errors import NOT_SENT, Certainty, ConfigError, RingcastError, Sto
 
 from ....actors.actor import Actor
 from ....actors.turn import IN_A_METHOD, Turn, current_turn, refuse_between_steps
-from ....discovery.partitions.groups import BUILT_IN
 from ...activation.cell import NOT_NOW, Cell
 from ...activation.context import open_transaction
 from ...activation.delivery import Delivery, Unanswered
@@ -182,7 +181,7 @@ class TransactionalCell(Cell):
         if not message.is_transaction:  # a built-in actor's lookup
             return super()._run_handler(envelope)
         if message.options.read_only:
-            if self.kind.name.startswith(BUILT_IN):
+            if not self.kind.traits.is_guarded:
                 return super()._run_handler(envelope)
             return self.read_guard.run(super()._run_handler, envelope)
         if isinstance(sink, Delivery) and not sink.sender:  # the work of `Maintenance.run`

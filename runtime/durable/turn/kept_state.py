@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.errors import CodecError, StoreError
 
-from ....discovery.partitions.groups import BUILT_IN
 from ...codec.unknown_fields import carrying
 from ...stores import Claimed
 from ..rows.reminder_table import NO_REMINDERS, ReminderTable
@@ -85,7 +84,7 @@ class KeptState:
             actor.state, in_row = self._unpack(row.payload, row.schema, actor)
         # A migrated state is not written until it changes. Rollbacks restore this encoding of it.
         self.last_saved = self.pack(actor)
-        if cell.spawn_state is None and not cell.kind.name.startswith(BUILT_IN):
+        if cell.spawn_state is None and cell.kind.traits.is_guarded:
             self._start_reads = StartReads.watch(actor)
         return in_row
 
@@ -175,7 +174,7 @@ class KeptState:
         actor: Any = self._cell.actor
         has_attributes = len(actor.__dict__) > 2 or bool(getattr(actor, "__slots__", ()))  # besides context and state
         most = NOTED_MAX if has_attributes else 1
-        if (self.parts is None or self.parts.most < most) and not self._cell.kind.name.startswith(BUILT_IN):
+        if (self.parts is None or self.parts.most < most) and self._cell.kind.traits.is_guarded:
             self.parts = StateParts(actor.state, most)
         if self._built and self.parts and not ((shared := self._cell.shared) and shared.has_unsaved_turns):
             self._built.note(actor, self.parts)
@@ -212,7 +211,7 @@ class KeptState:
         try:
             saved, _ = self._unpack(payload, self.form.schema, actor)
             parts, self.parts = self.parts or StateParts(None, 1), None
-            if cell.kind.name.startswith(BUILT_IN):
+            if not cell.kind.traits.is_guarded:
                 actor.state = saved  # by a new object the owner of a queue knows that its memory is outdated
             elif self.snapshot() != payload or parts.have_moved(actor.state):
                 actor.state = parts.restored(saved, cell.store.codec.pack)

@@ -35,6 +35,10 @@ class Participant:
 
     stage: ClassVar[Stage] = Stage.CONTENT
 
+    def __init_subclass__(cls) -> None:
+        own = {"draft", "restore", "roll_back"}.intersection(vars(cls))
+        assert not own or own >= {"draft", "restore"}, "a participant that can undo changes needs draft and restore"
+
     def start(self) -> None:
         """Begin the work that was loaded. The actor has its state by now, and has not run its `on_start`."""
 
@@ -69,6 +73,13 @@ class Participant:
 
     def roll_back(self) -> None:
         """Forget the changes since the last `commit`."""
+        self.restore(None)
+
+    def draft(self) -> Any:
+        """Return a copy of the changes since the last `commit`. They are set aside while earlier turns are written."""
+
+    def restore(self, draft: Any) -> None:
+        """Replace the changes since the last `commit` by a `draft`, or by none if that is None."""
 
     @property
     def has_garbage(self) -> bool:
@@ -81,16 +92,9 @@ class Participant:
         """Return whether the turn that has ended may be written together with later ones.
 
         Raise now what would make that write fail, so that the turn fails alone. A participant that returns True while
-        it has changes needs the three methods below.
+        it has changes may need `subtract`.
         """
         return not self.prepare()
-
-    def draft(self) -> Any:
-        """Return a copy of the changes since the last `commit`."""
-
-    def restore(self, draft: Any) -> None:
-        """Replace the changes since the last `commit` by a `draft`, or by none for None."""
-        self.roll_back()
 
     def subtract(self, draft: Any) -> None:
         """Take a `draft` that was written out of the present changes, which had begun with it."""

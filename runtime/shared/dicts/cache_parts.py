@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
 
+from ...activation.context import cell_of
 from ...flow.wakeup import Signal
-from ..shared import Service, Shared, cell_of, shared_of
+from ..shared import Service, Shared, shared_of
 from .lru import Lru
 from .parts import PARTS, Part
 

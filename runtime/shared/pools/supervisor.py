@@ -18,10 +18,11 @@ from ....actors.props import Props, props
 from ....actors.ref import POOL, ActorRef
 from ....actors.shared import NAME_MAX, checked_name
 from ....actors.supervision import PERMANENT, OneForOne
+from ...activation.context import cell_of
 from ...durable.rows.value_format import checked_count
 from ...registry.host_choice import placement_from_wire, placement_to_wire
 from ...transport import verbs
-from ..shared import Shared, cell_of, shared_of
+from ..shared import Shared, shared_of
 from .caller import PoolCaller, Pools, pool_ref
 
 SIZE_MAX = 100_000

@@ -18,10 +18,11 @@ from ....actors.actor import Actor
 from ....actors.context import Timer
 from ....actors.durable import DurableActor
 from ....actors.reminders import At
+from ...activation.context import cell_of
 from ...stores.interfaces import RECEIPT
 from ...transport import verbs
 from ..items import MemoryItems, StoredItems
-from ..shared import cell_of, shared_of
+from ..shared import shared_of
 from .ledger import Lane, Ledger, Request, Response, decode, encode
 from .ledger_session import Sessions
 from .log_ledger import LogLedger

@@ -18,11 +18,12 @@ from ringcast.errors import NOT_SENT, CallError, CodecError, NotAllowed
 from ....actors.actor import Actor
 from ....actors.messages import handler
 from ....actors.topics import TOPIC_ENDPOINT, Inbox, Topic
+from ...activation.context import cell_of
 from ...clients.queues import queue_not_exposed
 from ...clients.topics import not_exposed
 from ...flow.wakeup import Signal
 from ...transport import verbs
-from ..shared import cell_of, shared_of
+from ..shared import shared_of
 from .publisher import BATCH_BYTES, OVERHEAD_BYTES
 from .topics import LiveInbox, LiveTopic, Topics
 

@@ -139,7 +139,8 @@ async def follow(node: Node, how: str) -> object:
     try:
         if how == "stream":
             return [item async for item in mill.flour(30)]
-        return await (mill.inspect() if how == "read" else mill.grind(30))
+        await (mill.inspect() if how == "read" else mill.grind(30))
+        return None
     except Unreachable as error:
         return error.certainty
 
@@ -161,6 +162,20 @@ async def test_a_call_without_a_deadline_ends_only_if_it_is_lost(how: str, resul
             await lose_what_is_forwarded(Move(c, old, [node for node in hosts if node is not old], c.node(0)))
         assert await asyncio.wait_for(call, 45) == (MAYBE_EXECUTED if is_lost and how != "read" else result)
         leaving.cancel()
+
+
+@simulated
+async def test_a_stream_without_a_limit_ends_if_its_reader_had_gone_before_it_began() -> None:
+    async with cluster(2) as c:
+        owner = c.owner(c.ref(Mill, "wheat"))
+        [other] = (node for node in c.nodes if node is not owner)
+        await tell(c.ref(Mill, "wheat").grind, 3.0)
+        reading = asyncio.ensure_future(other.run(partial(follow, how="stream")))
+        await asyncio.sleep(0.5)
+        await c.reset(0, 1)
+        assert await reading is MAYBE_EXECUTED
+        await asyncio.sleep(10)
+        assert owner.stats()["streams_open"] == 0
 
 
 @simulated(tls=True)
