@@ -5,6 +5,7 @@ Applications import the public API from this package.
 
 from __future__ import annotations
 
+import importlib
 import sys
 from typing import TYPE_CHECKING
 
@@ -51,9 +52,6 @@ from .discovery.member import (
     View,
     ViewChanged,
 )
-from .discovery.sources.dns import Dns
-from .discovery.sources.multicast import Zeroconf
-from .discovery.sources.source import Seeds
 from .errors import (
     EXECUTED,
     MAYBE_EXECUTED,
@@ -83,29 +81,72 @@ from .errors import (
     WorkerLost,
     WrongArguments,
 )
-from .runtime.activation.middleware import Call, Proceed
-from .runtime.clients.blocking import BlockingClient, connect
-from .runtime.clients.client import Client
-from .runtime.codec.constructors import trust_clients
-from .runtime.codec.registered import register
-from .runtime.config import NodeConfig
-from .runtime.flow.dead_letters import DeadLetter
-from .runtime.links.authorization import ActorName, Authorize
-from .runtime.run import run
-from .runtime.tasks.api import Tasks
-from .runtime.tasks.kept import Kept
-from .runtime.tasks.options import task
-from .runtime.tasks.results import Results
-from .security.credential import Credential
-from .security.identity import Identity
-from .security.material import Certificates
 from .version import __version__ as __version__
 
-if not TYPE_CHECKING and sys.platform == "win32":
-    from .windows import Executor, Node
-else:
+if TYPE_CHECKING:
+    from .discovery.sources.dns import Dns
+    from .discovery.sources.multicast import Zeroconf
+    from .discovery.sources.source import Seeds
+    from .runtime.activation.middleware import Call, Proceed
+    from .runtime.clients.blocking import BlockingClient, connect
+    from .runtime.clients.client import Client
+    from .runtime.codec.constructors import trust_clients
+    from .runtime.codec.registered import register
+    from .runtime.config import NodeConfig
+    from .runtime.flow.dead_letters import DeadLetter
+    from .runtime.links.authorization import ActorName, Authorize
     from .runtime.node.executor import Executor
     from .runtime.node.node import Node
+    from .runtime.run import run
+    from .runtime.tasks.api import Tasks
+    from .runtime.tasks.kept import Kept
+    from .runtime.tasks.options import task
+    from .runtime.tasks.results import Results
+    from .security.credential import Credential
+    from .security.identity import Identity
+    from .security.material import Certificates
+
+_LATER = {
+    "Dns": ".discovery.sources.dns",
+    "Zeroconf": ".discovery.sources.multicast",
+    "Seeds": ".discovery.sources.source",
+    "Call": ".runtime.activation.middleware",
+    "Proceed": ".runtime.activation.middleware",
+    "BlockingClient": ".runtime.clients.blocking",
+    "connect": ".runtime.clients.blocking",
+    "Client": ".runtime.clients.client",
+    "trust_clients": ".runtime.codec.constructors",
+    "register": ".runtime.codec.registered",
+    "NodeConfig": ".runtime.config",
+    "DeadLetter": ".runtime.flow.dead_letters",
+    "ActorName": ".runtime.links.authorization",
+    "Authorize": ".runtime.links.authorization",
+    "Executor": ".runtime.node.executor",
+    "Node": ".runtime.node.node",
+    "run": ".runtime.run",
+    "Tasks": ".runtime.tasks.api",
+    "Kept": ".runtime.tasks.kept",
+    "task": ".runtime.tasks.options",
+    "Results": ".runtime.tasks.results",
+    "Credential": ".security.credential",
+    "Identity": ".security.identity",
+    "Certificates": ".security.material",
+}
+"""The modules of the names that are imported at their first use. A module that only defines actors needs none."""
+
+if not TYPE_CHECKING:
+    if sys.platform == "win32":
+        _LATER |= {"Executor": ".windows", "Node": ".windows"}
+
+    def __getattr__(name: str) -> object:
+        if name not in _LATER:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        found = globals()[name] = getattr(importlib.import_module(_LATER[name], __name__), name)
+        return found
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *_LATER})
+
 
 __all__ = [
     "EXECUTED",

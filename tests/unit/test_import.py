@@ -8,6 +8,8 @@ import sys
 
 import pytest
 
+import ringcast
+
 LATER = {
     "rich": "when logs are set up (structlog brings it)",
     "structlog": "when there is a node or a client, which log",
@@ -24,6 +26,9 @@ LATER = {
     "msgspec": "when the application has it",
     "uvicorn": "never",
     "pytest": "for tests only",
+    "ringcast.runtime.node.node": "when `Node` is named",
+    "ringcast.runtime.clients.client": "when `Client` is named",
+    "ringcast.runtime.durable.layer": "when `Node` is named",
     "ringcast.discovery.membership": "when there is a node",
     "ringcast.discovery.messages.agreement": "with the membership",
     "ringcast.runtime.cli": "for the command only",
@@ -48,8 +53,16 @@ def test_slow_modules_are_imported_lazily(module: str, loaded: set[str]) -> None
     assert module not in loaded, f"it is to be loaded {LATER[module]}; `python -X importtime` shows who does"
 
 
-def test_all_public_names_exist(loaded: set[str]) -> None:
-    assert {"ringcast", "ringcast.runtime.node.node", "ringcast.runtime.clients.client"} <= loaded
+def test_all_public_names_exist() -> None:
+    assert all(hasattr(ringcast, name) for name in ringcast.__all__)
+    assert set(ringcast.__all__) <= set(dir(ringcast))
+    assert not hasattr(ringcast, "Nod")
+
+
+def test_slow_modules_are_not_imported_with_any_public_name() -> None:
+    program = SHOW.replace("import ringcast", "from ringcast import *")
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True)
+    assert LATER.keys() & set(done.stdout.split()) == {name for name, when in LATER.items() if "is named" in when}
 
 
 def test_dask_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
