@@ -37,7 +37,9 @@ PROGRAMS = {
     "postgres": "postgresql",
     "prometheus": "prometheus",
     "promtool": "prometheus",
+    "psql": "postgresql-client",
     "redis-server": "redis-server",
+    "sqlite3": "sqlite3",
     "systemd-analyze": "systemd",
     "unshare": "util-linux",
 }

@@ -52,6 +52,7 @@ class DurableLayer:
         system.serve(verbs.SENDERS, self.unsent.senders)
         system.serve(verbs.INDEXES, lambda name: self.indexing.indexes.standing(name))
         system.serve(verbs.ERASE, self.retention.answer_erase)
+        system.serve(verbs.DATE, self.retention.answer_date)
         system.serve(verbs.WAKE_PARENT, self.runs.parents.answer)
 
     def _begin(self, store: Store) -> None:
@@ -78,7 +79,7 @@ class DurableLayer:
 
     def stats(self) -> dict[str, int | float]:
         """Return counts, by name."""
-        return {**self.store.stats(), **self.unsent.stats()}
+        return {**self.store.stats(), **self.unsent.stats(), "states_expired": self.retention.expired}
 
     async def stop(self) -> None:
         """End the background work, and close the store."""

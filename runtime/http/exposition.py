@@ -43,6 +43,7 @@ METRICS = {
     "store_save_duration_seconds": "Duration of saves of durable state. Sampled.",
     "store_errors_total": "Store operations that failed.",
     "store_conflicts_total": "Saves that the store refused because another activation had taken over.",
+    "states_expired_total": "States that were deleted because their expire_after had passed.",
     "findings": "What `ringcast status` reports about this node and its actors, by rule.",
     "sent_messages": "Messages that durable actors have sent with their state, and that wait or are put aside.",
     "sent_messages_delivered_total": "Messages that durable actors have sent with their state, and that have arrived.",

@@ -50,6 +50,7 @@ def node_series(report: Report) -> Iterator[Series]:
     yield series("store_save_duration_seconds", *_flat(report["store"]["save_seconds"]))
     yield series("store_errors_total", report["store"]["errors"])
     yield series("store_conflicts_total", report["store"]["conflicts"])
+    yield series("states_expired_total", report["store"].get("expired", 0))
     if "outbox" in report:
         yield series("sent_messages", report["outbox"]["waiting"], state="waiting")
         yield series("sent_messages", report["outbox"]["put_aside"], state="put_aside")

@@ -154,6 +154,7 @@ class Reporter:
             "saves": saves,
             "errors": failures.errors,
             "conflicts": failures.conflicts,
+            "expired": self._parts.durable.retention.expired,
             "save_seconds": self.meter.saves.totals[SAVE].histogram(),
             "failing": clipped(failures.last)
             if is_failing and monotonic() - failures.at < STORE_FAILURE_SHOWN

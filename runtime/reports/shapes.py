@@ -133,6 +133,7 @@ class StoreReport(TypedDict):
     saves: int
     errors: int
     conflicts: int
+    expired: NotRequired[int]
     save_seconds: Histogram
     failing: str | None
 

@@ -42,6 +42,7 @@ HANDLES: dict[str, str] = {
     "finder": "finder:open_finder",
     "kept_topic": "queues.kept_topics:KeptTopic",
     "limiter": "locks.limiters:Limiter",
+    "own_cursor": "topics.subscriptions:open_own_cursor",
     "pool": "pools.supervisor:start_pool",
     "pool_ref": "pools.caller:pool_ref",
     "queue": "queues.handles:QueueHandle",

@@ -209,10 +209,11 @@ class Simulation:
         self.errors: list[str] = []
         self.ether = MulticastGroup(self.network)
         self.store = SimulatedStore(self.world, seed, HEALTHY)
+        self.store.clock = lambda: self._wall + self.world.now
         self._nodes: dict[str, SimulatedNode] = {}
         self._drifts = drifts
         self._tls = tls
-        self._wall = time.time() if tls else 1_800_000_000.0
+        self._wall: float = time.time() if tls else 1_800_000_000.0
         self._clocks = self.world.random("clocks")
         self._entropy = self.world.random("machines")
         self._substitutes = substitutes.Substitutes(self.world, self._record_log, profile, modules)

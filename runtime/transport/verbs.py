@@ -176,6 +176,10 @@ SENDERS: Verb[[list[str]], list[str]] = Verb("senders")
 
 ERASE: Verb[[str, Key, bytes | None], tuple[bool, str]] = Verb("erase", feature=ENDS)
 
+# ---- to any member: `durable.retention.agreed_date` -----------------------------------------------------------------
+
+DATE: Verb[[], float] = Verb("date")
+
 # ---- to the owner of a run that waits for a child: `durable.runs.parents` ------------------------------------------
 
 WAKE_PARENT: Verb[[str, str], None] = Verb("wake_parent", feature=PARENTS)

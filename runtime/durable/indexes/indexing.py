@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import ConfigError
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
     from ..access.node_store import NodeStore
     from ..turn.cell import TransactionalCell
     from .entries import Entries
-    from .node_indexes import NodeIndexes
+    from .node_indexes import Expiry, NodeIndexes
 
 
 class Indexing(Feature):
@@ -28,6 +29,8 @@ class Indexing(Feature):
         self._host, self._store, self._patience = host, store, patience
         self._indexes: NodeIndexes | None = None
         self._unindexed: set[ActorType] = set()
+        self.expiry: Callable[[], Expiry]
+        """Tells which states have expired; set by `Retention`."""
         store.owner_name = self._owner_name
 
     def _owner_name(self, actor: ActorType) -> str:
@@ -62,7 +65,7 @@ class Indexing(Feature):
         if self._indexes is None:
             from .node_indexes import NodeIndexes
 
-            self._indexes = NodeIndexes(self._host, self._store, self._patience)
+            self._indexes = NodeIndexes(self._host, self._store, self._patience, self.expiry)
         return self._indexes
 
     def follow(self) -> None:

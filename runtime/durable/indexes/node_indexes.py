@@ -5,8 +5,9 @@ from __future__ import annotations
 import contextlib
 import copy
 from bisect import bisect_right
+from collections.abc import Callable, Sequence
 from itertools import accumulate
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, StoreError
@@ -16,8 +17,8 @@ from ....actors.indexes import open_indexes
 from ...transport import verbs
 from ..rows.class_names import stored_name
 from .class_indexes import ClassIndexes
-from .finder import Hit
-from .keys import LIST, Bounds
+from .finder import PAGE, Hit
+from .keys import LIST, Bounds, behind
 from .saved_states import SavedStates, bare
 
 if TYPE_CHECKING:
@@ -31,12 +32,24 @@ PAGE_BYTES = 512 << 10
 """The most bytes of states in a page for a client or an operator, unless it has only one."""
 
 
+EXACT_COUNT_MAX = 2000
+"""Up to this many entries, `count` reads their rows to leave out states that have expired and are not deleted yet."""
+
+
+class Expiry(Protocol):
+    """Tells which states of a class with ``expire_after`` have expired; see `retention.expiry`."""
+
+    async def gone(self, actor: ActorType, ids: Sequence[str]) -> set[str]: ...
+    async def is_behind(self, actor: ActorType) -> bool: ...
+
+
 class NodeIndexes:
     """A `Source` that reads the node's store."""
 
-    def __init__(self, host: Host, store: NodeStore, patience: float) -> None:
+    def __init__(self, host: Host, store: NodeStore, patience: float, expiry: Callable[[], Expiry]) -> None:
         """Wait `patience` seconds for an index to be whole."""
         self.host, self.store, self.patience = host, store, patience
+        self._expiry = expiry
         self._classes: dict[str, ClassIndexes] = {}
         """The classes in use that have indexes, by their names in rows."""
         self._states: dict[ActorType, SavedStates] = {}
@@ -125,13 +138,18 @@ class NodeIndexes:
                 break
         if page and self._is_for_others:
             self._largest[indexes.entries.id] = max(len(payload or b"") for *_, payload in page)
-        keys = await self.store.keys_in(actor, [row for _, row, _, _ in page])
+        keys = await self.store.keys_in(actor, rows := [row for _, row, _, _ in page])
+        gone = await self.expired(actor, rows)
         hits = [
             (position[len(name) :], key, schema, state)
-            for (position, _, schema, payload), key in zip(page, keys, strict=True)
-            if (state := bare(payload)) is not None
+            for (position, row, schema, payload), key in zip(page, keys, strict=True)
+            if row not in gone and (state := bare(payload)) is not None
         ]
         return hits, page[-1][0][len(name) :] if len(page) == limit else None
+
+    async def expired(self, actor: ActorType, rows: Sequence[str]) -> set[str]:
+        """Return those of a class's rows whose states have expired."""
+        return await self._expiry().gone(actor, rows) if rows and self.store.span_of(actor) is not None else set()
 
     async def _prepare(
         self, store: IndexStore, indexes: ClassIndexes, index: Index[Any, Any], within: Bounds, end: float | None
@@ -164,9 +182,19 @@ class NodeIndexes:
         indexes, end = self.of(actor), monotonic() + self.patience
         while True:
             await self._prepare(store, indexes, index, within, None if stale_ok else end)
+            is_behind = self.store.span_of(actor) is not None and await self._expiry().is_behind(actor)
             count = await store.count_entries(indexes.entries.id, name + within.low, name + within.high)
             if stale_ok or indexes.is_whole(index.name):
+                break
+        if not is_behind or count > EXACT_COUNT_MAX:
+            return count
+        count = 0
+        while True:
+            hits, last = await self.page(actor, index, within, PAGE, reverse=False, stale_ok=stale_ok)
+            count += len(hits)
+            if last is None:
                 return count
+            within = behind(within, last, reverse=False)
 
     async def read(self, actor: ActorType, key: Any) -> tuple[int, bytes] | None:
         """See `Source`."""
@@ -174,5 +202,6 @@ class NodeIndexes:
         for name in await self.store.rows_of(actor, key):
             for row in await store.read_rows([name], LIST):
                 if row.schema:
-                    return None if (payload := bare(row.payload)) is None else (row.schema, payload)
+                    payload = bare(row.payload)
+                    return None if payload is None or await self.expired(actor, [name]) else (row.schema, payload)
         return None

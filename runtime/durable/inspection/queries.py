@@ -71,7 +71,9 @@ async def _export(indexes: NodeIndexes, actor: ActorType, request: dict[str, Any
         }
     lines: list[str] = []
     errors: list[str] = []
-    for row in await store.read_rows([name for name in request["rows"] if name.startswith(prefix)], LIST):
+    rows = await store.read_rows([name for name in request["rows"] if name.startswith(prefix)], LIST)
+    gone = await indexes.expired(actor, [row.id for row in rows])
+    for row in (row for row in rows if row.id not in gone):
         named = actor_of_row(row.id)
         if (payload := bare(row.payload)) is not None and not (named and is_spawned(named[1])):
             key = named and (await indexes.store.keys_in(actor, [row.id]))[0]

@@ -1,33 +1,40 @@
 """Removes all that is stored of one keyed actor, on its owner's node.
 
-Each step leaves a row that an activation can load, so an erasure that is cut off can be repeated.
+Each step leaves a row that an activation can load, so an erasure that is cut off can be repeated. So what the
+row leads to goes first: the cursors that the actor has got for itself, and the durable actors that it has spawned.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 import os
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.clock import monotonic
-from ringcast.errors import NOT_SENT, CallError, StoreError
+from ringcast.errors import NOT_SENT, CallError, CodecError, RingcastError, StoreError
 
 from ....actors.ref import ActorRef, display, is_spawned
 from ...stores import Claimed, Write, with_removal
 from ...transport import verbs
 from ..indexes.entries import without_entries
 from ..outbox.receipts import PAGE, is_receipt, receipts_of
+from ..reminders.reminders import SUBSCRIPTION
 from ..rows.class_names import stored_name
 from ..rows.former_rows import mark_row
+from ..rows.reminder_table import Reminder
 from ..rows.row_format import split_head
 from ..rows.row_items import RESERVED
+from ..rows.row_names import actor_of_row
+from .children import children_of, with_entry
 from .rules import SPAN
-from .stored_actor import StoredActor
+from .stored_actor import STOP_WAIT, StoredActor
 
 if TYPE_CHECKING:
     from ...activation.host import Host
     from ..access.node_store import NodeStore
+    from ..durable_cell import DurableCell
     from .collector import Collector
 
 PATIENCE = 1.5
@@ -90,13 +97,13 @@ class Erasure(StoredActor):
     async def answer(self) -> tuple[bool, str]:
         """Return whether anything but an empty row was stored, and why the caller should try again, if it should."""
         try:
-            await self.run()
+            await self.run(self._host.router.ask_timeout)
         except _NotNow as error:
             return self.was_stored, error.args[0]
         return self.was_stored, ""
 
-    async def run(self) -> dict[str, Any]:
-        """Stop the actor and erase it. Waiting calls go to a new activation.
+    async def run(self, patience: float = STOP_WAIT) -> dict[str, Any]:
+        """Let the actor handle the messages that wait, for `patience` seconds at most. Then stop it, and erase it.
 
         Raises:
             ConfigError: If the store is the application's own, and cannot remove rows.
@@ -108,6 +115,11 @@ class Erasure(StoredActor):
         if lacking := collector.lacking:
             raise _too_old(self.name, lacking[0])
         try:
+            async with asyncio.timeout(patience):
+                await self._follow_mailbox()
+        except TimeoutError:
+            raise self._refusal("it is still busy with earlier messages, and nothing was erased; try again") from None
+        try:
             await self._erase_rows(collector)
         except _NotNow:
             raise
@@ -116,24 +128,45 @@ class Erasure(StoredActor):
             raise StoreError(why, actor=self.name, node=self._host.node_id) from error
         return {"erased": self.was_stored}
 
+    async def _follow_mailbox(self) -> None:
+        """Wait behind the messages that the actor has accepted, also if they pass to another activation."""
+
+        async def nothing() -> None:
+            pass
+
+        while (cell := cast("DurableCell | None", self._kind.cells.get(self._key))) and (cell.queue or cell.parked):
+            if cell.life.is_ending:
+                cell.retire("stopped")
+            parked = set(cell.parked or ())  # once they have room, their place is behind this turn
+            while await cell.maintenance.run(nothing) is None:
+                if not parked:
+                    return
+                parked.intersection_update(cell.parked or ())
+            await asyncio.sleep(_PAUSE)
+
     async def _erase_rows(self, collector: Collector) -> None:
         async with self._held() as cell:
             await self._stop(cell, "stopped")
             self._retention.alarms.forget(self._kind, self._key)
             await self._store.index_store_for(self._kind.actor)
+            async for entry, child in children_of(collector.store, f"/{self.name}"):
+                await self._erase(collector, child, entry=entry)
             for name in reversed(await self._store.rows_of(self._kind.actor, self._key)):  # each hides those after it
                 await self._erase(collector, name)
                 if await collector.store.read_rows([mark := mark_row(name)], SPAN):
                     await self._erase(collector, mark, is_mark=True)
             self._retention.alarms.forget(self._kind, self._key)
 
-    async def _erase(self, collector: Collector, name: str, *, is_mark: bool = False) -> None:
+    async def _erase(self, collector: Collector, name: str, *, is_mark: bool = False, entry: str | None = None) -> None:
         store, row = collector.store, await self._claim_row(name)
         self.was_stored |= row.payload is not None and not is_mark
         payload, head = split_head(row.payload)
         write = Write(name, row.ver, os.urandom(16), row.schema, None)
         if row.schema:
-            pages = tuple((key, None) for key in await self._pages(name, payload))
+            subscriber = self._row if entry is None else cast("Any", actor_of_row(name))[1][1]
+            reminder_pages = await self._pages(name, payload)
+            await self._delete_cursors(subscriber, payload, reminder_pages)
+            pages = tuple((key, None) for key in reminder_pages)
             first = await without_entries(store, stored_name(self._kind.actor), write._replace(items=pages))
             write = _following(await self._delete(first, head, RESERVED, math.inf))
         after = None
@@ -151,8 +184,28 @@ class Erasure(StoredActor):
                         "message was delivered. `ringcast state unsent` shows who holds that up; then erase it again"
                     )
                 await asyncio.sleep(_PAUSE)
+        if entry is not None:
+            await self._store.write(with_entry(write, entry, is_listed=False))
+            write = _following(write)
         if not await store.remove_rows([(name, write.ver)], with_replies=True):
             raise self._refusal("another node has claimed its row meanwhile; try again")
+
+    async def _delete_cursors(self, subscriber: str, payload: bytes | None, pages: dict[str, bytes]) -> None:
+        """Delete the cursors of a row's subscriptions, unless the application has named them."""
+        records: list[str] = []
+        for packed in (payload or b"", *pages.values()):
+            if SUBSCRIPTION.encode() in packed:
+                with contextlib.suppress(CodecError, TypeError, ValueError):  # a row that does not load is erased too
+                    listed = self._decoded(packed)[2] if packed is payload else self._decoded(packed)
+                    records += [one.args[0] for one in map(Reminder.from_parts, listed) if one.method == SUBSCRIPTION]
+        try:
+            for record in records:
+                if (cursor := self._host.shared.open("own_cursor", subscriber, record)) is not None:
+                    await cursor.delete()
+        except RingcastError as error:
+            raise self._refusal(
+                f"its cursor of a topic was not deleted ({error}), so its state is left; try again"
+            ) from error
 
     async def _claim_row(self, name: str) -> Claimed:
         if (view := self._view_as_owner()) is not None:

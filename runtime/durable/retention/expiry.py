@@ -3,12 +3,17 @@
 When such a row is due, its owner reads it, and activates the actor only if it has other work. So no hook runs for an
 expiry, unless the actor is active and has to stop. A walk over the class's rows finds those that were saved by code
 with another span, or with none.
+
+Nothing waits for this sweep. A claim deletes a state that has expired, queries leave it out, and an active actor heeds
+the time itself; see `time_to_live`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+from collections import Counter
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
@@ -21,15 +26,19 @@ from ..rows.class_names import stored_name
 from ..rows.row_format import pages_of, split_head
 from ..rows.row_items import RESERVED, RowItems
 from ..rows.row_names import actor_of_row, row_prefix
+from .agreed_date import AgreedDate
 from .collector import IDLE_SHARE
-from .rules import SPAN, expiry
+from .rules import EARLIEST_DATE, SPAN, expiry
 from .stored_actor import SWEEP_SECONDS, StoredActor
 from .time_to_live import TimeToLive
 
 if TYPE_CHECKING:
+    from ....actors.actor import ActorType
     from ...activation.host import Host
     from ...activation.kinds import Kind
+    from ...stores import Claimed
     from ..durable_cell import DurableCell
+    from ..turn.cell import TransactionalCell
     from .retention import Retention
 
 WORKERS = 32
@@ -37,6 +46,11 @@ WORKERS = 32
 
 RETRY = 30.0
 """Seconds before a walk that has failed begins again."""
+
+LOG_INTERVAL = 60.0
+"""The least seconds between two lines in the log that count a class's expired states."""
+
+_OVERDUE_PAGE = 200
 
 
 class Expiry:
@@ -50,11 +64,78 @@ class Expiry:
         self._workers = self._reading = 0
         self._walks: dict[Kind, bool] = {}
         """The classes whose rows are being walked, with whether another walk must follow."""
+        self.date, self.alarms = AgreedDate(self._host, self._store), retention.alarms
+        self._unlogged = Counter[str]()
 
     @property
     def is_busy(self) -> bool:
         """Whether a row is being looked at."""
         return bool(self._workers or self._reading)
+
+    # ---- whether a state has expired ---------------------------------------------------------------
+
+    def due_of(self, actor: ActorType, row: Row) -> float | None:
+        """Return the Unix time at which a row's state expires, unless the row has work; None without a span."""
+        span = self._store.span_of(actor)
+        return None if span is None else expiry(row.due, _span(row), span, self.date.latest())
+
+    def has_work(self, row: Row) -> bool:
+        """Return whether a row has a reminder, a run, a message or garbage, or cannot be read."""
+        payload, head = split_head(row.payload)
+        try:
+            items = RowItems(self._store, row.id, head)
+            if payload is None or items.has_work or RESERVED & items.committed.keys() or pages_of(payload):
+                return True
+            return bool(self._store.codec.unpack_stored(payload, for_migration=True)[2])
+        except (CodecError, TypeError, ValueError, LookupError):
+            return True
+
+    async def is_over(self, actor: ActorType, row: Row) -> bool:
+        """Return whether the state has expired in a row that was read with its item `SPAN`."""
+        due = self.due_of(actor, row)
+        return due is not None and await self.date.has_passed(due) and not self.has_work(row)
+
+    async def gone(self, actor: ActorType, ids: Sequence[str]) -> set[str]:
+        """Return those of a class's rows whose states have expired, or were deleted by now."""
+        rows = await self._store.index_store().read_rows(ids, SPAN)
+        return set(ids).difference([row.id for row in rows if row.payload and not await self.is_over(actor, row)])
+
+    async def is_behind(self, actor: ActorType) -> bool:
+        """Return whether a class may have states that have expired, and are not deleted yet."""
+        page = await self._store.index_store().due(self._host.dates.earliest(), (EARLIEST_DATE, ""), _OVERDUE_PAGE)
+        return len(page) == _OVERDUE_PAGE or any(row.startswith(row_prefix(stored_name(actor))) for _, row in page)
+
+    # ---- deleting ----------------------------------------------------------------------------------
+
+    async def load(self, cell: TransactionalCell, claimed: Claimed, span: float) -> Claimed | None:
+        """See `Feature.load`. A state that has expired is deleted, and the row must then be claimed again."""
+        await self.date.known()
+        actor, due = cell.kind.actor, None
+        if claimed.payload is not None:
+            rows = await self._store.index_store().read_rows([cell.row.name], SPAN)
+            if not rows or (row := rows[0]).ver != claimed.ver:
+                return None
+            if await self.is_over(actor, row):
+                await _ExpiringActor(self._retention, cell.kind, cell.key).delete_expired(row)
+                return None
+            due = None if self.has_work(row) else self.due_of(actor, row)
+        cell.join(TimeToLive(self, cell, span, due))
+        return claimed
+
+    def note_deletion(self, kind: Kind) -> None:
+        """Count a state that has expired. The log gets no key, because that may be what had to go."""
+        self._retention.expired += 1
+        is_logging = kind.name in self._unlogged
+        self._unlogged[kind.name] += 1
+        if not is_logging:
+            self._host.background(self._keep_logging(kind.name))
+
+    async def _keep_logging(self, name: str) -> None:
+        while count := self._unlogged[name]:
+            self._unlogged[name] = 0
+            self._host.log.info("states have expired", actor_class=name, count=count)
+            await asyncio.sleep(LOG_INTERVAL)
+        del self._unlogged[name]
 
     def look(self, kind: Kind, key: Any, *, is_due: bool = True) -> None:
         """Expire an actor, or correct its row's `due`. If it `is_due` for another reason, activate it."""
@@ -139,12 +220,19 @@ class _ExpiringActor(StoredActor):
         row = next((found[name] for name in names if name in found), None)
         if row is None or row.payload is None:
             return False
-        if self._has_work(row):
+        expiry, actor = self._retention.expiry, self._kind.actor
+        if expiry.has_work(row):
             return True
-        is_over, due = self._verdict(row)
-        if not is_over and due == row.due:
+        if self._store.span_of(actor) is not None:
+            await expiry.date.known()
+        is_over = await expiry.is_over(actor, row)
+        if not is_over and expiry.due_of(actor, row) == row.due:
             return False
         async with self._held() as cell:
+            time_to_live = cell.participant(TimeToLive) if cell is not None and cell.side else None
+            if is_over and time_to_live is not None:
+                time_to_live.expire_if_due()
+                return False
             if is_over or cell is None:
                 await self._stop(cell, "idle")
                 await self._change(store)
@@ -154,38 +242,25 @@ class _ExpiringActor(StoredActor):
 
     async def _change(self, store: IndexStore) -> None:
         """Judge the row again under a claim, because the actor may have saved meanwhile."""
+        expiry, actor = self._retention.expiry, self._kind.actor
         name, claimed = await self._claim()
         for row in await store.read_rows([name], SPAN):
-            if row.ver != claimed.ver or row.payload is None or self._has_work(row):
+            if row.ver != claimed.ver or row.payload is None or expiry.has_work(row):
                 return
-            is_over, due = self._verdict(row)
-            write = Write(name, row.ver, os.urandom(16), row.schema, None)
-            if is_over:
-                await self._delete(await self._without_entries(write), split_head(row.payload)[1], (), SWEEP_SECONDS)
-            else:
-                span = self._store.span_of(self._kind.actor)
-                item = SPAN, None if span is None else repr(span).encode()
-                await self._store.write(write._replace(payload=row.payload, due=due, items=(item,)))
-                if due is not None:
-                    self._retention.alarms.expect(self._kind, self._key, due)
+            if await expiry.is_over(actor, row):
+                await self.delete_expired(row)
+                return
+            span, due = self._store.span_of(actor), expiry.due_of(actor, row)
+            item = SPAN, None if span is None else repr(span).encode()
+            await self._store.write(Write(name, row.ver, os.urandom(16), row.schema, row.payload, due, items=(item,)))
+            if due is not None:
+                self._retention.alarms.expect(self._kind, self._key, due)
 
-    def _verdict(self, row: Row) -> tuple[bool, float | None]:
-        """Return whether the state has expired, and the `due` that its row should have."""
-        if (span := self._store.span_of(self._kind.actor)) is None:
-            return False, None
-        due = expiry(row.due, _span(row), span, self._host.dates.latest())
-        return due <= self._host.dates.earliest(), due
-
-    def _has_work(self, row: Row) -> bool:
-        """Return whether a row has a reminder, a run, a message or garbage, or cannot be read."""
-        payload, head = split_head(row.payload)
-        try:
-            items = RowItems(self._store, row.id, head)
-            if payload is None or items.has_work or RESERVED & items.committed.keys() or pages_of(payload):
-                return True
-            return bool(self._decoded(payload)[2])
-        except (CodecError, TypeError, ValueError, LookupError):
-            return True
+    async def delete_expired(self, row: Row) -> None:
+        """Delete the state of a row that this node has just claimed."""
+        write = await self._without_entries(Write(row.id, row.ver, os.urandom(16), row.schema, None))
+        await self._delete(write, split_head(row.payload)[1], (), SWEEP_SECONDS)
+        self._retention.expiry.note_deletion(self._kind)
 
 
 async def _save(cell: DurableCell) -> None:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import functools
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import unix_time
 from ringcast.errors import ConfigError
 
 from ...stores import with_removal
 from ..turn.participant import Feature
-from .time_to_live import TimeToLive
 
 if TYPE_CHECKING:
     from ....actors.ref import ActorRef
@@ -29,18 +29,25 @@ class Retention(Feature):
 
     Attributes:
         collector: Removes empty rows and receipts, once a store that allows it is open.
+        expired: The number of states that this node has deleted because they had expired.
     """
 
     def __init__(self, host: Host, store: NodeStore, runs: NodeRuns, indexing: Indexing) -> None:
         self.host, self.store, self.runs, self.indexing = host, store, runs, indexing
         self.alarms, self._relay = runs.alarms, runs.relay
         self.collector: Collector | None = None
+        self.expired = 0
         self.alarms.diverts = self._diverts
+        indexing.expiry = lambda: self.expiry
 
-    async def load(self, cell: TransactionalCell, claimed: Claimed) -> Claimed:
-        """Have the writes of a class with ``expire_after`` say when the state expires."""
-        if (span := self.store.span_of(cell.kind.actor)) is not None and cell.spawn_state is None:
-            cell.join(TimeToLive(cell, span))
+    async def load(self, cell: TransactionalCell, claimed: Claimed) -> Claimed | None:
+        """Delete a state that has expired, and have later writes say when the next will; list a spawned actor's row."""
+        if cell.spawn_state is not None:
+            from .children import ChildEntry
+
+            await ChildEntry.join(cell)
+        elif (span := self.store.span_of(cell.kind.actor)) is not None:
+            return await self.expiry.load(cell, claimed, span)
         return claimed
 
     def woken_for_nothing(self, cell: TransactionalCell) -> None:
@@ -55,6 +62,8 @@ class Retention(Feature):
 
     def view_changed(self) -> None:
         """Look at the rows that this node may have gained."""
+        if "expiry" in vars(self):
+            self.expiry.date.view_changed()
         self.follow()
         if self.collector is not None:
             self.collector.resume()
@@ -95,6 +104,10 @@ class Retention(Feature):
                     kind = host.kinds.named(actor.name)
                     if self.store.span_of(kind.actor) is not None:
                         self.expiry.walk(kind)
+
+    async def answer_date(self) -> float:
+        """Tell another node this machine's date."""
+        return unix_time()
 
     async def erase(self, ref: ActorRef) -> bool:
         """See `Node.erase`."""

@@ -10,16 +10,19 @@ must look after it has missed the receipt: in between, the message could be hand
 
 **A state** expires by its row's `due`, which each save sets to its own time plus the class's *span*. The span is stored
 too, in the item `SPAN`, so that a release may change it. A row that lacks either is of unknown age, and starts now.
+From that moment on it is gone, whether or not it was deleted yet. No machine's date decides that alone; see `agreed`.
 """
 
 from __future__ import annotations
 
+import math
+import statistics
 from collections.abc import Collection, Mapping
 
 SPAN = "@expiry"
 """The key of the item that holds the span with which a row's `due` was computed, as text."""
 
-_EARLIEST_DATE = 2.0
+EARLIEST_DATE = 2.0
 """A `due` below this is no date, but marks work."""
 
 
@@ -41,6 +44,17 @@ def is_waiting(line: str, number: int, first_waiting: Mapping[str, int]) -> bool
 
 def expiry(due: float | None, stored_span: float | None, span: float, now: float) -> float:
     """Return the Unix time at which a state expires, given the `due` and the span in a row that has no work."""
-    if due is None or stored_span is None or due < _EARLIEST_DATE:
+    if due is None or stored_span is None or due < EARLIEST_DATE:
         return now + span
     return due + (span - stored_span)
+
+
+def agreed(leads: Collection[float | None], tolerance: float) -> tuple[float, float]:
+    """Return by how much the date is at least and at most ahead of this node's, if fewer than half of all are wrong.
+
+    Args:
+        leads: By how many seconds each witness's date is ahead of this node's; None if that is unknown.
+        tolerance: A smaller difference counts as none.
+    """
+    known = [0.0, *(lead if abs(lead) >= tolerance else 0.0 for lead in leads if lead is not None)]
+    return statistics.median_low(known + [-math.inf] * (len(leads) + 1 - len(known))), statistics.median_high(known)

@@ -1,9 +1,16 @@
-"""`TimeToLive`: makes each save of a class with ``expire_after`` say when the state expires; see `rules`."""
+"""`TimeToLive`: makes each save of a class with ``expire_after`` say when the state expires, and heeds that time.
+
+An active actor whose state expires is stopped, and the next claim deletes the state. But a stop would wait for streams
+and background calls, and answer nothing meanwhile. So beside those, the state is deleted in a turn instead.
+"""
 
 from __future__ import annotations
 
+import time
+from functools import partial
 from typing import TYPE_CHECKING
 
+from ...activation.cell import UPKEEP
 from ..rows.row_items import RUNS
 from ..turn.participant import Participant, Stage
 from .rules import SPAN
@@ -11,6 +18,7 @@ from .rules import SPAN
 if TYPE_CHECKING:
     from ...stores import Write
     from ..turn.cell import TransactionalCell
+    from .expiry import Expiry
 
 
 class TimeToLive(Participant):
@@ -20,25 +28,54 @@ class TimeToLive(Participant):
         has_span: Whether this activation has stored its class's ``expire_after``.
     """
 
-    __slots__ = ("_cell", "_is_planned", "_span", "has_span")
+    __slots__ = ("_cell", "_due", "_expiry", "_is_deleting", "_planned", "_span", "has_span")
 
     stage = Stage.DERIVED
 
-    def __init__(self, cell: TransactionalCell, span: float) -> None:
-        self._cell, self._span = cell, span
-        self.has_span = self._is_planned = False
+    def __init__(self, expiry: Expiry, cell: TransactionalCell, span: float, due: float | None) -> None:
+        """Start with a state that expires at the Unix time `due`, or with none that does."""
+        self._expiry, self._cell, self._span = expiry, cell, span
+        self._due = self._planned = due
+        self.has_span = self._is_deleting = False
+        cell.guard_start = self.expire_if_due
 
     def add_to(self, write: Write, state: bytes) -> Write:
         """Give a due time to a row that holds nothing but a state which its owner could find and delete."""
-        cell, items = self._cell, self._cell.items
+        cell, items, self._planned = self._cell, self._cell.items, None
         has_work = write.due is not None or (items is not None and (items.has_work or RUNS in items.extents))
-        is_findable = self.has_span or cell.store.is_readable(write.id)
-        self._is_planned = write.payload is not None and not has_work and is_findable
-        if not self._is_planned:
+        if write.payload is None or has_work or not (self.has_span or cell.store.is_readable(write.id)):
             return write
+        self._planned = self._expiry.date.latest() + self._span
         changes = write.items if self.has_span else (*write.items, (SPAN, repr(self._span).encode()))
-        return write._replace(due=cell.host.dates.latest() + self._span, items=changes)
+        return write._replace(due=self._planned, items=changes)
 
     def commit(self) -> None:
-        """Note whether the span is stored."""
-        self.has_span |= self._is_planned
+        """Note when the state expires. A short span would end between two polls."""
+        self._due = due = self._planned
+        if due is not None:
+            self.has_span = True
+            self._expiry.alarms.expect(self._cell.kind, self._cell.key, due)
+
+    def expire_if_due(self) -> bool:
+        """Have a state that has expired deleted before the actor's next message, and return whether it has."""
+        cell, due = self._cell, self._due
+        if due is None or due > time.time() or due > self._expiry.date.earliest() or cell.actor is None:
+            return False
+        if not (self._is_deleting or cell.life.is_ending):
+            self._is_deleting = True
+            if cell.side:
+                cell.maintenance.post(partial(self._delete, due))
+                cell.promote(UPKEEP)
+            else:
+                cell.retire("idle")
+        return True
+
+    async def _delete(self, due: float) -> None:
+        try:
+            if self._due == due and await self._expiry.date.has_passed(due):  # a turn may have saved meanwhile
+                context = self._cell.create_context()
+                await context.delete_state()
+                await context.save()
+                self._expiry.note_deletion(self._cell.kind)
+        finally:
+            self._is_deleting = False

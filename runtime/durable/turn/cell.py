@@ -51,6 +51,8 @@ class TransactionalCell(Cell):
         state: Its state, beside the last save.
         items: The row's items; None while it has none.
         participants: Those who add to its writes, in the order of their stages.
+        guard_start: A participant's check before an idle actor takes a message. It returns True if it has queued a turn
+            that must come first, or has ended the activation.
         is_dormant: Whether the row's `due` has caused the activation, and `on_start` has not run.
     """
 
@@ -64,6 +66,7 @@ class TransactionalCell(Cell):
         "_maintenance",
         "_read_guard",
         "features",
+        "guard_start",
         "is_dormant",
         "is_saving",
         "items",
@@ -84,6 +87,7 @@ class TransactionalCell(Cell):
         self.state = KeptState(self)
         self.items: RowItems | None = None
         self.participants: tuple[Participant, ...] = ()
+        self.guard_start: Callable[[], bool] | None = None
         self.is_saving = self.is_dormant = self._is_renewed = False
         self._claimed: Claimed | None = None
         self._read_guard: ReadGuard | None = None
@@ -160,7 +164,14 @@ class TransactionalCell(Cell):
             return NOT_NOW
         if self.host.turns_away is not None:  # `Host.admit` decides
             return NOT_NOW
+        if self.guard_start is not None and self.guard_start():
+            return NOT_NOW
         return super().run_now(envelope, now)
+
+    def start(self) -> None:
+        """Drain the mailbox like `Cell.start`, unless `guard_start` has seen to that."""
+        if self.guard_start is None or not self.guard_start() or self.task is None:
+            super().start()
 
     def _note_miss(self) -> None:
         super()._note_miss()

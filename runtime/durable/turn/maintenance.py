@@ -131,8 +131,12 @@ class Maintenance:
         cell = self._cell
         if cell.life.is_ending or not cell.is_registered:
             return "its activation is ending"
-        delivery = Delivery(cell.host.node_id, "", "", 0, lambda error: (str(error), False))
-        message = replace(cell.kind.hooks["on_start"], name=UPKEEP)
-        cell.post(message, (work,), sink=delivery)
-        await delivery.ended()
+        await (delivery := self.post(work)).ended()
         return None if delivery.failure is None else delivery.failure[0]
+
+    def post(self, work: Callable[[], Awaitable[None]]) -> Delivery:
+        """Queue `work` like `run`, without waiting for it."""
+        cell = self._cell
+        delivery = Delivery(cell.host.node_id, "", "", 0, lambda error: (str(error), False))
+        cell.post(replace(cell.kind.hooks["on_start"], name=UPKEEP), (work,), sink=delivery)
+        return delivery

@@ -30,7 +30,7 @@ from ....actors.method_names import own_message
 from ....actors.naming import find_class, travels_by_value, wire_name
 from ....actors.shared import NAME_MAX
 from ....actors.spawned import is_spawned
-from ....actors.topics import Inbox, Topic, WhenFull
+from ....actors.topics import Cursor, Inbox, Topic, WhenFull
 from ....actors.verbs import using
 from ...activation.context import open_transaction
 from ...activation.envelope import Envelope
@@ -306,13 +306,19 @@ class Subscriptions:
 
 def _own_cursor(cell: Cell, terms: Terms) -> str | None:
     """Return the name of the cursor for an actor that has named none, if its subscription follows it."""
-    if terms.keep is None or terms.cursor is not None:
-        return None
     if is_spawned(cell.key):
-        actor = str(cell.key[1])
-    elif isinstance(cell, DurableCell):
-        actor = cast("Shared", cell.host.shared).store.row_of(cell.kind.actor, cell.key)
-    else:
+        return _cursor_name(str(cell.key[1]), terms)
+    return _cursor_name(cell.store.row_of(cell.kind.actor, cell.key), terms) if isinstance(cell, DurableCell) else None
+
+
+def open_own_cursor(shared: Shared, actor: str, record: str) -> Cursor[Any] | None:
+    """Return the cursor that a recorded subscription has got for itself. `actor` is a row's name, or a spawned path."""
+    name = _cursor_name(actor, terms := Terms.parse(record))
+    return None if name is None else KeptTopic[Any](shared, terms.topic, object, terms.keep or 0.0).cursor(name)
+
+
+def _cursor_name(actor: str, terms: Terms) -> str | None:
+    if terms.keep is None or terms.cursor is not None:
         return None
     name = f"{terms.method} of {actor}"
     if len(name) <= NAME_MAX and name.isprintable():

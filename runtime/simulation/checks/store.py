@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from ringcast.errors import NOT_SENT, StoreError
@@ -55,6 +55,8 @@ class SimulatedStore(MemoryStore):
         """The machines that cannot reach the store."""
         self.rows = Rows()
         self._world = world
+        self.clock: Callable[[], float] | None = None
+        """Gives the date of the server."""
         self._rng = random.Random(f"{seed} store")
         self._in_flight: list[tuple[float, Write]] = []
         self._telling: set[asyncio.Task[None]] = set()
@@ -133,6 +135,12 @@ class SimulatedStore(MemoryStore):
         return await super().count_entries(id, low, high)
 
     leftovers = MemoryStore.leftovers
+
+    async def date(self) -> float:
+        """Return the date of the server, without drawing a delay."""
+        if self.clock is None:
+            raise StoreError("the simulated store has no clock", certainty=NOT_SENT)
+        return self.clock()
 
     create_view = MemoryStore.create_view
 

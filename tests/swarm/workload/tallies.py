@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from random import Random
 
 from ringcast import DurableActor, Node, index, using
+from ringcast.actors.actor import actor_type
+from ringcast.runtime.stores.sql_views import JSON_ITEM
 
 from ..record import Addition, record
 from .actors import TIRELESS, Planned
@@ -35,11 +38,14 @@ class Tally(DurableActor[Lines], name="swarm.Tally", idle_after=0.5, supervision
 class SharedTally(Tally, name="swarm.SharedTally", shares_commit=True): ...
 
 
-class IndexedTally(Tally, name="swarm.IndexedTally"):
+class IndexedTally(Tally, name="swarm.IndexedTally", sql_view="tallies"):
     by_length = index(value_of)
+    by_digit = index(lambda lines: {id % 10 for _, id in lines}, many=True)
 
 
-class SharedIndexedTally(IndexedTally, name="swarm.SharedIndexedTally", shares_commit=True): ...
+class SharedIndexedTally(
+    IndexedTally, name="swarm.SharedIndexedTally", sql_view="shared_tallies", shares_commit=True
+): ...
 
 
 def _indexed() -> type[IndexedTally]:
@@ -104,3 +110,13 @@ async def read_tallies(node: Node) -> None:
         found = [(one.key, one.value) async for one in node.find(_indexed().by_length)]
         record.findings.append(("all at rest", found, expected))
         record.findings.append(("the count at rest", await node.count(_indexed().by_length), len(expected)))
+        digits = sorted({(id % 10, key) for key, lines in states.items() for _, id in lines})
+        by_digit = [(one.value, one.key) async for one in node.find(_indexed().by_digit)]
+        record.findings.append(("many values at rest", by_digit, digits))
+        store = node._parts.store
+        rows = await store.index_store().read_rows(
+            [store.row_of(actor_type(_indexed()), key) for key in keys], JSON_ITEM
+        )
+        viewed = [[json.loads(line) for line in row.item.splitlines()] for row in rows if row.item]
+        as_json = [[key, [list(line) for line in lines]] for key, lines in states.items() if lines]
+        record.findings.append(("the view at rest", viewed, as_json))

@@ -122,6 +122,8 @@ NODE_VERBS = {
     "query": "it names no caller: see durable/test_queries_of_clients.py",
     "erase": "erase",
     "deliver": "a sent message: see durable/test_send.py",
+    "date": NO_DATA,
+    "indexes": NO_DATA,
     "senders": NO_DATA,
     "wake_parent": NO_DATA,
 }

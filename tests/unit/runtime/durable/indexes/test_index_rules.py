@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
-from itertools import pairwise
+from itertools import pairwise, product
 from typing import Any
 from uuid import UUID
 
@@ -15,7 +15,18 @@ from hypothesis import strategies as st
 
 from ringcast.actors.index_tokens import announced, announcement
 from ringcast.runtime.durable.indexes import stamps
-from ringcast.runtime.durable.indexes.keys import behind, bounds, cursor_of, entry_key, key_of_cursor, key_part
+from ringcast.runtime.durable.indexes.keys import (
+    behind,
+    bounds,
+    cursor_of,
+    ends_of,
+    entry_key,
+    key_of_cursor,
+    key_part,
+    kinds_of,
+    next_value,
+    why_incomparable,
+)
 from ringcast.runtime.durable.indexes.wholeness import Wholeness
 
 EAST = timezone(timedelta(hours=5))
@@ -136,3 +147,37 @@ def test_a_node_believes_only_what_is_said_of_views_that_it_has_seen() -> None:
     assert not known.whole
     known.told("L", 5, ["a", "unknown"])
     assert known.whole == {"a"}
+
+
+KINDS: list[list[Any]] = [
+    [-INFINITY, -1.5, 0, 7, INFINITY],
+    ["", "t\x01"],
+    [b"", b"\xff"],
+    [date.min, date.max],
+    [datetime.min, datetime.max],
+    [datetime(2026, 1, 1, tzinfo=UTC)],
+    [time(0), time(1)],
+    [time(0, tzinfo=EAST)],
+    [timedelta(-1), timedelta(1)],
+    [UUID(int=0), UUID(int=1)],
+    [(), (None,)],
+]
+
+
+def test_a_bound_is_incomparable_exactly_if_python_says_so() -> None:
+    values = [(kind, value) for kind, same in enumerate(KINDS) for value in same]
+    for (kind, one), (its_kind, other) in product(values, values):
+        bound, entry = bounds(..., (other, one), None).low, key((other, other)).removeprefix("by:")
+        assert bool(why_incomparable(bound, [entry])) == (kind != its_kind)
+        assert (kinds_of(bound) == kinds_of(entry)) <= (kind == its_kind)
+        assert not why_incomparable(bound, [key((other, None)).removeprefix("by:")])
+        assert entry < next_value(entry) < key((other, other, None)).removeprefix("by:")
+
+
+def test_only_values_count_as_the_ends_of_a_range() -> None:
+    within = bounds(..., 1, 2)
+    assert (ends_of(within), ends_of(bounds(1, None, None)), ends_of(bounds(..., None, None))) == ([*within], [], [])
+    assert ends_of(behind(within, key(1).removeprefix("by:"), reverse=False)) == [within.high]
+    assert bounds("a", ("a", 1), None).low.startswith(bounds("a", None, None).low)
+    with pytest.raises(TypeError, match="a bound has a number where equal has a text"):
+        bounds("a", None, 1)
