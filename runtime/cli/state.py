@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 import time
 from collections.abc import Awaitable, Callable
@@ -312,12 +313,20 @@ def _print_items(found: Answer) -> None:
             print_line(f"  {one['id']}  {one['target']}.{one['method']} {arguments}{how}")
 
 
+def _hint(kind: str, key: str) -> str:
+    """Return why a pasted key may have found nothing, or an empty string."""
+    if kind == "str" and key != key.strip():
+        return f"the key {key!r} begins or ends with a space, a CR or other white space. Did you mean {key.strip()!r}?"
+    if kind == "tuple" and re.search('[,[] *"[0-9a-f-]{32,}"', key):
+        return 'in a tuple, write a UUID as {"uuid": "…"}, and bytes as {"bytes": "…"}.'
+    return ""
+
+
 def _ask_owner(options: QueryOptions, what: str, wanted: str, key: str, kind: str | None) -> Answer:
     kind = checked_kind(kind, key)
     inquiry = options.inquiry()
     place = run(inquiry.locate(wanted, kind, key))
     answer = run(inquiry.request(place, what, {"class": place["class"], "kind": kind, "key": key, "by": operator()}))
-    if kind == "str" and key != key.strip() and not any(map(answer.get, ("stored", "deleted", "erased"))):
-        hint = f"the key {key!r} begins or ends with a space, a CR or other white space. Did you mean {key.strip()!r}?"
+    if not any(map(answer.get, ("stored", "deleted", "erased"))) and (hint := _hint(kind, key)):
         click.echo(f"Hint: {hint}", err=True)
     return {"actor": place["actor"], "class": place["class"], "node": place["id"]} | answer

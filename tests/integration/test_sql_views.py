@@ -17,6 +17,8 @@ import pydantic
 import pytest
 
 from ringcast import DurableActor, Node, NodeConfig, stored_list
+from ringcast.errors import StoreError
+from ringcast.stores import store_at
 from tests.servers import postgresql_server, program, redis_server
 from tests.unit.runtime.cli.beside_nodes import invoke
 
@@ -136,6 +138,19 @@ async def test_visitors_are_kept_out_and_a_role_without_the_right_gets_the_state
         async with asyncio.timeout(60):
             while lack(node):  # noqa: ASYNC110
                 await asyncio.sleep(0.1)
+
+
+async def test_nodes_may_create_views_at_once(request: pytest.FixtureRequest, tmp_path: Path) -> None:
+    address = await fresh("postgresql", request, tmp_path)
+    stores: list[Any] = [store_at(address) for _ in range(4)]
+    try:
+        await asyncio.gather(*(store.open() for store in stores))
+        await asyncio.gather(*(store.create_view(f"v{at % 2}", f'["{at % 2}",') for at, store in enumerate(stores)))
+        assert await sql(address, "SELECT count(*) FROM v0, v1;") == "0"
+        with pytest.raises(StoreError, match="is left as it is"):
+            await stores[0].create_view("v0", '["another class",')
+    finally:
+        await asyncio.gather(*(store.close() for store in stores))
 
 
 async def test_redis_says_that_it_has_no_views() -> None:

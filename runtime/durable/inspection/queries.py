@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import ConfigError, StoreError
 
 from ....actors.indexes import Index
-from ....actors.ref import is_spawned
+from ....actors.ref import display, is_spawned
 from ....actors.stored import declared_in
 from ..indexes.build import batches
 from ..indexes.finder import Finder
@@ -81,6 +81,8 @@ async def _export(indexes: NodeIndexes, actor: ActorType, request: dict[str, Any
                 lines.append(_line(request, key=key, state=states.load(key, row.schema, payload)))
             except StoreError as error:
                 errors.append(error.args[0])
+            except Exception as error:  # whatever the application's serializers raise
+                errors.append(f"{display(actor.name, key)}: its state has no JSON: {error!r:.300}")
     return {"lines": lines, "errors": errors}
 
 

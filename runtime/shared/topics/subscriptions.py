@@ -108,6 +108,8 @@ class Subscription(Timer):
             self._ready.set()
         if cell.life.reason in ("ended", "stopped") and is_spawned(cell.key) and _UNNAMED.search(str(cell.key[1])):
             cell.host.background(self.delete_own_cursor())  # no later actor has this key
+        elif self.reminder is not None and cell.life.is_ending and cell.is_sound and self._is_deleted():
+            cell.host.background(self.delete_own_cursor())  # no record leads to it any more
         if cell.timers is not None:
             cell.timers.discard(self)
         if isinstance(cell, DurableCell) and self.reminder is not None:

@@ -120,3 +120,5 @@ async def test_an_export_says_what_it_leaves_out_and_a_pasted_key_gets_a_hint(
         said = capsys.readouterr().err
         assert "Did you mean 'ann'?" in said
         assert "nothing was erased" in said
+        await invoke("state", "show", "Label", "--tuple", f'["eu", "{UUID(int=1)}"]', "--node", node.address)
+        assert 'write a UUID as {"uuid"' in capsys.readouterr().err

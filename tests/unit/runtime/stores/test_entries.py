@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import Any
 
 from ringcast.stores import Claim, Head, Outcome, Row, Store, Write, with_indexes
@@ -51,3 +52,10 @@ async def test_rows_are_read_and_walked_without_a_claim(store: Store) -> None:
         page, after = await indexed.heads("c*", after)
         heads.update(page)
     assert heads == {("c*1", 2, "me", op_id, 3), ("c*2", 1, "other", None, 0)}
+
+
+async def test_a_server_tells_its_date(store: Any) -> None:
+    assert hasattr(store, "date") == store.name.startswith(("postgresql", "redis"))
+    if hasattr(store, "date"):
+        before, date = time.time(), await store.date()
+        assert before - 0.001 <= date <= time.time()

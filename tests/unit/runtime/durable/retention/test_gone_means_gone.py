@@ -43,6 +43,9 @@ class Profile(Notes, name="gone.Profile", mailbox=4):
         await asyncio.sleep(0.5)
         self.state.append(text)
 
+    async def close(self) -> None:
+        await self.context.delete_state()
+
     async def child(self) -> Any:
         return await self.context.spawn(props(Notes), name="notes")
 
@@ -141,3 +144,13 @@ async def test_an_erasure_takes_cursors_and_durable_children_along() -> None:
         assert stored(c, "ann") == []
         assert len(await c.node(0).run(lambda node: node.topic("offers", str, keep=3600).cursors())) == 2
         assert [await (await c.ref(Profile, key).child()).note("") for key in ("ann", "bob")] == [[], ["about bob"]]
+
+
+@testing.simulated
+async def test_a_cursor_goes_also_if_the_state_was_deleted_before_the_erasure() -> None:
+    async with testing.cluster(1) as c:
+        await (profile := c.ref(Profile, "ann")).follow()
+        await profile.close()
+        await c.erase(profile)
+        await asyncio.sleep(10)
+        assert stored(c, "ann") == []
