@@ -19,17 +19,13 @@ from __future__ import annotations
 
 import contextlib
 import copyreg
-import enum
 import functools
 import operator
 import uuid
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
-from datetime import date, datetime, time, timedelta, timezone
-from decimal import Decimal
 from types import FunctionType
-from typing import Any, cast
-from zoneinfo import ZoneInfo
+from typing import Any, TypeVar, cast
 
 import msgpack
 
@@ -51,7 +47,7 @@ from .buffers import (
     take_apart_buffer,
 )
 from .containers import CONTAINERS
-from .dataclass_kind import is_frozen_record
+from .copier import FIXED_ZONES, IMMUTABLE, Copier
 from .decoder import Decoder
 from .digests import Digest, digest_of, digest_parts
 from .error_parts import EditedError, take_apart_error
@@ -61,7 +57,6 @@ from .hints import classes_in, hints_of
 from .local_objects import WithOwnLocks, local_reason
 from .nesting import MAX_DEPTH, NESTED_FACTOR, check_levels, check_nested_bytes
 from .outdated import Outdated, renamed
-from .pydantic_kind import is_plain_model, model_maker
 from .record_lists import SHORTEST, CompactFrame, Flatten, RecordList, flattener, replaced
 from .records import RECORD_CODES, kind_of, name_in_messages, take_apart_record
 from .registered import registered
@@ -71,6 +66,8 @@ from .unknown_fields import HiddenName, Undecoded, undecoded_in
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 _Packer, _ExtType, _packb = _msgpack.Packer, _msgpack.ExtType, _msgpack.packb
 _new_tuple = cast("Any", tuple).__new__  # creates an ExtType without its slow, validating constructor
+
+C = TypeVar("C", bound="Codec")
 
 _DEPTH_CHECK_AT = 4
 """Extension depth at which a value's remaining depth is measured before packing."""
@@ -85,10 +82,7 @@ _BIN_8, _BIN_16, _BIN_32 = 0xC4, 0xC5, 0xC6
 _NOT_PLAIN = frozenset({list, dict, bytearray, memoryview})
 _NUMBERS = frozenset({type(None), bool, int, float})
 _SCALARS = _NUMBERS | {str}
-_IMMUTABLE = _NUMBERS | {str, complex, bytes, uuid.UUID, Decimal, date, timedelta}
-_BUILT_IN = _IMMUTABLE | _NOT_PLAIN
-
-_FIXED_ZONES = frozenset({type(None), timezone, ZoneInfo})
+_BUILT_IN = IMMUTABLE | _NOT_PLAIN
 
 _log = get_logger(__name__)
 
@@ -146,7 +140,7 @@ class Codec(Decoder):
         self._pack_leaf = self._packer()
         self._flatteners: dict[type, tuple[str, Flatten] | None] = {}
         self._with_scripts: dict[bool, Codec] = {}
-        self._copiers: dict[type, Callable[[Any], object]] = {datetime: self._copied_time, time: self._copied_time}
+        self._copier = Copier(self._take_apart, self._repacked, ref_type)
         self._pack = self._packer()
         self._packers: list[Callable[[object], bytes]] = []  # for the payloads of extensions, by depth
         self._depth = 0
@@ -180,6 +174,12 @@ class Codec(Decoder):
             has_tracebacks=self._has_tracebacks,
             defines=defines,
         )
+
+    def like(self, of: type[C]) -> C:
+        """Return a codec of a subclass that packs just as this one does."""
+        made = cast("C", self._variant(allow_pickle=self._allow_pickle, defines=self._defines, of=of))
+        made._is_for_store = self._is_for_store
+        return made
 
     @functools.cached_property
     def _trial(self) -> Codec:
@@ -370,7 +370,7 @@ class Codec(Decoder):
         return list(map(self._with_own_locks, args)), {name: self._with_own_locks(it) for name, it in kwargs.items()}
 
     def _with_own_locks(self, value: object) -> object:
-        if type(value) in _IMMUTABLE or not self._allow_pickle or local_reason(type(value)):
+        if type(value) in IMMUTABLE or not self._allow_pickle or local_reason(type(value)):
             return value
         if self._trial._refusal(value) is None or self._trial._refusal(WithOwnLocks(value)):
             return value
@@ -387,33 +387,11 @@ class Codec(Decoder):
             CodecError: If the value could not be sent to another node either; the path starts with ``value``.
         """
         try:
-            return self._copied(value)
+            return self._copier.copy(value)
         except RecursionError:
             raise CodecError(f"value cannot travel: {TOO_DEEP}", "value") from None
         except CodecError:
             raise self.explain(value, "value") from None
-
-    def _copied(self, value: Any) -> object:
-        kind = type(cast("object", value))
-        if kind in _IMMUTABLE:
-            return value
-        # Flat containers of immutable values need no codec.
-        if kind is list:
-            if _IMMUTABLE.issuperset(map(type, value)):
-                return value.copy()
-        elif kind is tuple:  # e.g. a call's arguments: copy only the mutable items
-            return value if _IMMUTABLE.issuperset(map(type, value)) else tuple(map(self._copied, value))
-        elif kind is dict:
-            if _IMMUTABLE.issuperset([*map(type, value), *map(type, value.values())]):
-                return value.copy()
-        elif copier := self._copiers.get(kind):
-            return copier(value)
-        elif isinstance(value, self._ref_type):
-            return value
-        elif kind in self._take_apart:  # it is known that the class can be sent
-            copier = self._copiers[kind] = self._copier_for(kind)
-            return copier(value)
-        return self._repacked(value)
 
     def _repacked(self, value: Any) -> object:
         head, apart = (self.pack_compact if value.__class__ is list else self.pack_parts)(value, (value,))
@@ -421,38 +399,6 @@ class Codec(Decoder):
             return self.unpack(head)
         # A bytes object may be shared, and a bytearray is a snapshot. A read-only array must become writable.
         return self.unpack_parts(head, [it if type(it.obj) in (bytes, bytearray) else bytearray(it) for it in apart])
-
-    def _copier_for(self, cls: type[Any]) -> Callable[[Any], object]:
-        """Return the function that copies instances of a class, for some classes without packing them."""
-        code = self._take_apart[cls][0]
-        if code == Code.ENUM and issubclass(cls, enum.Enum):
-            return lambda member: member
-        if code == Code.DATACLASS and is_frozen_record(cls):
-            return self._copied_frozen
-        if code != Code.MODEL or not is_plain_model(cls):
-            return self._repacked
-        make, copied = model_maker(cls), self._copied
-
-        def copy_model(model: Any) -> object:
-            fields, extra, private = model.__dict__.copy(), model.__pydantic_extra__, model.__pydantic_private__
-            try:
-                for name, value in fields.items():
-                    if type(value) not in _IMMUTABLE:
-                        fields[name] = copied(value)
-                if extra is not None or private is not None:
-                    extra, private = copied(extra), copied(private)
-            except CodecError:  # the model's own serializer may know the value
-                return self._repacked(model)
-            return make(fields, model.__pydantic_fields_set__.copy(), extra, private)
-
-        return copy_model
-
-    def _copied_frozen(self, record: object) -> object:
-        return record if _IMMUTABLE.issuperset(map(type, vars(record).values())) else self._repacked(record)
-
-    def _copied_time(self, value: datetime | time) -> object:
-        zone = type(value.tzinfo)
-        return value if zone in _FIXED_ZONES or constants.is_parsed_zone(zone) else self._repacked(value)
 
     def explain(self, value: object, root: str) -> CodecError:
         """Return an error that says which part of `value` cannot be serialized, and why.
@@ -566,7 +512,7 @@ class Codec(Decoder):
             if (zone := parts[-1]) is not None:
                 if zone is not latest_zone:
                     kind = type(cast("object", zone))
-                    if kind not in _FIXED_ZONES and not constants.is_parsed_zone(kind):
+                    if kind not in FIXED_ZONES and not constants.is_parsed_zone(kind):
                         return self._extension(value)
                     extension: Any = self._encode(zone)
                     if len(extension[1]) > constants.PAYLOAD_MAX:

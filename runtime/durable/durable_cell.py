@@ -282,6 +282,7 @@ class DurableCell(TransactionalCell):
         """Cancel the timers, and have the node reactivate the actor if a reminder is due soon."""
         super().cancel_timers()
         self.reminders.disarm()
+        self.state.close()
         self._leave_work()
         if self.task is None and not self.row.is_stale and self.state.has_stray_change():  # no `save_leftovers` follows
             self.maintenance.report_loss("its activation has ended")

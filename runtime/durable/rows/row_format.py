@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import CodecError
 
 from ...codec.records import derives
+from ...codec.reuse import KeptRecords, ReusingCodec
 from .comparison import encodes_to
 from .reminder_table import NO_REMINDERS, Reminder, ReminderTable
 
@@ -83,26 +84,31 @@ def pages_of(payload: bytes | None) -> tuple[bytes, str, int] | None:
 class RowFormat:
     """Encodes and decodes the rows of one durable class."""
 
-    __slots__ = ("_codec", "_form", "schema", "unknown_fields", "writers")
+    __slots__ = ("_codec", "_form", "_reusing", "schema", "unknown_fields", "writers")
 
     def __init__(self, codec: Codec, form: StateForm) -> None:
         """Combine the store's codec with the stored form of the class's state."""
         self._codec = codec
         self._form = form
+        self._reusing: ReusingCodec | None = None
         self.schema = form.schema
         self.unknown_fields = form.unknown_fields
         self.writers: dict[str, bool] = {}
         """For each handler, whether its last call on a large state changed it."""
 
-    def pack(self, state: Any, reminders: ReminderTable = NO_REMINDERS) -> bytes:
-        """Encode a state, by default without reminders.
+    def pack(self, state: Any, reminders: ReminderTable = NO_REMINDERS, kept: KeptRecords | None = None) -> bytes:
+        """Encode a state, by default without reminders. Its records that are `kept` and unchanged take less time.
 
         Raises:
             CodecError: If a value cannot be encoded. The message gives its path within the state.
             TypeError: If the state has the wrong type or an undeclared field.
         """
         try:
-            row = self._form.pack(self._codec, FORMAT, state, _EMPTY)  # its last byte is the empty list
+            if kept is None:
+                row = self._form.pack(self._codec, FORMAT, state, _EMPTY)  # its last byte is the empty list
+            else:
+                self._reusing = self._reusing or self._codec.like(ReusingCodec)
+                row = self._reusing.pack_with(kept, lambda codec: self._form.pack(codec, FORMAT, state, _EMPTY))
             return with_reminders(row, reminders.encoded(self._codec.pack)) if reminders else row
         except CodecError as error:
             shown = state if derives(state.__class__, "pydantic", "BaseModel") else self._form.content(state)

@@ -17,6 +17,7 @@ from ...codec.unknown_fields import carrying
 from ...stores import Claimed
 from ..rows.reminder_table import NO_REMINDERS, ReminderTable
 from .built_attributes import BuiltAttributes
+from .busy_state import LEAST_BYTES, BusyState
 from .maintenance import USE_A_TURN
 from .start_reads import StartReads
 from .state_parts import NOTED_MAX, StateParts
@@ -42,6 +43,7 @@ class KeptState:
     __slots__ = (
         "_background_ver",
         "_built",
+        "_busy",
         "_cell",
         "_may_have_strayed",
         "_start_reads",
@@ -61,6 +63,7 @@ class KeptState:
         self.has_unchecked_reads = False
         self._unknown: dict[str, Any] = {}
         """The stored state's fields that only newer code has. They outlive a replacement of the state."""
+        self._busy: BusyState | None = None
         self._built: BuiltAttributes | None = None
         self._start_reads: StartReads | None = None
         self._may_have_strayed = False
@@ -109,10 +112,19 @@ class KeptState:
         """Encode the state, by default that of the cell's actor; errors name the actor."""
         owner: Any = self._cell.actor if actor is None else actor
         state = owner.state
+        kept = None
+        if len(self.last_saved) >= LEAST_BYTES and not self._cell.life.is_ending:
+            self._busy = self._busy or BusyState(self._cell.host.loop)
+            kept = self._busy.records()
         try:
-            return self.form.pack(carrying(state, self._unknown) if self._unknown else state)
+            return self.form.pack(carrying(state, self._unknown) if self._unknown else state, NO_REMINDERS, kept)
         except (CodecError, TypeError) as error:
             raise type(error)(f"{self._cell.name}: its state cannot be stored: {error}") from error
+
+    def close(self) -> None:
+        """Free what only further turns would need."""
+        if self._busy is not None:
+            self._busy.drop()
 
     def snapshot(self) -> bytes | None:
         """Encode the state; return None if there is none or it cannot be encoded."""

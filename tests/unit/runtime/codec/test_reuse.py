@@ -1,0 +1,247 @@
+"""However a state is changed, packing it with its kept records gives the bytes of the plain codec."""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import gc
+import random
+import uuid
+from collections import deque
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Any, NamedTuple
+
+import msgspec
+import numpy
+import pydantic
+import pytest
+
+from ringcast import CodecError, DurableActor
+from ringcast.runtime.codec.codec import Codec
+from ringcast.runtime.codec.reuse import KeptRecords, ReusingCodec
+from ringcast.testing import cluster, simulated
+
+
+class Colour(enum.StrEnum):
+    A = "a"
+    B = "b"
+
+
+@dataclass
+class Plain:
+    a: Any = 1
+    b: Any = 1
+
+
+@dataclass(slots=True)
+class Slotted:
+    a: Any = 1
+    b: Any = 1
+
+
+@dataclass(frozen=True)
+class Frozen:
+    a: Any = 1
+    b: Any = 1
+
+
+class Pair(NamedTuple):
+    a: Any = 1
+    b: Any = 1
+
+
+class Struct(msgspec.Struct):
+    a: Any = 1
+    b: Any = 1
+
+
+class Uncollected(msgspec.Struct, gc=False):
+    a: Any = 1
+    b: Any = 1
+
+
+class Model(pydantic.BaseModel, extra="allow"):
+    a: Any = 1
+    b: Any = 1
+    _note: Any = pydantic.PrivateAttr(default=1)
+
+
+class Simple(pydantic.BaseModel):
+    a: Any = 1
+    b: Any = 1
+
+
+RECORDS: list[Any] = [Plain, Slotted, Frozen, Pair, Struct, Uncollected, Model, Simple]
+ALIKE: list[object] = [1, True, 1.0, Decimal(1), Decimal("1.0"), 0.0, -0.0, "a", Colour.A, "b", None]
+"""Values of which several are equal, and yet are packed differently."""
+
+
+def new_codec() -> Codec:
+    return Codec(allow_pickle=False, ref_type=asyncio.Lock, ref_to_wire=list, ref_from_wire=list, is_for_store=True)
+
+
+def value(rng: random.Random, levels: int) -> Any:
+    if not levels or rng.random() < 0.25:
+        if rng.random() < 0.04:
+            return rng.choice([numpy.zeros(2), bytearray(2), deque([1]), "\ud800", "x" * 3000])
+        return rng.choice([*ALIKE, b"\xc4", uuid.UUID(int=5), datetime(2020, 1, 1, tzinfo=UTC)])
+    parts = [value(rng, levels - 1) for _ in range(rng.randrange(3))]
+    if rng.random() < 0.6:
+        return rng.choice(RECORDS)(**dict(zip("ab", parts, strict=False)))
+    return rng.choice([parts, tuple(parts), dict(zip(rng.sample(ALIKE, 2), parts, strict=False)), {rng.choice(ALIKE)}])
+
+
+def parts_of(one: Any) -> Iterator[Any]:
+    """Yield the objects in a value that could change, with the dicts and sets in which records keep their fields."""
+    inner: list[Any] = []
+    if isinstance(one, pydantic.BaseModel):
+        inner = [vars(one), one.__pydantic_fields_set__, one.__pydantic_extra__, one.__pydantic_private__]
+    elif isinstance(one, Plain | Frozen):
+        inner = [vars(one)]
+    elif isinstance(one, Slotted | msgspec.Struct):
+        inner = [getattr(one, name, None) for name in "ab"]
+    elif isinstance(one, dict):
+        inner = list(one.values())  # pyright: ignore
+    elif isinstance(one, list | tuple | deque):
+        inner = list(one)  # pyright: ignore
+    elif not isinstance(one, set | bytearray | numpy.ndarray):
+        return
+    yield one
+    for part in inner:
+        yield from parts_of(part)
+
+
+def change(rng: random.Random, state: list[Any]) -> None:
+    parts: list[Any] = list(parts_of(state))
+    one, new = rng.choice(parts), value(rng, rng.choice([0, 0, 2]))
+    if rng.random() < 0.15:  # an alias, unless that would make a cycle
+        alias = rng.choice(parts)
+        new = new if any(part is one or part is getattr(one, "__dict__", 0) for part in parts_of(alias)) else alias
+    kind: type = type(one)
+    if kind in (list, deque):
+        others = [part for part in parts if type(part) is list and part is not one and part is not state]
+        if one and others and rng.random() < 0.3 and not list(parts_of(one[-1])):
+            rng.choice(others).insert(0, one.pop())
+        elif one and rng.random() < 0.5:
+            one[rng.randrange(len(one))] = new
+        else:
+            rng.choice([lambda: one.append(new), one.reverse, one.pop if len(one) > 1 else one.reverse])()
+    elif kind is dict:
+        key = rng.choice([*one, "c"])
+        if key in one and rng.random() < 0.4:  # the same value under another key, or under an equal one
+            one[rng.choice([key, "c", "d", Colour.A if key == "a" and "b" not in one else key])] = one.pop(key)
+        else:
+            one[key] = new
+    elif kind is set:
+        item = rng.choice(["a", "b", "c"] if {str}.issuperset(map(type, one)) else ALIKE)
+        one.discard(item)
+        rng.choice([one.add, one.add, one.discard])(item)
+    elif kind in (bytearray, numpy.ndarray):
+        one[0] = rng.randrange(3)
+    elif kind is Plain and rng.random() < 0.2:
+        one.__dict__ = {"a": new, "b": 1}
+    elif kind in (Plain, Frozen) and rng.random() < 0.1:
+        object.__setattr__(one, "__class__", Frozen if kind is Plain else Plain)
+    elif kind is Slotted and rng.random() < 0.2 and hasattr(one, "a"):
+        one.b = one.a
+        del one.a
+    elif kind is Frozen:
+        object.__setattr__(one, "a", new)
+    elif kind not in (tuple, Pair):
+        setattr(one, rng.choice(["a", "b", "_note", "more"] if kind is Model else "ab"), new)
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_no_change_is_missed(seed: int) -> None:
+    rng, plain, kept = random.Random(seed), new_codec(), KeptRecords()
+    reusing, state, reused = plain.like(ReusingCodec), [value(rng, 4) for _ in range(12)], 0
+    for _ in range(80):
+        before = dict(kept.records)
+        assert reusing.pack_with(kept, lambda codec: codec.pack(state)) == plain.pack(state)
+        reused += sum(one.depth >= 0 and before.get(id) is one for id, one in kept.records.items())
+        if rng.random() < 0.7:
+            change(rng, state)
+    assert reused
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_a_copy_is_what_a_peer_would_get_and_shares_nothing_that_can_change(seed: int) -> None:
+    rng, codec = random.Random(seed), new_codec()
+    for _ in range(20):
+        state = [value(rng, 4) for _ in range(rng.choice([1, 3, 20]))]
+        copy: Any = codec.copy(state)
+        assert codec.digest(copy) == codec.digest(codec.unpack(packed := codec.pack(state)))
+        own = {
+            id(part) for part in parts_of(state) if type(part) in (list, dict, set, bytearray, Plain, Slotted, Model)
+        }
+        frozen = {id(vars(part)) for part in parts_of(state) if type(part) is Frozen}
+        assert (own - frozen).isdisjoint(map(id, parts_of(copy)))
+        assert codec.pack(state) == packed
+
+
+@pytest.mark.parametrize("make", [lambda: ([1], []), lambda: ({"x": 1}, {}), lambda: ({1}, set[int]())])
+def test_an_item_that_moves_to_the_next_container_is_seen(make: Any) -> None:
+    plain, kept, (first, second) = new_codec(), KeptRecords(), make()
+    reusing, state = plain.like(ReusingCodec), [Plain(first, second)]
+    for _ in range(3):
+        reusing.pack_with(kept, lambda codec: codec.pack(state))
+    second.extend(first) if make()[1] == [] else second.update(first)
+    first.clear()
+    assert reusing.pack_with(kept, lambda codec: codec.pack(state)) == plain.pack(state)
+
+
+def test_a_kept_record_that_moves_too_deep_is_refused() -> None:
+    plain, kept, deep = new_codec(), KeptRecords(), Plain()
+    reusing = plain.like(ReusingCodec)
+    for _ in range(98):
+        deep = Plain(deep)
+    for _ in range(3):
+        assert plain.unpack(reusing.pack_with(kept, lambda codec: codec.pack([deep]))) == [deep]
+    with pytest.raises(CodecError):
+        reusing.pack_with(kept, lambda codec: codec.pack([Plain(Plain(deep))]))
+    with pytest.raises(CodecError):
+        plain.copy([Plain(Plain(deep))])
+
+
+@dataclass
+class Notes:
+    reads: int = 0
+    notes: list[Plain] = field(default_factory=list[Plain])
+
+
+class Pad(DurableActor[Notes], name="reuse.Pad"):
+    async def fill(self) -> None:
+        self.state.notes = [Plain(f"{number:0100}", [Plain(), Plain()]) for number in range(50)]
+
+    async def edit(self, number: int, fails: bool = False) -> None:
+        self.state.notes[number].b[0].a += 1
+        if fails:
+            raise ValueError(number)
+
+
+def count_kept() -> int:
+    return sum(type(one) is KeptRecords for one in gc.get_objects())
+
+
+@simulated
+async def test_a_busy_actor_saves_each_change_and_an_idle_one_keeps_no_records() -> None:
+    async with cluster(1) as c:
+        pad, edits = c.ref(Pad, 0), [7, *range(0, 50, 7)]
+        before = count_kept()
+        await pad.fill()
+        assert count_kept() == before
+        for number in edits:
+            await pad.edit(number)
+        assert count_kept() == before + 1
+        await asyncio.sleep(25)
+        assert count_kept() == before
+        for number in edits:
+            await pad.edit(number)
+            with pytest.raises(ValueError, match=str(number)):
+                await pad.edit(number, fails=True)
+        saved = await c.read(pad)
+        assert saved is not None
+        assert [note.b[0].a for note in saved.notes] == [1 + 2 * edits.count(number) for number in range(50)]
