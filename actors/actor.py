@@ -23,6 +23,7 @@ from .methods import Method, is_sync_descriptor, method_of, refusal, stand_in, w
 from .naming import NAME_MAX, NAME_RESERVE, find_class, travels_by_value, wire_name
 from .placement import Placement, Ring
 from .resumable import prepare_resumable
+from .run_verbs import verbs_of
 from .signatures import signature
 from .supervision import Fatal, OneForOne, Strategy
 
@@ -226,6 +227,7 @@ class ActorType:
         by_value: Whether the class is sent with cloudpickle rather than imported.
         can_travel: False for a by-value class that cannot be pickled, and so runs only in this process.
         failures: Exceptions that fail the actor even when a caller receives them.
+        verbs: The messages of the handles of its runs, by name; see `run_verbs`.
     """
 
     cls: type[Actor]
@@ -236,6 +238,7 @@ class ActorType:
     by_value: bool
     can_travel: bool
     failures: tuple[type[BaseException], ...]
+    verbs: dict[str, Message] = field(default_factory=dict[str, Message])
 
 
 _types: weakref.WeakKeyDictionary[type[Actor], ActorType] = weakref.WeakKeyDictionary()
@@ -296,7 +299,9 @@ def _read(cls: type[Actor]) -> ActorType:
             and parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
         )
     failures: tuple[type[BaseException], ...] = (Fatal, *options.restart_on)
-    return ActorType(cls, name, messages, options, required, by_value, can_travel, failures)
+    return ActorType(
+        cls, name, messages, options, required, by_value, can_travel, failures, verbs_of(messages.values())
+    )
 
 
 def _handler_of(cls: type, name: str, value: Any) -> Method | None:

@@ -10,7 +10,19 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from datetime import timedelta
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, TypeVar, TypeVarTuple, cast, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Generic,
+    NoReturn,
+    ParamSpec,
+    Protocol,
+    TypeVar,
+    TypeVarTuple,
+    Unpack,
+    cast,
+    overload,
+)
 
 from ringcast.errors import ConfigError
 
@@ -24,7 +36,9 @@ from .props import ActorT, Props, unsubscripted
 from .provided import dependency_name
 from .queues import QueueAccess
 from .reminders import Cron, Schedule, in_seconds
-from .supervision import PERMANENT, Restart
+from .resumable import emit
+from .step_policy import RetryIf, StepKeywords, checked_policy
+from .supervision import PERMANENT, Backoff, Restart
 from .supervisor import SupervisorT, supervisor_of
 from .topics import Topic, TopicAccess, WhenFull
 from .turn import BetweenSteps, running_turn
@@ -101,7 +115,7 @@ class Activation(Protocol):
         self, first: float, every: float | Cron | None, method: Callable[..., Any], args: tuple[Any, ...]
     ) -> Timer: ...
     def turn(self) -> AbstractAsyncContextManager[None, None]: ...
-    def cancel(self, method: Callable[..., Any]) -> int: ...
+    def cancel(self, method: Callable[..., Any], children: bool) -> int: ...
     def until(self, condition: Callable[[], Any], timeout: float | None) -> Coroutine[Any, Any, Any]: ...
     async def enter(self, manager: Any) -> Any: ...
     def create_task(self, coroutine: Coroutine[Any, Any, Any], name: str | None) -> asyncio.Task[Any]: ...
@@ -282,19 +296,20 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         """
         return self._activation.turn()
 
-    def cancel(self, method: Callable[..., object]) -> int:
+    def cancel(self, method: Callable[..., object], *, children: bool = False) -> int:
         """Cancel the running calls of one of this actor's handlers: ``self.context.cancel(self.reply)``.
 
         Their callers get a `CallError` that says so, once the handler has cleaned up. Calls that are still in the
         mailbox are not affected, and neither is the call that cancels.
 
         The runs of a resumable handler are cancelled with the turn's save, for good. The step that runs or waits raises
-        `RunCancelled`, and later steps still work, to compensate.
+        `RunCancelled`, and later steps still work, to compensate. With `children`, the runs that are their steps are
+        cancelled too, and theirs. `RunHandle.cancel` ends a single run.
 
         Returns:
             The number of calls that were cancelled.
         """
-        return self._activation.cancel(method)
+        return self._activation.cancel(method, children)
 
     def until(
         self, condition: Callable[[], A], timeout: float | timedelta | None = None, *, name: str | None = None
@@ -342,8 +357,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         call: Callable[[*Ts], Awaitable[A]],
         /,
         *args: *Ts,
-        tries: int = 1,
-        once: bool = False,
+        **options: Unpack[StepKeywords],
     ) -> Coroutine[Any, Any, A]: ...
     @overload
     def step(
@@ -352,11 +366,19 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         call: Callable[[*Ts], A],
         /,
         *args: *Ts,
-        tries: int = 1,
-        once: bool = False,
+        **options: Unpack[StepKeywords],
     ) -> Coroutine[Any, Any, A]: ...
     def step(  # type: ignore[misc]  # mypy cannot match `*args` to a TypeVarTuple
-        self, name: str, call: Any, /, *args: Any, tries: int = 1, once: bool = False
+        self,
+        name: str,
+        call: Any,
+        /,
+        *args: Any,
+        tries: int = 1,
+        once: bool = False,
+        timeout: float | timedelta | None = None,
+        backoff: Backoff | None = None,
+        retry_if: RetryIf | None = None,
     ) -> Any:
         """Call ``call(*args)`` in a resumable handler, and record its outcome: ``await step("charge", charge, cents)``.
 
@@ -370,8 +392,11 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
             name: Finds the step's record, whatever its position. A run uses each name once.
             call: A function, async or not. Use `functools.partial` for keyword arguments.
             args: Its arguments, which are not stored.
-            tries: How often to call it while it raises, with the backoff of the class's ``supervision``.
+            tries: How often to call it while it raises.
             once: Record the beginning first, so that a step that was cut off raises rather than runs again.
+            timeout: Ends each try with `CallTimeout`.
+            backoff: Gives the pauses between tries; by default that of the class's ``supervision`` does.
+            retry_if: Gets the exception of a try, and returns False for a final one, True, or the seconds to wait.
 
         Raises:
             StepInterrupted: If a step with `once` was cut off.
@@ -383,9 +408,19 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
             if isinstance(call, Coroutine):
                 call.close()
             raise TypeError(f"step takes a function and its arguments, uncalled: step({name!r}, charge, cents)")
-        if isinstance(tries, bool) or not isinstance(tries, int) or tries < 1:
-            raise ConfigError(f"step({name!r}, tries={tries!r}): it takes a whole number, at least 1")
-        return self._steps("step()").step(name, functools.partial(call, *args), tries, once)
+        policy = checked_policy(name, tries, once, timeout, backoff, retry_if)
+        return self._steps("step()").step(name, functools.partial(call, *args), policy)
+
+    def emit(self: Context[DurableActor[Any]], item: object) -> None:
+        """Give an item to the followers of a run, inside one of its steps: ``self.context.emit(token)``.
+
+        It takes no turn and no write. The items are saved with the step's record; see `RunHandle.follow`.
+
+        Raises:
+            CodecError: If the item cannot be stored, or the step or the run has emitted too much.
+            RuntimeError: If called outside a step, or from another thread.
+        """
+        emit(item)
 
     def _steps(self, what: str) -> Any:
         """Return the pass of the resumable handler that is running."""

@@ -8,7 +8,8 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
-from typing import Any, ClassVar, Literal, TypeVar, overload
+from datetime import timedelta
+from typing import Any, ClassVar, Literal, TypeAlias, TypeVar, get_args, overload
 
 F = TypeVar("F", bound=Callable[..., Any])
 C = TypeVar("C", bound=Callable[..., Coroutine[Any, Any, Any]])
@@ -18,6 +19,11 @@ HOOKS = frozenset({"on_start", "on_stop", "on_terminated"})
 
 TIMEOUT_MAX = 366 * 24 * 3600.0
 """The maximum timeout in seconds. Longer ones, including infinity, are clamped so that they fit on the wire."""
+
+KEEP_MAX = 100 * TIMEOUT_MAX
+
+Overlap: TypeAlias = Literal["allow", "queue", "replace", "skip"]
+"""The choices for a call of a resumable handler while its actor has a run of that handler; see `handler`."""
 
 _numbers = itertools.count(1)
 
@@ -48,6 +54,22 @@ class ResumableOptions(HandlerOptions):
 
     __slots__ = ()
     resumable = True
+
+
+@dataclass(frozen=True, slots=True)
+class RunOptions(ResumableOptions):
+    """The options of a `resumable` handler that has an `overlap`, or a `keep` in seconds."""
+
+    overlap: Overlap = "allow"
+    keep: float | None = None
+
+
+_USUAL = RunOptions()
+
+
+def run_options(message: Message | None) -> RunOptions:
+    """Return the options for the runs of a handler, or of one that is gone."""
+    return message.options if message is not None and isinstance(message.options, RunOptions) else _USUAL
 
 
 class SharingOptions(HandlerOptions):
@@ -121,6 +143,8 @@ def handler(
     timeout: float | None = None,
     background: bool = False,
     expose: bool | None = None,
+    overlap: Overlap = "allow",
+    keep: float | timedelta | None = None,
 ) -> Callable[[C], C]: ...
 @overload
 def handler(
@@ -146,6 +170,8 @@ def handler(
     reentrant: bool = False,
     cancellable: bool = False,
     expose: bool | None = None,
+    overlap: Overlap = "allow",
+    keep: float | timedelta | None = None,
 ) -> Any:
     """Set options on a message of an actor class: ``@handler(read_only=True)``.
 
@@ -171,6 +197,10 @@ def handler(
         cancellable: Cancel the running handler when the call is cancelled.
         expose: Whether clients may call the handler. Defaults to the ``expose`` keyword of the defining class, which is
             False unless set.
+        overlap: For a call of a resumable handler while the actor has a run of it. With ``"allow"`` they go side by
+            side, and with ``"queue"`` one at a time, in order. ``"replace"`` cancels that run, and begins when it has
+            ended. ``"skip"`` joins it, and begins none.
+        keep: For how long an ended run stays, with its outcome, steps and events; see `RunHandle`.
 
     Raises:
         TypeError: If `timeout` is not a positive number, `expose` is not a bool, the target is not a function, or a
@@ -195,6 +225,8 @@ def handler(
     kind = {None: HandlerOptions, True: SharingOptions, False: UnsharingOptions}[shares_commit]
     kind = ResumableOptions if resumable else BackgroundOptions if background else kind
     options = kind(limit, read_only, reentrant, cancellable, expose)
+    if overlap != "allow" or keep is not None:
+        options = _with_run_options(options, overlap, keep.total_seconds() if isinstance(keep, timedelta) else keep)
 
     def mark(function: F) -> F:
         if not (callable(function) or hasattr(function, "__get__")) or isinstance(function, (type, property)):
@@ -203,6 +235,16 @@ def handler(
         return function
 
     return mark if function is None else mark(function)
+
+
+def _with_run_options(options: HandlerOptions, overlap: Overlap, keep: float | None) -> RunOptions:
+    if not options.resumable:
+        raise TypeError("@handler(overlap=…, keep=…) is for runs: add resumable=True, or remove the option")
+    if overlap not in get_args(Overlap):
+        raise TypeError(f"@handler(overlap={overlap!r}): give one of {', '.join(map(repr, get_args(Overlap)))}")
+    if keep is not None and not is_timeout(keep):
+        raise TypeError(f"@handler(keep={keep!r}): give a positive timedelta or number of seconds, or None")
+    return RunOptions(options.timeout, expose=options.expose, overlap=overlap, keep=keep and min(keep, KEEP_MAX))
 
 
 def is_timeout(value: object) -> bool:

@@ -13,7 +13,7 @@ import functools
 import itertools
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator
 from dataclasses import dataclass
-from typing import Annotated, Any, ClassVar, NoReturn, Protocol, TypeGuard, TypeVar
+from typing import Annotated, Any, ClassVar, Protocol, TypeGuard, TypeVar
 
 from ringcast.errors import ConfigError, NotAMessage
 
@@ -21,6 +21,7 @@ from .actor import Actor, ActorType, imported_types
 from .keys import plain_key
 from .messages import TIMEOUT_MAX, HandlerOptions, Message, is_timeout
 from .props import unsubscripted
+from .run_verbs import split_verb, verb_of_unknown_class
 from .spawned import SPAWNED as SPAWNED
 from .spawned import is_spawned as is_spawned
 from .unpickled import LateCaller, cluster_of
@@ -166,8 +167,10 @@ class ActorRef:
         """Show the actor's name."""
         return f"<ref {display(self._type_name, self._key)}>"
 
-    def __getattr__(self, name: str) -> NoReturn:
-        """Raise `NotAMessage`, listing the messages that the class has."""
+    def __getattr__(self, name: str) -> Any:
+        """Return the method for a verb of a `RunHandle`, or raise `NotAMessage`, listing the class's messages."""
+        if self._actor_type is not None and (verb := self._actor_type.verbs.get(name)) is not None:
+            return _method(verb).__get__(self)
         messages = ", ".join(sorted(n for n in dir(type(self)) if not n.startswith("_"))) or "none"
         raise NotAMessage(
             f"{name!r} is not a message of {self._type_name}; a ref has only the class's public "
@@ -273,8 +276,15 @@ class UnknownRef(ActorRef):
 
 @functools.cache
 def _unknown_method(type_name: str, name: str, /) -> Any:
-    message = unknown_messages(type_name, name)
-    method = _ask(message)
+    handler, verb = split_verb(name)
+    return _method(
+        unknown_messages(type_name, name) if verb is None else verb_of_unknown_class(type_name, handler, verb)
+    )
+
+
+@functools.cache
+def _method(message: Message) -> Any:
+    method = (_stream if message.streams else _ask)(message)
     method.__ringcast_message__ = message  # type: ignore[attr-defined]
     return method
 

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Any
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import Any, TypeVar, TypeVarTuple, Unpack, cast, overload
 
 from .messages import HOOKS
 from .methods import method_of
+from .step_policy import StepKeywords
 from .turn import BetweenSteps, running_turn
+
+A = TypeVar("A")
+Ts = TypeVarTuple("Ts")
 
 
 @dataclass(frozen=True, slots=True)
@@ -15,7 +21,7 @@ class CurrentRun:
     """The run of a resumable handler that the calling code belongs to; see `current_run`.
 
     Attributes:
-        id: The same in each resumption.
+        id: That of its `RunHandle`: the idempotency key of its call, or else a random text.
         step_id: Inside a step, an id that is the same in each try, and so serves as an idempotency key. Else None.
         try_number: Inside a step, the number of its try, from 1. Else None.
     """
@@ -23,14 +29,53 @@ class CurrentRun:
     id: str
     step_id: str | None
     try_number: int | None
+    _context: Any = field(repr=False, compare=False)
+
+    @overload
+    def step(
+        self, name: str, call: Callable[[*Ts], Awaitable[A]], /, *args: *Ts, **options: Unpack[StepKeywords]
+    ) -> Coroutine[Any, Any, A]: ...
+    @overload
+    def step(
+        self, name: str, call: Callable[[*Ts], A], /, *args: *Ts, **options: Unpack[StepKeywords]
+    ) -> Coroutine[Any, Any, A]: ...
+    def step(  # type: ignore[misc]  # mypy cannot match `*args` to a TypeVarTuple
+        self, name: str, call: Any, /, *args: Any, **options: Unpack[StepKeywords]
+    ) -> Any:
+        """Call a function, and record its outcome; see `Context.step`. Steps do not nest, so `step_id` must be None."""
+        return self._context.step(name, call, *args, **options)
+
+    def sleep(self, duration: float | timedelta, *, name: str) -> Coroutine[Any, Any, None]:
+        """Wait for a time, between steps; see `Context.sleep`."""
+        return cast("Coroutine[Any, Any, None]", self._context.sleep(duration, name=name))
+
+    def until(
+        self, condition: Callable[[], A], timeout: float | timedelta | None = None, *, name: str
+    ) -> Coroutine[Any, Any, A | None]:
+        """Wait for a condition on the actor's state, between steps; see `Context.until`."""
+        return cast("Coroutine[Any, Any, A | None]", self._context.until(condition, timeout, name=name))
+
+    def emit(self, item: object) -> None:
+        """Give an item to the run's followers, inside a step; see `Context.emit`."""
+        emit(item)
 
 
 def current_run() -> CurrentRun | None:
     """Return the run that the calling code belongs to, or None outside a run. It is for code that has no ``self``."""
-    sink = None if (turn := running_turn()) is None else turn.envelope.sink
-    if sink is None or getattr(sink, "run_id", None) is None:
+    if (turn := running_turn()) is None or getattr(sink := turn.envelope.sink, "run_id", None) is None:
         return None
-    return CurrentRun(sink.run_id, None if sink.try_number is None else sink.message_id, sink.try_number)
+    step_id, context = None if sink.try_number is None else sink.message_id, getattr(turn.cell.actor, "context", None)
+    return CurrentRun(sink.run_id, step_id, sink.try_number, context)
+
+
+def emit(item: object) -> None:
+    """See `Context.emit`."""
+    if (turn := running_turn()) is None or (give := getattr(turn.envelope.sink, "emit", None)) is None:
+        raise RuntimeError(
+            "emit() was called outside a step of a resumable handler. Items are saved with a step's record, and the "
+            'code between steps runs again after a crash: emit inside a step, as in step("note", context.emit, item)'
+        )
+    give(item)
 
 
 class GuardedState:

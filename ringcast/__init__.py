@@ -25,6 +25,7 @@ from .actors.ref import Ref, is_ref
 from .actors.reminders import After, At, Cron, Every
 from .actors.resumable import current_run
 from .actors.retries import Retry, retry
+from .actors.run_handle import RunHandle, start
 from .actors.stored import StoredDict, StoredList, stored_dict, stored_list
 from .actors.supervision import (
     PERMANENT,
@@ -76,6 +77,7 @@ from .errors import (
     StaleActivation,
     StepInterrupted,
     StoreError,
+    UnknownRun,
     Unreachable,
     VersionConflict,
     WorkerLost,
@@ -227,6 +229,7 @@ __all__ = [
     "RingcastError",
     "RoundRobin",
     "RunCancelled",
+    "RunHandle",
     "SecurityError",
     "Seeds",
     "StaleActivation",
@@ -238,6 +241,7 @@ __all__ = [
     "Tasks",
     "Timer",
     "Topic",
+    "UnknownRun",
     "Unreachable",
     "VersionConflict",
     "View",
@@ -257,6 +261,7 @@ __all__ = [
     "register",
     "retry",
     "run",
+    "start",
     "stored_dict",
     "stored_list",
     "submit",

@@ -13,6 +13,7 @@ are kept when an error is pickled or sent to another node.
     │   ├── WrongArguments        the arguments do not match the handler (also a TypeError)
     │   ├── RunCancelled          the actor has cancelled the run of a resumable handler
     │   ├── StepInterrupted       a step with once=True was cut off, and does not run again
+    │   ├── UnknownRun            a handle's run does not exist, or is not kept any more
     │   ├── WorkerLost            a task's worker process died (also a BrokenExecutor)
     │   └── NodeStopped           this node has left, or was never started
     ├── LockLost                  a held lock was lost with the node's lease
@@ -155,6 +156,10 @@ class RunCancelled(CallError):
 
 class StepInterrupted(CallError):
     """A step with ``once=True`` was cut off by a crash or a move. It may have taken effect, and does not run again."""
+
+
+class UnknownRun(CallError):
+    """The actor has no run with the id of a `RunHandle`: it never began, or it has ended and is not kept any more."""
 
 
 class WorkerLost(CallError, BrokenExecutor):

@@ -37,11 +37,13 @@ from .actors.placement import Placement
 from .actors.props import ActorT, Props
 from .actors.ref import require_ref
 from .actors.reminders import in_seconds
+from .actors.run_handle import RunStatus
 from .actors.signatures import signature
 from .actors.supervision import PERMANENT, Restart
 from .actors.supervisor import SupervisorT
 from .discovery.member import Event, Member, View
 from .runtime.clients.client import Client
+from .runtime.durable.runs.listing import FoundRun
 from .runtime.flow.dead_letters import DeadLetters
 from .runtime.node.node import Node
 from .runtime.simulation import Machine, Network, Observer, Process, ProcessGone, Quality, Simulation, Stalled
@@ -197,6 +199,17 @@ class ClusterNode(IndexAccess):
         """Iterate over the stored keys of a durable class; see `Node.keys`."""
         return ForwardedStream(self._forwarder(), lambda: self.node.keys(cls))
 
+    def runs(
+        self,
+        cls: type[DurableActor[Any]],
+        status: RunStatus | None = None,
+        *,
+        after: str | None = None,
+        limit: int | None = None,
+    ) -> AsyncIterator[FoundRun]:
+        """Iterate over the runs of a durable class; see `Node.runs`."""
+        return ForwardedStream(self._forwarder(), lambda: self.node.runs(cls, status, after=after, limit=limit))
+
     def events(self) -> AsyncIterator[Event]:
         """Iterate over membership events from now on; see `Node.events`."""
         events = self.node.events()
@@ -296,8 +309,9 @@ class Cluster(IndexAccess):
         sim: The simulation, which has the nodes' `log` and the `network`.
     """
 
-    def __init__(self, sim: Simulation, count: int, options: dict[str, Any]) -> None:
+    def __init__(self, sim: Simulation, count: int, options: dict[str, Any], *, replay: bool = False) -> None:
         """Prepare `count` nodes without starting them."""
+        self._replay = replay
         self.sim = sim
         self.nodes = [ClusterNode(sim, f"node-{number}", options) for number in range(count)]
         self.clients: list[ClusterClient] = []
@@ -326,6 +340,17 @@ class Cluster(IndexAccess):
     async def erase(self, ref: object) -> bool:
         """Remove all that is stored of an actor, through the first running node; see `Node.erase`."""
         return await self._any().erase(ref)
+
+    def runs(
+        self,
+        cls: type[DurableActor[Any]],
+        status: RunStatus | None = None,
+        *,
+        after: str | None = None,
+        limit: int | None = None,
+    ) -> AsyncIterator[FoundRun]:
+        """Iterate over the runs of a durable class, through the first running node; see `Node.runs`."""
+        return self._any().runs(cls, status, after=after, limit=limit)
 
     def owner(self, ref: object) -> ClusterNode:
         """Return the node that hosts or would host an actor, according to the first running node.
@@ -446,6 +471,8 @@ class Cluster(IndexAccess):
         name = self._named(node)
         usual = self.nodes[[node.name for node in self.nodes].index(name)]._options
         await self.sim.start(name, **(usual | options))
+        if self._replay:
+            self.sim.node(name)._parts.durable.runs.replays = True
 
     async def partition(self, *sides: Collection[Party]) -> None:
         """Cut all paths between different sides. Unlisted nodes and clients join the last side."""
@@ -565,11 +592,13 @@ class Cluster(IndexAccess):
 
 
 @asynccontextmanager
-async def cluster(count: int, **options: Any) -> AsyncIterator[Cluster]:
+async def cluster(count: int, *, replay: bool = False, **options: Any) -> AsyncIterator[Cluster]:
     """Start a cluster in the running simulation. When the block ends, its clients close and its nodes leave.
 
     Args:
         count: The number of nodes.
+        replay: Put each run of a resumable handler away after each step, and resume it as after a crash. A run that
+            then comes to other steps fails with `AssertionError`.
         options: Arguments for every `Node`, such as ``config=NodeConfig(ask_timeout=1)``.
 
     Raises:
@@ -580,7 +609,7 @@ async def cluster(count: int, **options: Any) -> AsyncIterator[Cluster]:
             "cluster(…) lives in virtual time: decorate the test with @ringcast.testing.simulated, or call it by "
             "ringcast.testing.run(main)"
         )
-    made = Cluster(_running[-1], count, options)
+    made = Cluster(_running[-1], count, options, replay=replay)
     for node in made.nodes:
         await made.start(node)
     await made.settled()

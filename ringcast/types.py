@@ -9,17 +9,22 @@ from .actors.actor import ClassKeywords
 from .actors.dicts import CacheOptions, SchemaOptions
 from .actors.indexes import DeclaredIndex, Index, Stateful
 from .actors.keys import ActorKey
+from .actors.messages import Overlap
 from .actors.placement import Placement
 from .actors.queues import QueueOptions
 from .actors.ref import ActorRef
 from .actors.reminders import Misfire, Schedule
 from .actors.resumable import CurrentRun
+from .actors.run_handle import RunEvent, RunStatus, RunStep
+from .actors.run_verbs import RunVerb
+from .actors.step_policy import RetryIf, StepKeywords
 from .actors.stored import Migrate, Stored
 from .actors.supervision import Strategy
 from .actors.topics import WhenFull
 from .discovery.profile import Profile
 from .discovery.sources.source import Announcement, Source
 from .runtime.activation.middleware import Middleware
+from .runtime.durable.runs.listing import FoundRun
 from .runtime.flow.dead_letters import DeadLetters
 from .runtime.tasks.api import Items, MapKeywords
 from .runtime.tasks.executor import TaskExecutor, TaskFuture
@@ -41,6 +46,7 @@ __all__ = [
     "CurrentRun",
     "DeadLetters",
     "DeclaredIndex",
+    "FoundRun",
     "Index",
     "Items",
     "KeepingTasks",
@@ -48,14 +54,21 @@ __all__ = [
     "Middleware",
     "Migrate",
     "Misfire",
+    "Overlap",
     "Placement",
     "Profile",
     "QueueOptions",
+    "RetryIf",
     "Role",
+    "RunEvent",
+    "RunStatus",
+    "RunStep",
+    "RunVerb",
     "Schedule",
     "SchemaOptions",
     "Source",
     "Stateful",
+    "StepKeywords",
     "Stored",
     "Strategy",
     "TaskExecutor",

@@ -26,6 +26,7 @@ from .timers import CellTimer
 
 if TYPE_CHECKING:
     from ...actors.actor import Actor
+    from ...actors.messages import Message
     from ...actors.provided import Provided
     from ...security.identity import Identity
     from .cell import Cell
@@ -179,13 +180,20 @@ class ActivationContext:
 
         return until()
 
-    def cancel(self, method: Callable[..., Any]) -> int:
+    def cancel(self, method: Callable[..., Any], children: bool) -> int:
         """Cancel the other running calls of a handler, and return their number."""
         cell, turn = self._cell, current_turn.get()
         if (message := own_message(cell.kind.actor, cell.actor, method)) is None:
             raise TypeError(f"context.cancel takes a message of the actor itself, such as self.reply, not {method!r}")
         refuse_between_steps("context.cancel()")
+        if message.options.resumable:
+            return self._cancel_runs(message, children)
+        if children:
+            raise TypeError(f"context.cancel(…, children=True) is for runs, and {message.name} is not resumable")
         return cell.cancel_calls(message, turn.envelope if turn is not None and turn.cell is cell else None)
+
+    def _cancel_runs(self, message: Message, children: bool) -> int:
+        raise self._stateless("cancel()")
 
     async def enter(self, manager: Any) -> Any:
         """Enter a context manager that is exited when the activation ends."""

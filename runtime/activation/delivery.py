@@ -22,8 +22,9 @@ class Unanswered:
         peer: This node.
         message_id: The same each time that the code runs.
         caller: The client that has started the run.
-        run_id: The id of the run.
+        run_id: The id of the run's handle.
         try_number: In a step, the number of its try, from 1.
+        emit: In a step, gives an item to the run's followers.
     """
 
     peer: str
@@ -31,6 +32,7 @@ class Unanswered:
     caller: Identity | None
     run_id: str | None = None
     try_number: int | None = None
+    emit: Callable[[object], None] | None = None
 
     def reply(self, number: int, value: Any = None) -> None:
         """Do nothing."""

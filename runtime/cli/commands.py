@@ -28,6 +28,7 @@ from .options import QueryOptions, print_json, query_options, run
 from .plan import plan
 from .queue import queue
 from .restart import restart
+from .runs import runs
 from .secret import secret
 from .state import state
 from .status import status
@@ -57,6 +58,7 @@ cli.add_command(drain)
 cli.add_command(dissolve)
 cli.add_command(status)
 cli.add_command(state)
+cli.add_command(runs)
 cli.add_command(actors)
 cli.add_command(top)
 cli.add_command(dashboard)

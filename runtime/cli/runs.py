@@ -1,20 +1,156 @@
-"""Prints the runs of resumable handlers for `ringcast state`."""
+"""`ringcast runs`: lists, shows, cancels and retries the runs of resumable handlers."""
 
 from __future__ import annotations
 
-from ..reports.runs import run_row, run_text, step_text
+from collections.abc import Callable
+from typing import Any, get_args
+
+import click
+
+from ...actors.run_handle import RunStatus
+from ...security.audit import operator
+from ..reports.run_search import Row, RunSearch
+from ..reports.runs import date_text, run_row, run_text, step_text
 from ..reports.wording import counted
 from .inquiry import Answer
-from .tables import print_line
+from .options import QueryOptions, print_json, query_options, run
+from .tables import print_line, show
+
+PAGE = 200
+
+_INTERNAL = ("row", "place", "now", "failure")
+
+
+@click.group()
+def runs() -> None:
+    """List, show, cancel or retry the runs of resumable handlers."""
+
+
+@runs.command("list")
+@query_options
+@click.argument("wanted", metavar="[CLASS]", required=False)
+@click.option("--status", type=click.Choice(get_args(RunStatus)), help="Only the runs with this status.")
+@click.option("--after", metavar="CURSOR", help="Continue behind the run with this cursor.")
+@click.option("--limit", type=click.IntRange(1), default=50, show_default=True, help="Print at most this many.")
+def list_runs(options: QueryOptions, wanted: str | None, status: str | None, after: str | None, limit: int) -> None:
+    """List runs, the newest first, without activating their actors."""
+
+    async def ask() -> list[Row]:
+        search, found = RunSearch(options.inquiry()), list[Row]()
+        hosts = await search.hosts(wanted)
+        while len(found) <= limit:
+            size = min(limit + 1 - len(found), PAGE)
+            found += (page := await search.page(hosts, status, found[-1]["place"] if found else after, size))
+            if len(page) < size:
+                break
+        return found
+
+    found = run(ask())
+    cursor = found[limit - 1]["place"] if len(found) > limit else None
+    if options.as_json:
+        print_json({"runs": [_public(one) | {"cursor": one["place"]} for one in found[:limit]], "after": cursor})
+    elif not found:
+        print_line(f"There is no {status or ''}{' ' * bool(status)}run.")
+    else:
+        rows = [
+            (*map(one.get, ("id", "actor", "method", "status")), date_text(one["began"]), one["error"]) for one in found
+        ]
+        show(("id", "actor", "handler", "status", "began", "error"), rows[:limit], ("error", "began"))
+        if cursor is not None:
+            print_line(f"More follow with --after {cursor}")
+
+
+def _names_run(command: Callable[..., None]) -> Callable[..., None]:
+    of_class = click.option("--class", "wanted", metavar="CLASS", help="Search only among the runs of this class.")
+    return click.argument("id")(of_class(command))
+
+
+@runs.command("show")
+@query_options
+@_names_run
+def show_run(options: QueryOptions, id: str, wanted: str | None) -> None:
+    """Print a run with its steps and their times, without activating its actor.
+
+    ID is the run's id, or the unique id that logs show. Exits with code 1 if no run or more than one has it.
+    """
+
+    async def ask() -> Row:
+        search = RunSearch(options.inquiry())
+        return await search.shown(await search.with_id(id, wanted))
+
+    found = run(ask())
+    if options.as_json:
+        print_json(_public(found) | {"error": found["failure"]})
+        return
+    print_line(f"{_title(found)}: {found['status']}, began {date_text(found['began'])}")
+    if found["failure"] is not None:
+        print_line(" ".join(found["failure"].splitlines()), bad=True)
+    if len(found["steps"]) < found["step_count"]:
+        print_line(f"{counted(found['step_count'], 'step')}, the last {len(found['steps'])} shown")
+    if found["steps"]:
+        show(("after", "took", "step"), [(*_times(step, found), step_text(step)) for step in found["steps"]])
+
+
+@runs.command()
+@query_options
+@_names_run
+@click.option("--children", is_flag=True, help="Also cancel the runs that are its steps, and theirs.")
+def cancel(options: QueryOptions, id: str, wanted: str | None, children: bool) -> None:
+    """Cancel one run. Its handler gets RunCancelled, and may still compensate.
+
+    Exits with code 1 if the run is not found, or has ended.
+    """
+    _act(options, id, wanted, "cancel run", "is cancelled", {"children": children})
+
+
+@runs.command()
+@query_options
+@_names_run
+@click.option("--from", "step", metavar="STEP", help="Repeat this step and all later ones, also those that succeeded.")
+def retry(options: QueryOptions, id: str, wanted: str | None, step: str | None) -> None:
+    """Resume a run that has failed, and repeat the steps that have ended it.
+
+    With --from it also takes a run that is done or cancelled, if its handler has keep=.
+    Exits with code 1 if the run is not found, or cannot be retried.
+    """
+    _act(options, id, wanted, "retry run", "is resumed", {"from": step})
+
+
+def _act(options: QueryOptions, id: str, wanted: str | None, what: str, done: str, details: dict[str, Any]) -> None:
+    async def ask() -> Row:
+        search = RunSearch(options.inquiry())
+        await search.ask_owner(found := await search.with_id(id, wanted), what, by=operator(), **details)
+        return found
+
+    found = run(ask())
+    if options.as_json:
+        print_json({name: found[name] for name in ("class", "actor", "method", "id", "unique_id")})
+    else:
+        print_line(f"{_title(found)} {done}")
+
+
+def _title(found: Row) -> str:
+    return f"run {found['id']!r} of {found['actor']}.{found['method']}"
+
+
+def _public(found: Row) -> Row:
+    return {name: value for name, value in found.items() if name not in _INTERNAL}
+
+
+def _times(step: Row, of: Row) -> tuple[str, str]:
+    if step["began"] is None:
+        return "", ""
+    end = step["ended"] or (of["now"] if step["status"] in ("running", "waiting") else None)
+    return f"{max(step['began'] - of['began'], 0):.3f} s", "" if end is None else f"{end - step['began']:.3f} s"
 
 
 def print_runs(found: Answer) -> None:
-    """Print the runs in what is stored of an actor, each with its steps."""
-    if (runs := found.get("runs")) is None:
+    """Print the runs in what is stored of an actor, each with its steps, for `ringcast state`."""
+    if (stored := found.get("runs")) is None:
         return
-    part = f", the oldest {len(runs['first'])}" if len(runs["first"]) < runs["count"] else ""
-    print_line(f"{counted(runs['count'], 'run')}{part}")
-    for run in map(run_row, runs["first"]):
-        print_line(f"  {run_text(run)}")
-        for step in run["steps"]:
+    part = f", the oldest {len(stored['first'])}" if len(stored["first"]) < stored["count"] else ""
+    print_line(f"{counted(stored['count'], 'run')}{part}")
+    for one in map(run_row, stored["first"]):
+        print_line(f"  {run_text(one)}")
+        for step in one["steps"]:
             print_line(f"    {step_text(step)}")

@@ -31,6 +31,7 @@ from ...actors.keys import ActorKey
 from ...actors.props import ActorT
 from ...actors.queues import QueueWriterAccess
 from ...actors.ref import ActorRef
+from ...actors.run_handle import RunHandle, start
 from ...actors.topics import TopicAccess
 from ...actors.turn import current_turn
 from ...actors.verbs import message_parts, tell
@@ -91,7 +92,8 @@ class BlockingClient(TopicAccess, QueueWriterAccess):
     def call(self, method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Ask an actor and return its reply: ``total = shop.call(cart.add, "tea")``.
 
-        `method` may also be that of a queue or topic of this client, such as ``mails.put``. Ctrl-C cancels the call.
+        `method` may also be that of a `RunHandle`, or of a queue or topic of this client, such as ``mails.put``. Ctrl-C
+        cancels the call.
 
         Raises:
             CallError: As an awaited call does. The handler's own exception is raised as it is.
@@ -104,6 +106,16 @@ class BlockingClient(TopicAccess, QueueWriterAccess):
             return session.run(lambda _: session.method_of(handle, recipe, method)(*args, **kwargs))
         bind = _binder(method, "call", streams=False)
         return self._current().run(lambda client: bind(client)(*args, **kwargs))
+
+    def start(self, method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> RunHandle[R]:
+        """Start a run, and return once it is saved: ``run = shop.start(order.place, "tea")``; see `start`.
+
+        Give the handle's methods to `call` and `stream`, as in ``shop.call(run.result)`` and
+        ``shop.stream(run.follow)``.
+        """
+        bind = _binder(method, "start", streams=False)
+        run = self._current().run(lambda client: start(bind(client), *args, **kwargs))
+        return run._through(message_parts(method, "start")[0])
 
     def tell(self, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Send a one-way message, and return when it is on its way: ``shop.tell(cart.add, "tea")``; see `tell`."""
@@ -241,17 +253,23 @@ def _binder(method: F, verb: str, *, streams: bool) -> Callable[[Client], F]:
     Raises:
         TypeError: If `method` is not a message of a ref, or does not fit `streams`.
     """
+    if isinstance(run := getattr(method, "__self__", None), RunHandle) and verb in ("call", "stream"):
+        if (method.__name__ == "follow") != streams:
+            raise TypeError("of a run's methods, follow is for client.stream, and the others are for client.call")
+        handle = cast("RunHandle[object]", run)
+        return lambda client: getattr(handle._through(_through(client, handle._ref)), method.__name__)
     ref, message = message_parts(method, verb)
     if message.streams != streams:
         does = "streams its reply: iterate over client.stream" if message.streams else "has one reply: use client.call"
         raise TypeError(f"{message.name} {does}(ref.{message.name}, …)")
+    return lambda client: getattr(_through(client, ref), message.name)
 
-    def bind(client: Client) -> Any:
-        if ref._actor_type is not None:
-            client._kinds.of(ref._actor_type)
-        return getattr(type(ref)(client._router, ref._type_name, ref._key, ref._node, ref._options), message.name)
 
-    return bind
+def _through(client: Client, ref: ActorRef) -> ActorRef:
+    """Return a client's ref to the same actor."""
+    if ref._actor_type is not None:
+        client._kinds.of(ref._actor_type)
+    return type(ref)(client._router, ref._type_name, ref._key, ref._node, ref._options)
 
 
 class _Reader(Generic[R]):

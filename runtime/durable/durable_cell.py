@@ -15,7 +15,6 @@ from ringcast.errors import CodecError, RingcastError, StoreError
 
 from ...actors.actor import Actor
 from ...actors.durable import DurableActor
-from ...actors.messages import Message
 from ...actors.resumable import GuardedState
 from ...actors.stored import Stored
 from ..activation.delivery import Delivery
@@ -154,7 +153,7 @@ class DurableCell(TransactionalCell):
         return run_keyed(self, sink, envelope) if isinstance(sink, Remembered) else None
 
     async def _call_run(self, envelope: Envelope) -> Any:
-        return await self.open_runs().call(envelope)
+        return await self.open_runs().starts.call(envelope)
 
     @property
     def is_paced(self) -> bool:
@@ -171,9 +170,14 @@ class DurableCell(TransactionalCell):
         await look_for_receipts(self.services.relay, self, envelopes)
 
     def invoke(self, envelope: Envelope) -> Awaitable[Any]:
-        """Return the work of a transaction: its handler, or for a resumable one the start of a run."""
+        """Return the work of a transaction: its handler, or for a resumable one the start of a run.
+
+        The only streams that come here are those of a `RunHandle`.
+        """
         if envelope.message.options.resumable:
-            return self.open_runs().begin(envelope)
+            return self.open_runs().starts.begin(envelope)
+        if envelope.message.streams:
+            return self.open_runs().watchers.serve(envelope)
         return self.host.invoke(self, envelope)
 
     def calls(self) -> list[Envelope]:
@@ -187,14 +191,6 @@ class DurableCell(TransactionalCell):
         if not expired and isinstance(getattr(self.kind.actor.cls, "state", None), GuardedState):
             withdraw_early(self, sink, number)
         return super().cancel_call(sink, number, expired)
-
-    def cancel_calls(self, message: Message, own: Envelope | None) -> int:
-        """Cancel the running calls of a handler like `Cell.cancel_calls`, or its runs with the open transaction."""
-        if not message.options.resumable:
-            return super().cancel_calls(message, own)
-        self.require_change(f"context.cancel(self.{message.name})")
-        count = 0 if self.runs is None else self.runs.cancel(message, self.create_context().message_id)
-        return count if self.outbox is None else count + self.outbox.cancel(message)
 
     # ---- the parts that are made when first needed -----------------------------------------------
 
@@ -229,6 +225,12 @@ class DurableCell(TransactionalCell):
         if (runs := self.runs) is not None and not runs.is_idle:
             return False
         return super().is_idle and not (self.items is not None and self.items.has_work)
+
+    def retire(self, reason: str) -> None:
+        """End the activation like `Cell.retire`. Those who wait for its runs ask the next one."""
+        super().retire(reason)
+        if self.runs is not None:
+            self.runs.watchers.release()
 
     def finishing_seconds(self) -> float:
         """Return for how long steps may finish after the actor has failed, or has lost track of its row."""

@@ -8,6 +8,7 @@ from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from ...actors.messages import Message
 from ...actors.reminders import At, Schedule
 from ...actors.turn import current_turn
 from ..activation.context import ActivationContext
@@ -50,6 +51,12 @@ class DurableContext(ActivationContext):
         elif KEEP_RUNNING not in cell.reminders.known:
             cell.reminders.keep(Reminder(KEEP_RUNNING, AT_ONCE, None, "once", KEEP_RUNNING, ()))
             transaction.keep(partial(cell.host.lifecycle.keeper.leave_to_row, cell))
+
+    def _cancel_runs(self, message: Message, children: bool) -> int:
+        cell = self._durable
+        cell.require_change(f"context.cancel(self.{message.name})")
+        count = 0 if cell.runs is None else cell.runs.cancel(message, self.message_id, children=children)
+        return count if cell.outbox is None else count + cell.outbox.cancel(message)
 
     async def save(self) -> None:
         """Save the state now."""

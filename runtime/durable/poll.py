@@ -103,6 +103,7 @@ class Poll:
         except StoreError as error:
             self._host.log.warning("expired replies could not be deleted", error=str(error))
         if self._retention.collector is not None:
+            await self._runs.index.sweep(self._retention.collector.store)
             await self._retention.collector.walk()
 
     async def _look_for_due(self, store: Store) -> None:

@@ -88,3 +88,12 @@ class LoopBridge:
             return await vitals.reports.observer.why(name)
 
         return await on_loop(vitals, explain)
+
+    async def runs(self, query: Mapping[str, str]) -> Mapping[str, object]:
+        """List runs, or describe one."""
+        vitals = self._vitals()
+
+        async def search() -> Mapping[str, object]:
+            return await vitals.reports.observer.runs(query)
+
+        return await on_loop(vitals, search)

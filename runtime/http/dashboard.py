@@ -39,6 +39,10 @@ class Source(Protocol):
         """See `Observer.why`."""
         ...
 
+    async def runs(self, query: Mapping[str, str]) -> Mapping[str, object]:
+        """See `Observer.runs`."""
+        ...
+
 
 class _EventStream(StreamingResponse):
     """Ends when its reader goes away.
@@ -77,6 +81,9 @@ def dashboard_routes(source: Source, access: Access, stream_seconds: float = mat
         name = request.query_params.get("name", "")
         return Response(*await _document(source.why(name)), media_type="application/json")
 
+    async def runs(request: Request) -> Response:
+        return Response(*await _document(source.runs(dict(request.query_params))), media_type="application/json")
+
     async def events(request: Request) -> Response:
         unbuffered = {"X-Accel-Buffering": "no"}  # for nginx
         return _EventStream(_events(source, stream_seconds), headers=unbuffered, media_type="text/event-stream")
@@ -86,6 +93,7 @@ def dashboard_routes(source: Source, access: Access, stream_seconds: float = mat
         Route("/session", _guarded(access.sign_in, access), methods=["POST"]),
         Route("/api/overview", _guarded(overview, access)),
         Route("/api/actor", _guarded(actor, access)),
+        Route("/api/runs", _guarded(runs, access)),
         Route("/api/events", _guarded(events, access)),
     ]
 

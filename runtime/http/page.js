@@ -266,6 +266,7 @@ function show(next) {
     patch($("names"), names.map(value => el("option", { value })));
   }
   if (!lookup) find();
+  if (!runLookup) loadRuns();
 }
 
 function showLost(reason) {
@@ -310,7 +311,113 @@ function search() {
 
 function followHash() {
   $("search").value = new URLSearchParams(location.hash.slice(1)).get("actor") ?? "";
-  if (overview) find();
+  [chosenRun, showsAllSteps] = [new URLSearchParams(location.hash.slice(1)).has("unique_id") && location.hash.slice(1), false];
+  if (!overview) return;
+  find();
+  loadRuns();
+  if (chosenRun) $("workflows").scrollIntoView();
+}
+
+// ---- Runs
+
+const STATUSES = ["all", "queued", "running", "waiting", "blocked", "done", "failed", "cancelled"];
+const STEPS = 40; // shown of a run until the reader asks for all: the first and the latest
+let runStatus = "all", runPages = [], chosenRun, runLookup, showsAllSteps = false;
+
+const toneOf = status => ({ done: "good", running: "busy", failed: "bad", blocked: "bad", cancelled: "warn" })[status] ?? "soft";
+const statusPill = status => el("span", { class: `pill ${toneOf(status)}` }, status);
+const moment = at => new Date(at * 1000).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" });
+const runQuery = run => String(new URLSearchParams({ class: run.class, row: run.row, unique_id: run.unique_id }));
+const runsButton = (action, value, label, isPressed) =>
+  el("button", { "data-runs": action, "data-value": value, "aria-pressed": isPressed }, label);
+
+function runTable({ runs, after }) {
+  const cell = (label, kind, ...content) => el("td", { class: kind, "data-label": label }, content);
+  const head = [["run"], ["actor"], ["status", "short"], ["began", "number"], ["took", "number"]];
+  const row = run => el("tr", {},
+    cell("run", null, el("a", { href: `#${runQuery(run)}` }, code(run.id)), run.error && soft(run.error)),
+    cell("actor", null, link(run.actor), code(`.${run.method}`)),
+    cell("status", "short", statusPill(run.status)),
+    cell("began", "number", moment(run.began)),
+    cell("took", "number", run.ended ? duration(run.ended - run.began) : "–"));
+  return [
+    runs.length
+      ? el("table", {}, el("thead", {}, el("tr", {}, head.map(([label, kind]) => el("th", { class: kind, scope: "col" }, label)))),
+        el("tbody", {}, runs.map(row)))
+      : soft(runStatus === "all" ? "No run goes on or is kept." : `No run is ${runStatus}.`),
+    (after || runPages.length) && el("p", { class: "field" },
+      runPages.length && runsButton("newer", "", "Newer"), after && runsButton("older", after, "Older")),
+  ];
+}
+
+/** Draws a step's tries as bars, and its waits and the pauses between its tries as thin ones. */
+function stepBars(step, run, end) {
+  const at = time => 100 * (Math.min(time, end) - run.began) / (end - run.began || 1);
+  const piece = (from, to, tone, isWait, title) => svg("svg", { x: `${Math.min(Math.max(at(from), 0), 99.6)}%`, class: tone },
+    svg("rect", { width: `${Math.max(at(to) - at(from), 0.4)}%`, y: isWait ? 5 : 1, height: isWait ? 4 : 12, rx: 2 },
+      svg("title", {}, `${title}: ${duration(to - from)}`)));
+  const isWait = step.kind !== "step", last = step.times.length - 1, isOpen = /running|waiting/.test(step.status);
+  return svg("svg", { role: "img", "aria-label": step.status }, step.times.map(([from, to], index) => {
+    const isFinal = index === last && (to == null || !isOpen), next = step.times[index + 1]?.[0] ?? (!isFinal && end);
+    return [next && piece(to, next, "soft", true, "pause"),
+      piece(from, to ?? end, isFinal ? toneOf(step.status) : "bad", isWait, isWait ? "wait" : "try")];
+  }));
+}
+
+function stepRow(step, run, end) {
+  const isOpen = /running|waiting/.test(step.status), took = step.began && (step.ended ?? (isOpen ? end : null));
+  const notes = [{ until: "condition", sleep: "sleep", child: "child" }[step.kind], step.tries > 1 && `${count(step.tries)} tries`,
+    step.due && `until ${moment(step.due)}`];
+  return el("li", {},
+    el("span", {}, code(step.name), " ", el("span", { class: "soft" }, notes.filter(Boolean).join(", "))),
+    stepBars(step, run, end),
+    el("span", { class: "number" }, took ? millis(Math.round(1000 * (took - step.began))) : "–"),
+    statusPill(step.status),
+    step.error && el("p", { class: step.status === "failed" ? "bad" : "soft" }, step.error));
+}
+
+function timeline(run) {
+  const times = run.steps.map(step => step.times.at(-1)).filter(Boolean).map(([from, to]) => to ?? from);
+  const end = run.ended ?? (run.status === "failed" ? Math.max(run.began, ...times) : run.now);
+  const hidden = showsAllSteps ? 0 : Math.max(run.steps.length - STEPS, 0), rows = steps => steps.map(step => stepRow(step, run, end));
+  const shown = !hidden ? rows(run.steps) : [
+    ...rows(run.steps.slice(0, STEPS / 4)),
+    el("li", { class: "gap" }, runsButton("steps", "", `Show ${count(hidden)} more steps`)),
+    ...rows(run.steps.slice(STEPS / 4 + hidden))];
+  const omitted = run.step_count > run.steps.length ? `, the last ${count(run.steps.length)} shown` : "";
+  return el("div", { class: "card" },
+    el("p", { class: "title" }, el("strong", {}, code(run.id)), statusPill(run.status),
+      el("span", {}, link(run.actor), code(`.${run.method}`)), el("a", { href: "#run" }, "Close")),
+    soft(`Began ${moment(run.began)}. ${count(run.step_count)} ${run.step_count === 1 ? "step" : "steps"}${omitted}.`),
+    run.failure && el("p", { class: "bad" }, run.failure),
+    run.steps.length && el("ol", {},
+      el("li", { class: "soft axis" }, el("span", {}, "step"), el("span", {}, el("span", {}, "0"), el("span", {}, duration(end - run.began))),
+        el("span", { class: "number" }, "took")),
+      shown));
+}
+
+async function loadRuns() {
+  runLookup?.abort();
+  const { signal } = runLookup = new AbortController();
+  const load = query => fetch(`api/runs?${query}`, { signal })
+    .then(response => response.json())
+    .catch(() => ({ error: "The server does not answer." }));
+  const query = new URLSearchParams({ status: runStatus === "all" ? "" : runStatus, after: runPages.at(-1) ?? "" });
+  const [list, run] = await Promise.all([load(query), chosenRun && load(chosenRun)]);
+  if (signal.aborted) return;
+  runLookup = null;
+  if (list.classes) $("workflows").hidden = !list.classes.length;
+  patch($("statuses"), STATUSES.map(status => runsButton("status", status, status, String(status === runStatus))));
+  patch($("runs"), list.error ? soft(list.error) : runTable(list));
+  patch($("run"), run && (run.error ? el("p", { role: "status", class: "soft" }, run.error) : timeline(run)));
+}
+
+function changeRuns(action, value) {
+  if (action === "status") [runStatus, runPages] = [value, []];
+  if (action === "older") runPages.push(value);
+  if (action === "newer") runPages.pop();
+  if (action === "steps") showsAllSteps = true;
+  loadRuns();
 }
 
 // ---- The connection
@@ -391,8 +498,9 @@ $("login").onsubmit = event => { event.preventDefault(); signIn(); };
 $("find").onsubmit = event => { event.preventDefault(); search(); };
 $("search").oninput = () => { clearTimeout(typing); typing = setTimeout(search, TYPING_MS); };
 document.onclick = event => {
-  const { actor, table, sort } = event.target.closest("a, button")?.dataset ?? {};
+  const { actor, table, sort, runs, value } = event.target.closest("a, button")?.dataset ?? {};
   if (table) changeTable(table, sort);
+  if (runs) changeRuns(runs, value);
   if (actor) {
     clearTimeout(typing); // that search would undo the link before `followHash` has seen it
     $("finder").scrollIntoView();

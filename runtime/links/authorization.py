@@ -20,13 +20,14 @@ to calls made to other nodes, act for other nodes or clients, spawn or stop acto
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.errors import CodecError, NotAllowed
 from ringcast.logger import get_logger
 
 from ...actors.ref import display, unknown_messages
+from ...actors.run_verbs import RunVerb, split_verb
 from ...actors.topics import TOPIC_ENDPOINT
 from ...discovery.partitions.groups import BUILT_IN
 from ...security.audit import audit_refusal
@@ -58,10 +59,12 @@ class ActorName:
     Attributes:
         class_name: The class's name on the wire, such as ``shop.carts:Cart``.
         key: The actor's key.
+        run_verb: For `start` and the methods of a `RunHandle`, their name. The method is then the run's handler.
     """
 
     class_name: str
     key: Any
+    run_verb: RunVerb | None = field(default=None, compare=False, repr=False)
 
     def __str__(self) -> str:
         """Return the actor's display name."""
@@ -117,6 +120,9 @@ class Guard:
         Raises:
             NotAllowed: If either refuses it. The error names the rule.
         """
+        verb = None
+        if "#" in method:
+            method, verb = split_verb(method)
         if class_name == TOPIC_ENDPOINT:
             key, method = _checked_topic(caller, key, method)
             if method == "put":
@@ -125,9 +131,9 @@ class Guard:
             check_allowed(caller, class_name, method)
         if self._authorize is None:
             return
-        if caller.role != NODE and is_query(key, method):
+        if caller.role != NODE and verb is None and is_query(key, method):
             key = key[1] if method == "read" else QUERY
-        actor = ActorName(class_name, key)
+        actor = ActorName(class_name, key, verb)
         try:
             verdict: object = self._authorize(caller, actor, method)
         except Exception as error:
@@ -324,7 +330,7 @@ class LimitedFilter(HookFilter):
             raise NotAllowed(
                 f"{self._credential_name} is limited: it may not use locks, topics or other shared objects"
             )
-        check_allowed(self._caller, class_name, method)
+        check_allowed(self._caller, class_name, split_verb(method)[0])
         super()._check_message(caller, class_name, key, method)
 
     @property

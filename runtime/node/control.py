@@ -13,6 +13,7 @@ other invalid request gets ``{"error": text}``.
     {"what": "erase state", … as for locate}                  see `durable.ends.erasure`
     {"what": "find states" | "export states", "class": name}  see `durable.inspection.queries`
     {"what": "unsent" | "retry sent" | "drop sent", "ids": …} the messages that this node's actors have yet to send
+    {"what": "cancel run" | "retry run", …}                   see `durable.runs.operators`
     {"what": "queues" | "failed items" | "retry items" | …}   see `shared.queues.operator`
     {"what": "restart", "actor": name, "force": bool}         restart an actor; "restart outcome" asks again
     {"what": "leave", "node": id}                             hand the actors over and leave
@@ -78,6 +79,8 @@ AUDITED: Final = {
     "unsent": "messages shown",
     "retry sent": "messages retried",
     "drop sent": "messages dropped",
+    "cancel run": "run cancelled",
+    "retry run": "run retried",
     "queues": None,
     "failed items": "failed items shown",
     "retry items": "items retried",
@@ -235,6 +238,10 @@ class Control:
                 with recorded(ids=_listed(request)) as done:
                     answer = await reports.durable.unsent.answer(what, request.get("ids"))
                     done.update(ids=_listed(answer))
+            case "cancel run" | "retry run":
+                desk = reports.run_desk(request["class"])
+                with recorded(actor=request["row"], ids=request["unique_id"], step=request.get("from")):
+                    answer = await desk.act(request, is_retry=what == "retry run")
             case "erase state":
                 from ..durable.retention.erasure import Erasure
 

@@ -31,9 +31,11 @@ from ...actors.props import ActorT, Props, unsubscripted
 from ...actors.provided import dependency_name
 from ...actors.queues import QueueAccess
 from ...actors.ref import require_ref
+from ...actors.run_handle import RunStatus
 from ...actors.supervision import PERMANENT, Restart
 from ...actors.supervisor import SupervisorT
 from ...actors.topics import TopicAccess
+from ...actors.turn import refuse_between_steps
 from ...discovery.forks import notify_after_fork
 from ...discovery.member import Event, Member, View
 from ...discovery.sources.source import Source
@@ -42,6 +44,7 @@ from ...security.material import Certificates
 from ...security.secret import Where
 from ..activation.middleware import Middleware
 from ..config import NodeConfig
+from ..durable.runs.listing import FoundRun
 from ..flow.dead_letters import DeadLetters
 from ..links.authorization import Authorize
 from ..logs.setup import set_up_logs
@@ -416,6 +419,37 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         """
         self._require_running("keys")
         return self._parts.store.keys(cls)
+
+    def runs(
+        self,
+        cls: type[DurableActor[Any]],
+        status: RunStatus | None = None,
+        *,
+        after: str | None = None,
+        limit: int | None = None,
+    ) -> AsyncIterator[FoundRun]:
+        """Iterate over the runs of a class's keyed actors, the newest first, without activating any.
+
+        Example::
+
+            async for found in node.runs(Chat, "failed", limit=50):
+                print(found.key, found.id, found.error)
+
+        Args:
+            cls: A durable class.
+            status: Only the runs with this status. Ended runs are listed for as long as they are kept.
+            after: The `FoundRun.cursor` of the last result of the previous page.
+            limit: The most results.
+
+        Raises:
+            TypeError: If the class is not durable.
+            ValueError: If there is no such status, or the cursor is not from this class's runs.
+            StoreError: If the store is unavailable.
+            NodeStopped: If this node is not running.
+        """
+        self._require_running("runs")
+        refuse_between_steps("runs()", "list them inside a step")
+        return self._parts.durable.runs.index.runs(cls, status, after, limit)
 
     def _task_dispatcher(self) -> Dispatcher:
         if self._run.state not in ("running", "leaving"):  # no check of the loop: executors are for other threads

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import deque
+from collections.abc import Mapping
 
 from ringcast.clock import monotonic
 
@@ -12,6 +13,7 @@ from .cluster import Cluster, ask_all
 from .errors import NoAnswerError
 from .overview import Overview, build_overview
 from .rates import Load
+from .run_search import RunSearch
 from .shapes import MemberRow, Report
 from .shared_result import SharedResult
 from .why import Why, explain
@@ -19,6 +21,7 @@ from .why import Why, explain
 RATE_SPAN = 3.0
 """Rates cover at least this many seconds, once the observer has watched for that long."""
 HISTORY = 60
+RUNS_LISTED = 20
 
 
 class Observer:
@@ -44,6 +47,16 @@ class Observer:
     async def why(self, name: str) -> Why:
         """See `explain`."""
         return await explain(self._cluster, name)
+
+    async def runs(self, query: Mapping[str, str]) -> Mapping[str, object]:
+        """Return a page of runs by ``status`` and ``after``, or the run of a ``class``, ``row`` and ``unique_id``."""
+        search = RunSearch(self._cluster)
+        if "unique_id" in query:
+            return await search.shown({name: query.get(name, "") for name in ("class", "row", "unique_id", "node")})
+        hosts = await search.hosts()
+        found = await search.page(hosts, query.get("status") or None, query.get("after"), RUNS_LISTED + 1)
+        after = found[RUNS_LISTED - 1]["place"] if len(found) > RUNS_LISTED else None
+        return {"classes": list(hosts), "runs": found[:RUNS_LISTED], "after": after}
 
     async def _build(self) -> Overview:
         answers = await ask_all(self._cluster, await self._cluster.roster(), Report, "report")

@@ -6,6 +6,8 @@ The same requests arrive on the control channel and, as the verb ``observe``, fr
     actor    the `ActorDetail` of the actor called ``name``
     actors   a listing by ``class``, ``state``, ``waiting``, ``sort`` and ``limit``; with ``count``, totals by class
     tree     the supervised actors, more of them than a report holds
+    runs     the hosted classes that have runs, or the runs of one ``class``; see `durable.runs.operators`
+    run      one of those runs, with its steps
 """
 
 from __future__ import annotations
@@ -35,6 +37,7 @@ if TYPE_CHECKING:
     from ..activation.kinds import Kind
     from ..durable.access.node_store import NodeStore
     from ..durable.layer import DurableLayer
+    from ..durable.runs.operators import RunDesk
     from ..routing.node_calls import NodeCalls
     from ..shared.shared import Shared
     from ..supervision.lifecycle import Lifecycle
@@ -43,7 +46,7 @@ if TYPE_CHECKING:
     from .reporter import Reporter
     from .shapes import MemberRow, Report
 
-REQUESTS: Final = ("report", "actor", "actors", "tree")
+REQUESTS: Final = ("report", "actor", "actors", "tree", "runs", "run")
 MAX_LISTED: Final = 10_000
 """Maximum actors in one response."""
 PEER_TIMEOUT: Final = 0.8
@@ -134,6 +137,11 @@ class Reports:
 
     async def answer(self, what: str, details: Mapping[str, Any]) -> Mapping[str, Any]:
         """Answer one of `REQUESTS`."""
+        if what == "runs" and "class" not in details:
+            return {"classes": [actor.name for actor in self.store.hosted if actor.verbs]}
+        if what in ("runs", "run"):
+            desk = self.run_desk(details["class"])
+            return await (desk.listed(details) if what == "runs" else desk.shown(details))
         return await self._loaded().answer(what, details)
 
     @cached_property
@@ -205,6 +213,12 @@ class Reports:
             placed = (actor for actor in imported_types() if isinstance(actor.options.placement, Labels))
             names |= {actor.name for actor in placed if is_named(actor.name, wanted)}
         return kinds.named(full_name(wanted, names - {SYSTEM}))
+
+    def run_desk(self, wanted: str) -> RunDesk:
+        """Return the access to the runs of the class with this name."""
+        from ..durable.runs.operators import RunDesk
+
+        return RunDesk(self.host, self.store, self.durable.runs, self.kind(wanted))
 
     # ---- when actors started ---------------------------------------------------------------------
 

@@ -41,14 +41,14 @@ def run_row(described: dict[str, Any]) -> RunRow:
 def run_text(run: RunRow) -> str:
     """Return a run's id, handler and condition."""
     part = f", the last {len(run['steps'])} shown" if len(run["steps"]) < run["step_count"] else ""
-    text = f"{run['id']}  {run['method']}, since {_date(run['began'])}, {counted(run['step_count'], 'step')}{part}"
+    text = f"{run['id']}  {run['method']}, since {date_text(run['began'])}, {counted(run['step_count'], 'step')}{part}"
     text += ", cancelled" if run["is_cancelled"] else ""
     return text if run["error"] is None else f"{text}, put aside: {run['error']}"
 
 
 def step_text(step: StepRow) -> str:
     """Return a step's name, and its outcome or what it waits for."""
-    until = "" if step["due"] is None else f" until {_date(step['due'])}"
+    until = "" if step["due"] is None else f" until {date_text(step['due'])}"
     tries = counted(step["tries"], "try", "tries")
     match step["status"], step["kind"]:
         case "waiting", "sleep":
@@ -74,5 +74,6 @@ def _bounded(date: float) -> float:
     return min(max(float(date), 0.0), _LAST_DATE)
 
 
-def _date(date: float) -> str:
+def date_text(date: float) -> str:
+    """Return a Unix time in UTC."""
     return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(_bounded(date)))

@@ -12,6 +12,7 @@ from typing import Any, TypeVar, cast
 
 from ...actors.messages import Message
 from ...actors.ref import ActorRef
+from ...actors.run_handle import RunHandle
 from ...actors.verbs import tell
 from ..clients.client import Client
 from ..node.node import Node
@@ -96,6 +97,8 @@ class ForwardingCaller:
     def _wrapped(self, value: Any) -> Any:
         if isinstance(value, ActorRef):
             return type(value)(self, value._type_name, value._key, value._node, value._options)
+        if isinstance(value, RunHandle):
+            return cast("Any", value)._through(self._wrapped(value._ref))
         kind = _kind(value)
         if kind in _COLLECTIONS:
             return _COLLECTIONS[kind]([self._wrapped(part) for part in value])

@@ -28,8 +28,7 @@ from ringcast import (
     using,
 )
 from ringcast.discovery.member import PARENTS
-from ringcast.runtime.durable.runs import runs as runs_module
-from ringcast.runtime.durable.runs import table
+from ringcast.runtime.durable.runs import starts, table
 from ringcast.runtime.node.assembly import Parts
 from ringcast.testing import Cluster, cluster, simulated
 
@@ -719,7 +718,7 @@ async def test_what_cannot_be_written_stops_its_own_run_alone(monkeypatch: pytes
 
 @simulated()
 async def test_the_arguments_of_an_actors_runs_have_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(runs_module, "BYTES_MAX", 1)
+    monkeypatch.setattr(starts, "BYTES_MAX", 1)
     async with cluster(1, hosts=[__name__], config=NodeConfig(max_state_bytes=1024)) as c:
         job = c.ref(Job, "one")
         for _ in range(8):

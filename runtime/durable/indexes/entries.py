@@ -47,7 +47,7 @@ def with_entries(write: Write, index: str, old: Keys, new: Keys) -> Write:
         return write
     kept = set(old).intersection(new)
     changes = (*((key, False) for key in old if key not in kept), *((key, True) for key in new if key not in kept))
-    return Write(*write[:8], (*write.items, (LIST, encode(new) if new else None)), index, changes)
+    return Write(*write[:8], (*write.items, (LIST, encode(new) if new else None)), index, (*write.entries, *changes))
 
 
 async def without_entries(store: IndexStore, class_name: str, write: Write) -> Write:

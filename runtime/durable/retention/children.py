@@ -80,6 +80,7 @@ class ChildEntry(Participant):
         """Add the entry with the row's first content, and remove it with the last."""
         items = self._cell.items
         self._is_planned = write.payload is not None or (items is not None and bool(items.extents))
+        self._is_planned |= self._is_listed and bool(write.entries)  # it keeps an ended run
         return (
             write if self._is_planned == self._is_listed else with_entry(write, self._key, is_listed=self._is_planned)
         )

@@ -163,6 +163,7 @@ class Erasure(StoredActor):
         payload, head = split_head(row.payload)
         write = Write(name, row.ver, os.urandom(16), row.schema, None)
         if row.schema:
+            self.was_stored |= await self._retention.runs.index.forget(name, head)
             subscriber = self._row if entry is None else cast("Any", actor_of_row(name))[1][1]
             reminder_pages = await self._pages(name, payload)
             await self._delete_cursors(subscriber, payload, reminder_pages)

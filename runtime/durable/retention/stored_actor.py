@@ -61,11 +61,12 @@ class StoredActor:
             name, row = await self._claim()
             payload, head = split_head(row.payload)
             is_stored = payload is not None or RUNS in (RowItems(self._store, name, head).committed if head else ())
+            had_runs = await self._retention.runs.index.forget(name, head)
             if is_stored:
                 pages = tuple((key, None) for key in await self._pages(name, payload))
                 write = await self._without_entries(Write(name, row.ver, os.urandom(16), row.schema, None, items=pages))
                 await self._delete(write, head, [RUNS], SWEEP_SECONDS)
-        return {"deleted": is_stored}
+        return {"deleted": is_stored or had_runs}
 
     async def _stop(self, cell: DurableCell | None, reason: str) -> None:
         if cell is not None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -23,23 +23,26 @@ from ringcast.errors import (
     CodecError,
     MailboxFull,
     NodeStopped,
-    RunCancelled,
+    RingcastError,
     StepInterrupted,
     StoreError,
+    UnknownRun,
     Unreachable,
 )
 
 from ....actors.messages import Message
 from ....actors.method_names import own_message
 from ....actors.ref import ActorRef, display
-from ....actors.supervision import Fatal
+from ....actors.run_handle import cancel_child
+from ....actors.step_policy import StepPolicy
 from ....actors.turn import AskingStep, Turn, running_turn, set_turn
 from ....actors.verbs import using
 from ...activation.delivery import Unanswered
 from ...activation.envelope import Envelope
 from ...activation.explicit_turn import ExplicitTurn
 from .failures import is_final
-from .records import Record, Status, call_key, step_id
+from .feed import feed_of
+from .records import Record, Status, call_key, cancellations, step_id
 from .step import Step, Wait
 from .step_asks import StepAsk, is_parking
 
@@ -50,20 +53,19 @@ LONGEST_PAUSE, LONGEST_PAUSE_OF_FUNCTION = 2.0, 30.0
 """Seconds at most before a try is repeated that an outage has cut short. A function may do much else before that."""
 
 _AWAY = (CallTimeout, MailboxFull, NodeStopped, StoreError, Unreachable)
-_NEVER_TRIED_AGAIN = (Fatal, RunCancelled, StepInterrupted)
 
 
 class StepCall:
     """One step of one pass."""
 
-    __slots__ = ("_call", "_cell", "_once", "_outages", "_pass", "_tries")
+    __slots__ = ("_call", "_cell", "_once", "_outages", "_pass", "_policy")
 
-    def __init__(self, of: Pass, call: Callable[[], Any], tries: int, once: bool) -> None:
+    def __init__(self, of: Pass, call: Callable[[], Any], policy: StepPolicy) -> None:
         """See `Context.step`. `call` has its arguments."""
-        self._pass, self._cell, self._call, self._tries, self._once = of, of.cell, call, tries, once
+        self._pass, self._cell, self._call, self._policy, self._once = of, of.cell, call, policy, policy.once
         self._outages = 0
 
-    async def perform(self, step: Step) -> None:
+    async def __call__(self, step: Step) -> None:
         """Take the step from its last record until its outcome is saved."""
         of, cell, record = self._pass, self._cell, step.record
         id, function = step_id(of.run.id, record.name), _unwrapped(self._call)
@@ -71,7 +73,11 @@ class StepCall:
         is_turn = owner is cell.actor and not _holds_no_turn(own_message(cell.kind.actor, cell.actor, function))
         is_keyed = isinstance(owner, ActorRef) and self._takes_key(owner, function)
         if (unsaved := of.runs.node.unsaved_steps.take(id)) is not None:
-            await of.finish(step, unsaved)
+            if unsaved[1]:
+                await (feed := feed_of(cell, of.run)).begin_try(record.name)
+                for item in unsaved[1]:
+                    feed.add(record.name, item)
+            await of.finish(step, unsaved[0])
             return
         was_begun = record.status == Status.BEGUN or (self._once and record.status == Status.ABANDONED and record.tries)
         if was_begun and (record.status == Status.BEGUN or not is_keyed):
@@ -107,7 +113,11 @@ class StepCall:
         of, cell = self._pass, self._cell
         if not (cell.life.is_serving and cell.is_sound and cell.host.gate.is_open):
             await self._may_call()
+        if of.run.feed is not None or of.run.facts.events:
+            await feed_of(cell, of.run).begin_try(step.record.name)
         of.check_open(step)
+        if not len(step.record.times) % 2:
+            step.record = step.record.timed(cell.host.dates.now(), is_over=False)
         before, store_failures = step.record, cell.store.failures.count
         record = before.tried()
         with _Calling(of, step, record.tries, id, is_keyed=is_keyed):
@@ -119,7 +129,9 @@ class StepCall:
                 if is_turn:
                     await self._call_as_turn(step, record)
                     return True
-                value = await (self._ask(step, id) if is_keyed else self._called(self._call))
+                value = await self._limited(
+                    self._ask(step, id) if is_keyed else self._called(self._call), record, is_keyed
+                )
             except _Unstorable as unstorable:
                 ended = of.failed(record, unstorable.args[0])
             except Exception as error:
@@ -131,9 +143,16 @@ class StepCall:
                         return False
                     if is_turn:
                         error = self._interrupted(f"an outage ({error})", record.name)
-                ended = of.failed(self._spent(step, error) if is_keyed else record, error)
-                if record.tries < self._tries and not isinstance(error, _NEVER_TRIED_AGAIN):
-                    await self._plan_try(step, ended)
+                record, usual = self._spent(step, error) if is_keyed else record, cell.kind.actor.options.supervision
+                try:
+                    pause, ended = (
+                        self._policy.pause(error, record.tries, usual.backoff, cell.host.rng),
+                        of.failed(record, error),
+                    )
+                except Exception as of_policy:
+                    pause, ended = None, of.failed(record, of_policy)
+                if pause is not None:
+                    await self._plan_try(step, ended, pause)
                     return False
             else:
                 try:
@@ -142,6 +161,27 @@ class StepCall:
                     ended = of.failed(record, error)
             await of.finish(step, ended)
             return True
+
+    def _limited(self, calling: Awaitable[Any], record: Record, is_keyed: bool) -> Awaitable[Any]:
+        """Return a try under the step's timeout, if it has one."""
+        return (
+            calling if self._policy.timeout is None else self._within(self._policy.timeout, calling, record, is_keyed)
+        )
+
+    async def _within(self, seconds: float, calling: Awaitable[Any], record: Record, is_keyed: bool) -> Any:
+        of, scope = self._pass, asyncio.timeout(seconds)
+        try:
+            async with scope:
+                return await calling
+        except TimeoutError:
+            if not scope.expired():
+                raise
+        if self._once and not is_keyed:  # the next try of an ask only waits for the same call
+            raise self._interrupted(f"its timeout of {seconds} s", record.name)
+        what = (
+            f"{of.name}: try {record.tries} of its step {record.name!r} has not ended within its timeout of {seconds} s"
+        )
+        raise self._cell.error(CallTimeout, of.message, what, MAYBE_EXECUTED)
 
     async def _called(self, call: Callable[[], Any]) -> Any:
         try:
@@ -193,20 +233,19 @@ class StepCall:
         pause = _pause_after(self._outages, LONGEST_PAUSE_OF_FUNCTION if is_function else LONGEST_PAUSE)
         await self._save_pause(step, before, pause)
 
-    async def _plan_try(self, step: Step, failed: Record) -> None:
+    async def _plan_try(self, step: Step, failed: Record, pause: float) -> None:
         cell = self._cell
         fields = {"method": self._pass.message.name, "step": failed.name, "tries": failed.tries, "error": failed.error}
         self._pass.check_open(step)
         cell.host.log.warning("a step has failed, and is tried again", actor=cell.name, **fields)
-        await self._save_pause(
-            step, failed, cell.kind.actor.options.supervision.backoff.delay(failed.tries, cell.host.rng)
-        )
+        await self._save_pause(step, failed, pause)
 
     async def _save_pause(self, step: Step, record: Record, seconds: float) -> None:
         self._pass.check_open(step)
         step.is_outside = False
         self._cell.wake()
-        await self._pass.save(step, record._replace(status=Status.WAITING, due=self._cell.host.dates.now() + seconds))
+        now = self._cell.host.dates.now()
+        await self._pass.save(step, record._replace(status=Status.WAITING, due=now + seconds).timed(now, is_over=True))
 
     # ---- a method --------------------------------------------------------------------------------
 
@@ -218,7 +257,7 @@ class StepCall:
                 of.check_open(step)
                 if cell.life.fault is not None:
                     raise _Ending
-                value = await self._called(self._with_copies(self._call))
+                value = await self._limited(self._called(self._with_copies(self._call)), record, False)
                 try:
                     of.stage_finish(step, record.done(of.packed(record, value)))
                 except CodecError as error:
@@ -263,7 +302,7 @@ class StepCall:
         keyed = ref if has_own_key else using(ref, idempotency_key=call_key(id, step.record.attempt))
         is_limited = bool(options and options.timeout) or bool(message.options.timeout and not is_child)
         item, parents, repeats = of.runs.table.item_of(of.run, step.record.name), of.runs.node.parents, 0
-        may_park = is_child and not is_limited and parents.can_wake(cell)
+        may_park = is_child and not is_limited and self._policy.timeout is None and parents.can_wake(cell)
         while True:
             ask = StepAsk(cell.row.name, item, may_park, step.record.is_parked, self._once, is_limited)
             turn.envelope.chain = () if has_own_key else ask.as_chain()
@@ -284,6 +323,28 @@ class StepCall:
                         cell.host.log.warning(what, actor=cell.name, target=target, error=str(error))
             await asyncio.sleep(_pause_after(repeats := repeats + 1, LONGEST_PAUSE))
             await self._may_call()
+
+    def cancel_child(self, step: Step) -> Coroutine[Any, Any, None] | None:
+        """Return what cancels the step's child, if it may have one and the run was cancelled with its children."""
+        of, method = self._pass, _unwrapped(self._call)
+        ref, message = getattr(method, "__self__", None), getattr(method, "__ringcast_message__", None)
+        if not (isinstance(ref, ActorRef) and message is not None and message.options.resumable):
+            return None
+        if not (count := sum(one.children for one in cancellations(of.run.records.values()))):
+            return None
+        id = step_id(of.run.id, step.record.name)
+        key = (ref._options and ref._options.idempotency_key) or call_key(id, step.record.attempt)
+
+        async def cancel() -> None:
+            try:
+                await cancel_child(method, key, f"{id} {count}")
+            except UnknownRun:  # it has not begun
+                pass
+            except RingcastError as error:
+                what = "the child of a cancelled run could not be cancelled, and goes on"
+                self._cell.host.log.warning(what, actor=self._cell.name, step=step.record.name, error=str(error))
+
+        return cancel()
 
     async def _wait_for_child(self, step: Step, woken: asyncio.Future[None]) -> None:
         of = self._pass
@@ -345,22 +406,34 @@ class AsTurn:
 class _Calling(AsTurn):
     """Runs a block as the code of a step. A move waits for it, unless it is an ask that can be made again."""
 
-    __slots__ = ("_step",)
+    __slots__ = ("_pass", "_step")
 
     def __init__(self, of: Pass, step: Step, tries: int, id: str, *, is_keyed: bool) -> None:
         cell, run = of.cell, of.envelope
         assert isinstance(run.sink, Unanswered)
-        sink = Unanswered(run.sink.peer, id, run.sink.caller, of.run.id, tries)
+        sink = Unanswered(run.sink.peer, id, run.sink.caller, run.sink.run_id, tries, self._emit)
         envelope = Envelope(of.message, sink=sink, trace=run.trace)
         cell.number += 1
         self._turn, self._outer = (AskingStep if is_keyed else Turn)(cell, cell.number, envelope), running_turn()
+        self._pass: Pass | None = of
         self._step, step.calling = step, tries
         if not is_keyed:
             cell.add_side_turn(cell.number, envelope, step.task)
 
+    def _emit(self, item: object) -> None:
+        of, name = self._pass, self._step.record.name
+        if of is None or asyncio._get_running_loop() is not of.cell.host.loop:
+            raise RuntimeError(
+                f"emit() was called from another thread, or after the try of the step {name!r} has ended: let the "
+                f"step's own coroutine emit, or a task that it awaits"
+            )
+        feed_of(of.cell, of.run).emit(name, item)
+
     def __exit__(self, *_: object) -> None:
         AsTurn.__exit__(self)
-        self._step.calling = 0
+        of, self._pass, self._step.calling = self._pass, None, 0
+        if of is not None and not of.cell.life.is_serving:
+            of.runs.watchers.release()
         self._step.is_outside &= not self._step.record.is_open
         if type(self._turn) is Turn:
             self._turn.cell.end_side_turn(self._turn.number)

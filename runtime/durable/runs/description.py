@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from itertools import zip_longest
 from typing import Any
 
-from .records import OWN, Head, Record, Status
+from .records import NO_FACTS, OWN, Facts, Head, Record, Status, from_value
 from .status import status_of
 
 SHOWN = 20
@@ -13,7 +14,7 @@ SHOWN = 20
 
 
 def describe(
-    id: str, head: Head, records: Iterable[Record], calling: Mapping[str, int] | None = None
+    id: str, head: Head, records: Iterable[Record], calling: Mapping[str, int] | None = None, facts: Facts = NO_FACTS
 ) -> dict[str, Any]:
     """Describe a run with its open steps, and the latest of the others.
 
@@ -28,13 +29,39 @@ def describe(
     return {
         "id": id,
         "method": head.method,
-        "status": status_of(head).value,
+        "status": status_of(head, has_begun=not facts.is_queued).value,
         "began": head.began,
         "is_cancelled": head.is_cancelled,
         "error": head.error,
         "step_count": len(steps) + len(running),
         "steps": [*map(_step, list(steps.values())[-SHOWN:]), *running][-SHOWN:],
     }
+
+
+def describe_steps(
+    records: Iterable[Record], facts: Facts, calling: Iterable[Record] = (), *, has_ended: bool = False
+) -> list[dict[str, Any]]:
+    """Return the fields of a `RunStep` for each step, in the order in which they began.
+
+    `calling` has the records of the steps that are making a try. Those that were open when the run ended are abandoned.
+    """
+    known = {record.name: record for record in (*records, *(from_value(Record, value) for value in facts.failed))}
+    running = {record.name: record.tried() for record in calling}
+
+    def described(record: Record) -> dict[str, Any]:
+        step, times = _step(record), [time / 1000 for time in record.times]
+        if record.name in running:
+            step |= {"status": "running", "due": None}
+        elif record.is_open:
+            step |= {"status": "abandoned", "due": None} if has_ended else {"status": "waiting"}
+        tries = list(zip_longest(times[::2], times[1::2]))
+        began, ended = tries[0][0] if tries else None, tries[-1][1] if tries and not record.is_open else None
+        return step | {"began": began, "ended": ended, "times": tries}
+
+    steps = [
+        one for one in (known | running).values() if one.name[0] != OWN and (one.times or not one.is_open or one.due)
+    ]
+    return list(map(described, sorted(steps, key=lambda one: (one.times[:1], one.name in running, one.order))))
 
 
 def _step(record: Record) -> dict[str, Any]:

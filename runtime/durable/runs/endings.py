@@ -2,7 +2,8 @@
 
 Its outcome goes to the asks that wait, and is stored under its idempotency key, in the write that deletes the run. A
 failure that no caller is there for is *put aside* instead: the run stays for an ask with its key, or an operator.
-Each failure is logged, because an answer can still be lost.
+Each failure is logged, because an answer can still be lost. The same write moves a run into the `archive` if its
+handler has ``keep``, or if it was started for a handle or has emitted.
 """
 
 from __future__ import annotations
@@ -13,16 +14,19 @@ from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from ringcast.errors import MAYBE_EXECUTED, CallError, CodecError, RunCancelled, Unreachable
+from ringcast.delays import delays
+from ringcast.errors import MAYBE_EXECUTED, CallError, CodecError, RunCancelled, StoreError, Unreachable
 
-from ...activation.idempotency import Remembered
+from ....actors.messages import RunOptions, run_options
+from ...activation.idempotency import KEEP, Remembered
+from .archive import Ending, keys_of, stage_kept
 from .failures import leaves, mark_final, stored_error
-from .keyed_calls import stored_failure, stored_result
+from .keyed_calls import stored_result
 from .parents import parent_in
-from .records import as_text, for_retry
+from .records import Status, as_text, for_retry, to_value
 from .status import Event, RunStatus, end_of
 from .step_asks import StepAsk, parking, stage_receipt
-from .table import Run
+from .table import Run, stored_runs
 
 if TYPE_CHECKING:
     from .runs import Runs
@@ -32,6 +36,9 @@ PARK_AFTER = 1.0
 
 PARENT_PATIENCE = 5.0
 """Seconds that a failed child waits for the ask of the parent that it has woken, before it is put aside."""
+
+FAILED_KEPT = 50
+"""The most steps whose failures a failed run still shows, although a retry would repeat them."""
 
 
 class Endings:
@@ -71,11 +78,12 @@ class Endings:
             self._park(run)
 
     def _park(self, run: Run) -> None:
-        cell = self._cell
+        cell, parent = self._cell, parent_in(run.records)
         if run in self._ending or cell.spawn_state is not None or not self._runs.node.parents.is_agreed:
             return
         for asker in self._askers.waiting(run):
-            if (step := StepAsk.of(asker)) is not None and step.may_park and asker.sink is not None:
+            step = StepAsk.of(asker)  # one that has only joined the run would not be woken
+            if step is not None and step.may_park and parent and step[:2] == parent[:2] and asker.sink is not None:
                 self._owed.add(run)
                 self._askers.remove(run, asker)
                 asker.sink.fail(asker.number, parking(cell, asker))
@@ -102,37 +110,95 @@ class Endings:
         else:
             self._end(run, value, error)
 
+    def is_ending(self, run: Run) -> bool:
+        """Return whether a run's handler has ended, and that is not saved yet."""
+        return run in self._ending
+
     def _end(self, run: Run, value: Any, error: BaseException | None) -> None:
-        cell, head, reply = self._cell, run.head, None
-        if error is None and head.key is not None:
+        cell, head, store, packed = self._cell, run.head, self._cell.store, b""
+        seconds = self._seconds_kept(run)
+        if error is None and (seconds or keys_of(head, run.facts)):
             try:
-                reply = stored_result(cell, head.method, head.key, head.arguments, value)
+                packed = store.codec.pack([value])
             except CodecError as unstorable:
-                error = CodecError(f"{cell.name}.{head.method}: its result cannot be stored with its key: {unstorable}")
+                how = "for later" if head.key is None else "with its key"
+                error = CodecError(f"{cell.name}.{head.method}: its result cannot be stored {how}: {unstorable}")
+        ending = Ending(RunStatus.DONE.value, packed, None, None)
         if error is not None:
-            store, is_cancellation = cell.store, all(isinstance(leaf, RunCancelled) for leaf in leaves(error))
+            is_cancellation = all(isinstance(leaf, RunCancelled) for leaf in leaves(error))
             failure = head.failure or stored_error(
                 mark_final(error), cell.host.node_id, store.codec, store.max_state_bytes
             )
-            if end_of(head, has_raised=True, is_cancellation=is_cancellation) is RunStatus.FAILED:
+            status = end_of(head, has_raised=True, is_cancellation=is_cancellation)
+            if status is RunStatus.FAILED:
                 if not self._askers.would_hear(run):
                     self._put_aside(run, failure, error)
                     return
                 fields = {"actor": cell.name, "method": head.method, "id": run.id, "error": as_text(failure)}
                 cell.host.log.warning("a run has failed, and its caller is told", **fields)
-            reply = None if head.key is None else stored_failure(cell, head.method, head.key, head.arguments, failure)
+            ending = Ending(status.value, failure, as_text(failure), None)
+        if seconds and (self._options(run).keep or ending.status == RunStatus.FAILED):
+            self._tasks.add(task := cell.host.background(self._end_whole(run, value, error, ending)))
+            task.add_done_callback(self._tasks.discard)
+        else:
+            self._save_end(run, value, error, ending)
+
+    def _options(self, run: Run) -> RunOptions:
+        return run_options(self._cell.kind.actor.messages.get(run.head.method))
+
+    def _seconds_kept(self, run: Run) -> float | None:
+        has_events = run.facts.events or (run.feed is not None and run.feed.log is not None and run.feed.log.events)
+        return self._options(run).keep or (KEEP if self._table.facts(run).is_started or has_events else None)
+
+    async def _end_whole(self, run: Run, value: Any, error: BaseException | None, ending: Ending) -> None:
+        """End a run that an operator may retry. Its arguments and results have left memory, so they are read again."""
+        for pause in delays(0.05, 2.0):
+            with contextlib.suppress(StoreError):
+                stored = await stored_runs(self._cell.open_items(), run.id)
+                self._save_end(run, value, error, ending._replace(stored=stored[0] if stored else None))
+                return
+            await asyncio.sleep(pause)
+
+    def _save_end(self, run: Run, value: Any, error: BaseException | None, ending: Ending) -> None:
+        cell, table, head, seconds = self._cell, self._table, run.head, self._seconds_kept(run)
+        outcome = (value,) if error is None else (None, ending.outcome)
+        calls = dict(run.facts.joined) | ({} if head.key is None else {head.key: head.arguments})
+        replies = [
+            stored_result(cell, head.method, key, arguments, *outcome, seconds=min(seconds or KEEP, KEEP))
+            for key, arguments in calls.items()
+        ]
 
         def stage() -> None:
             assert cell.transaction is not None
-            if reply is not None and self._table.head(run) is not None:
-                cell.transaction.replies += (reply,)
-                if head.key is not None and (parent := parent_in(run.records)) is not None:
-                    stage_receipt(cell, parent, head.key, reply.reply)
-            self._table.stage_end(run)
+            if table.head(run) is None:
+                return
+            cell.transaction.replies += tuple(replies)
+            if head.key is not None and (parent := parent_in(run.records)) is not None:
+                stage_receipt(cell, parent, head.key, replies[-1].reply)
+            if seconds:
+                if error is not None and ending.status == RunStatus.FAILED:
+                    self._stage_for_retry(run, error)
+                table.stage_events(run)
+                stage_kept(table, run, ending, cell.host.dates.latest(), seconds)
+            table.stage_end(run, is_kept=bool(seconds))
+            self._runs.lines.stage_next(head.method)
 
         self._runs.journal.write(stage, run).add_done_callback(
             partial(self._answer, run, value, error), context=Context()
         )
+
+    def _stage_for_retry(self, run: Run, error: BaseException) -> None:
+        """Have a retry repeat the steps that have ended a run, and remember how they had ended; see `for_retry`."""
+        table, of = self._table, run.current
+        if run.head.failure is not None or of is None:
+            return
+        records = {record.name: record for record in table.records(run)}
+        changes = for_retry(records.values(), of.built_on, of.steps_behind(error))
+        for name, record in changes.items():
+            table.stage_removal(run, name) if record is None else table.stage_record(run, record)
+        failed = [records[name] for name in changes if records[name].status == Status.FAILED][:FAILED_KEPT]
+        brief = (one._replace(outcome=[one.outcome[0], one.outcome[1][:500], "", None]) for one in failed)
+        table.stage_facts(run, failed=tuple(map(to_value, brief)))
 
     def _answer(self, run: Run, value: Any, error: BaseException | None, saved: object = None) -> None:
         if run not in self._table:
@@ -146,18 +212,18 @@ class Endings:
             self._cell.fail(error)
 
     def _put_aside(self, run: Run, failure: list[Any], error: BaseException) -> None:
-        """Keep a failed run for an operator. A retry repeats the steps that have ended it; see `for_retry`."""
+        """Keep a failed run for an operator."""
         table, of = self._table, run.current
         if run.head.failure is not None or of is None:  # it is put aside already
             self._ending.pop(run, None)
             self._askers.answer(run, None, mark_final(error))
             return
-        blamed = of.steps_behind(error)
 
         def stage() -> None:
-            for name, record in for_retry(table.records(run), of.built_on, blamed).items():
-                table.stage_removal(run, name) if record is None else table.stage_record(run, record)
+            self._stage_for_retry(run, error)
+            table.stage_events(run)
             table.stage(run, Event.RAISED, as_text(failure), failure)
+            self._runs.lines.stage_next(run.head.method)
 
         def report(saved: asyncio.Future[None]) -> None:
             if saved.cancelled():
@@ -189,6 +255,7 @@ class Endings:
 
         assert cell.transaction is not None
         self._table.stage_end(run)
+        self._runs.lines.stage_next(run.head.method)
         cell.transaction.keep(tell)
 
     def close(self) -> None:

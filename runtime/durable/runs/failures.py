@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.errors import RemoteError, RingcastError
 
+from ....actors.run_handle import FINAL
 from ...codec.exceptions import error_from_wire, error_to_wire
 from .records import printable
 
@@ -26,8 +27,6 @@ _raised: weakref.WeakValueDictionary[str, type[BaseException]] = weakref.WeakVal
 
 TEXT_MAX = 16_384
 """The characters that are kept of an exception's message, and of its traceback."""
-
-_FINAL = "is_final"
 
 
 def stored_error(error: BaseException, node: str, codec: Codec, most: int) -> list[Any]:
@@ -68,13 +67,13 @@ def has_lost_its_class(wire: list[Any], error: BaseException) -> bool:
 def mark_final(error: BaseException) -> BaseException:
     """Mark an error as the end of a call, so that no step takes it for a failure to reach the actor."""
     if isinstance(error, RingcastError):
-        vars(error)[_FINAL] = True
+        vars(error)[FINAL] = True
     return error
 
 
 def is_final(error: BaseException) -> bool:
     """Return whether an error is known to be the end of a call, which asking again would only repeat."""
-    return not isinstance(error, RingcastError) or isinstance(error, RemoteError) or _FINAL in vars(error)
+    return not isinstance(error, RingcastError) or isinstance(error, RemoteError) or FINAL in vars(error)
 
 
 def leaves(error: BaseException) -> Iterator[BaseException]:

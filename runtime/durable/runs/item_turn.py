@@ -57,7 +57,7 @@ def _like_last(cell: TransactionalCell, table: RunTable) -> Write | None:
         return None
     if len(cell.participants) > 1 or table.settled_at is not None or not table.will_have_runs:
         return None
-    return cell.row.like(last, tuple(items.changes.items()))
+    return table.with_entries(cell.row.like(last, tuple(items.changes.items())))
 
 
 class _ItemTurn(Transaction):

@@ -58,24 +58,24 @@ async def look_for_replies(cell: TransactionalCell, envelopes: list[Envelope]) -
         cell.shared.stored_replies |= dict.fromkeys(steps) | await cell.store.find_items(cell.row.name, steps)
 
 
-def stored_result(cell: TransactionalCell, method: str, key: str, arguments: bytes | None, *outcome: object) -> Reply:
-    """Return the reply to store under an idempotency key, or raise `CodecError`. `outcome` is the result."""
-    return _reply(cell, reply_key(method, key), [arguments, *outcome])
-
-
-def _reply(cell: TransactionalCell, key: str, parts: list[object]) -> Reply:
-    return Reply(key, cell.store.codec.pack(parts), cell.host.dates.latest() + KEEP)
-
-
-def stored_failure(
-    cell: TransactionalCell, method: str, key: str, arguments: bytes | None, failure: list[Any]
+def stored_result(
+    cell: TransactionalCell, method: str, key: str, arguments: bytes | None, *outcome: object, seconds: float
 ) -> Reply:
-    """Return the reply of a run that has raised. It has a third part, so an earlier release refuses it."""
-    return stored_result(cell, method, key, arguments, None, failure)
+    """Return the reply to store for some seconds under the idempotency key of a run, or raise `CodecError`.
+
+    `outcome` is the result, or None and the exception. That makes a third part, so an earlier release refuses it.
+    """
+    return _reply(cell, reply_key(method, key), [arguments, *outcome], seconds)
 
 
-async def stored_reply(cell: TransactionalCell, sink: Remembered, envelope: Envelope) -> tuple[Any] | None:
-    """Return the stored result of a call with an idempotency key, if there is one, or raise its stored failure."""
+def _reply(cell: TransactionalCell, key: str, parts: list[object], seconds: float = KEEP) -> Reply:
+    return Reply(key, cell.store.codec.pack(parts), cell.host.dates.latest() + seconds)
+
+
+async def stored_reply(
+    cell: TransactionalCell, sink: Remembered, envelope: Envelope, *, raises: bool = True
+) -> tuple[Any] | None:
+    """Return the stored result of a call with an idempotency key, if there is one. It `raises` a stored failure."""
     key = reply_key(envelope.message.name, sink.key)
     found = None if StepAsk.of(envelope) is None else await reply_in_receipt(cell, envelope, sink.key)
     if found is None and cell.shared is not None and key in cell.shared.stored_replies:
@@ -86,7 +86,7 @@ async def stored_reply(cell: TransactionalCell, sink: Remembered, envelope: Enve
         return None
     arguments, value, *failure = cell.store.codec.unpack_stored(found, value_at=1)
     require_retry(cell, arguments, sink, envelope)
-    if failure:
+    if failure and raises:
         raise mark_final(raised_again(failure[0], cell.store.codec))
     return (value,)
 

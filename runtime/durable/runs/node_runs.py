@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..rows.row_items import RUNS
 from ..turn.participant import Feature
+from .listing import RunIndex
 from .parents import Parents
 from .runs import Runs
 from .unsaved_steps import UnsavedSteps
@@ -26,11 +27,13 @@ class NodeRuns(Feature):
 
     Attributes:
         failed: The failed and the blocked runs, by their actors.
+        replays: Whether each run is put away after each step, as a test may ask; see `replay`.
     """
 
     def __init__(self, host: Host, store: NodeStore, alarms: Alarms, relay: Relay) -> None:
         self.alarms, self.relay = alarms, relay
         self.parents = Parents(host, store, relay)
+        self.index, self.replays = RunIndex(host, store), False
         self.unsaved_steps = UnsavedSteps()
         self.failed: dict[tuple[Kind, Any], RunsAside] = {}
 
@@ -39,6 +42,10 @@ class NodeRuns(Feature):
         if cell.items is not None and RUNS in cell.items.committed:
             await self.open(cell).load()
         return claimed
+
+    def of(self, cell: TransactionalCell) -> Runs | None:
+        """Return a cell's runs, if it has had any."""
+        return cell.participant(Runs)
 
     def open(self, cell: TransactionalCell) -> Runs:
         """Return a cell's runs, or raise `ConfigError` if the store keeps no items."""

@@ -8,7 +8,8 @@ The runs of an actor are items of its row, in the extent `RUNS`. Each has these,
 
 Release 0.3 builds `Head` and `Record` from all stored fields, so neither may gain one. It ignores a record that no step
 asks for, and deletes it with the run. So whatever else a run must remember is a record whose name begins with `OWN`: a
-cancellation, a timer of asyncio that has fired, a lock, and the step of another run that waits for this one.
+cancellation, a timer of asyncio that has fired, a lock, the step of another run that waits for this one, and its
+`Facts`.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from __future__ import annotations
 import enum
 import functools
 import hashlib
+import math
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeVar, cast
@@ -33,6 +35,11 @@ OWN = "\0"
 
 CANCEL, TIMER, PARENT = "cancel", "timer", "parent"
 """Kinds of such records."""
+
+FACTS = f"{OWN}facts"
+
+TIMES_MAX = 40
+"""The most `Record.times`: those of a step's first try, and of its latest."""
 
 REOPENED = -1.0
 """The `Record.ran` of an abandoned step that an operator's retry takes up again."""
@@ -62,6 +69,64 @@ class Head(NamedTuple):
     lost: int = 0
     error: str | None = None
     failure: list[Any] | None = None
+
+
+def encode(value: object) -> bytes:
+    """Return plain data as msgpack."""
+    try:
+        packed: bytes = _Packer(buf_size=256).pack(value)
+    except UnicodeEncodeError:  # in an idempotency key, which must come back as it was
+        packed = _Packer(unicode_errors="surrogatepass").pack(value)
+    return packed
+
+
+def decode(packed: bytes) -> Any:
+    """Return the argument of `encode`."""
+    return _decode(packed, unicode_errors="surrogatepass")
+
+
+class Facts(NamedTuple):
+    """The part of a run's condition that release 0.3 does not know. A later release may add fields.
+
+    Attributes:
+        entry: The key of the entry that lists the run in its class's index; see `names`.
+        is_queued: Whether it waits for its turn; see `overlap`.
+        is_started: Whether `start` has given a handle of it.
+        events: The number of its saved events.
+        joined: The idempotency keys of further calls that share it, each with the digest of its arguments.
+        failed: The values of the records that a retry would repeat, as they were when the run failed.
+    """
+
+    entry: str = ""
+    is_queued: bool = False
+    is_started: bool = False
+    events: int = 0
+    joined: tuple[tuple[str, bytes | None], ...] = ()
+    failed: tuple[bytes, ...] = ()
+
+    @classmethod
+    def read(cls, value: bytes) -> Facts:
+        """Return the facts with this `value`, or raise `ValueError`."""
+        try:
+            entry, is_queued, is_started, events, joined, failed, *_ = decode(value)
+            return cls(str(entry), is_queued, is_started, int(events), tuple((a, b) for a, b in joined), tuple(failed))
+        except TypeError as error:
+            raise ValueError(str(error)) from None
+
+    @property
+    def value(self) -> bytes:
+        """Their stored form."""
+        return encode(self)
+
+
+NO_FACTS = Facts()
+
+
+class Cancellation(NamedTuple):
+    """The outcome of a record of `CANCEL`. Its `token`, if any, tells a repeated request from a further one."""
+
+    children: bool = False
+    token: str = ""
 
 
 class Status(enum.IntEnum):
@@ -95,7 +160,9 @@ class Record(NamedTuple):
         outcome: The encoded result, or the exception of its last try in its wire form.
         order: Its place among the run's records; see `order`.
         ran: If the handler has cancelled its call, the seconds for which that had run. For a timer, its delay.
-        task: The `Branch.path` of the task that has reached it. It is stored as ``kind@task``, unless it is 0.
+        task: The `Branch.path` of the task that has reached it.
+        times: The Unix milliseconds at which its tries or its wait began and ended, in turn. Release 0.3 only shows
+            the kind, so these two are stored in that, as ``kind@task@times``.
     """
 
     name: str
@@ -107,28 +174,42 @@ class Record(NamedTuple):
     order: float = 0
     ran: float = 0.0
     task: int = 0
+    times: tuple[int, ...] = ()
 
     @property
     def is_open(self) -> bool:
         """Whether the step has not ended."""
         return self.status < _DONE
 
-    # Every step makes these three, so they avoid `_replace` and the constructor, which are written in Python.
+    @property
+    def has_result(self) -> bool:
+        """Whether it is a step or a wait of the handler that has ended well."""
+        return self.status == _DONE and self.name[0] != OWN
+
+    # Every step makes these four, so they avoid `_replace` and the constructor, which are written in Python.
 
     def tried(self) -> Record:
         """Return the record of the next try."""
-        name, kind, _, tries, due, outcome, order, _, task = self
-        return _new(Record, (name, kind, _WAITING, tries + 1, due, outcome, order, 0.0, task))
+        name, kind, _, tries, due, outcome, order, _, task, times = self
+        return _new(Record, (name, kind, _WAITING, tries + 1, due, outcome, order, 0.0, task, times))
 
     def done(self, result: bytes | None) -> Record:
         """Return the record of the step's success."""
-        name, kind, _, tries, due, _, order, ran, task = self
-        return _new(Record, (name, kind, _DONE, tries, due, result, order, ran, task))
+        name, kind, _, tries, due, _, order, ran, task, times = self
+        return _new(Record, (name, kind, _DONE, tries, due, result, order, ran, task, times))
 
     def numbered(self, order: float) -> Record:
         """Return the record with another `order`."""
-        name, kind, status, tries, due, outcome, _, ran, task = self
-        return _new(Record, (name, kind, status, tries, due, outcome, order, ran, task))
+        name, kind, status, tries, due, outcome, _, ran, task, times = self
+        return _new(Record, (name, kind, status, tries, due, outcome, order, ran, task, times))
+
+    def timed(self, now: float, *, is_over: bool) -> Record:
+        """Return the record of a try or a wait that goes on at the Unix time `now`, or that `is_over` then."""
+        times, moment = self.times, (int(now * 1000),)
+        if times and len(times) % 2 != is_over:
+            return self
+        times = (times if len(times) < TIMES_MAX else times[:2] + times[4:]) + moment * (1 + (is_over and not times))
+        return _new(Record, (*self[:-1], times))
 
     @property
     def attempt(self) -> int:
@@ -164,6 +245,7 @@ class StoredRun:
     call: bytes = b""
     records: dict[str, Record] = field(default_factory=dict[str, Record])
     damage: str | None = None
+    facts: Facts = NO_FACTS
 
 
 def printable(text: str) -> str:
@@ -191,18 +273,15 @@ def to_value(stored: Head | Record) -> bytes:
     """Return the value of an item."""
     fields: tuple[Any, ...] = stored
     if isinstance(stored, Record):
-        fields = (stored.name, f"{stored.kind}@{stored.task:x}", *stored[2:-1]) if stored.task else stored[:-1]
-    try:
-        value: bytes = _Packer(buf_size=256).pack(fields)
-    except UnicodeEncodeError:  # in an idempotency key, which must come back as it was
-        value = _Packer(unicode_errors="surrogatepass").pack(fields)
-    return value
+        kind = f"{stored.kind}@{stored.task:x}" if stored.task or stored.times else stored.kind
+        fields = (stored.name, kind + "@%x" * len(stored.times) % stored.times, *stored[2:-2])
+    return encode(fields)
 
 
 _NUMBER, _NONE = (int, float), type(None)
 _TYPES: dict[type, tuple[Any, ...]] = {
     Head: (str, _NUMBER, (str, _NONE), (bytes, _NONE), bool, bool, int, (str, _NONE), (list, _NONE)),
-    Record: (str, str, int, int, (*_NUMBER, _NONE), (bytes, list, _NONE), _NUMBER, _NUMBER, int),
+    Record: (str, str, int, int, (*_NUMBER, _NONE), (bytes, list, _NONE), _NUMBER, _NUMBER, int, tuple),
 }
 _Item = TypeVar("_Item", Head, Record)
 
@@ -210,14 +289,14 @@ _Item = TypeVar("_Item", Head, Record)
 def from_value(cls: type[_Item], value: bytes) -> _Item:
     """Return what an item holds, or raise `ValueError`."""
     try:
-        item = cls(*_decode(value, unicode_errors="surrogatepass"))
+        item = cls(*decode(value))
     except (TypeError, ValueError) as error:
         raise ValueError(f"{type(error).__name__} {error}".strip()) from None
     if not all(map(isinstance, item, _TYPES[cls])) or not _is_plausible(item):
         raise ValueError("a field has a value that it cannot have")
     if isinstance(item, Record) and "@" in item.kind:
-        kind, _, task = item.kind.partition("@")
-        return item._replace(kind=kind, task=int(task, 16))
+        kind, task, *times = item.kind.split("@")
+        return item._replace(kind=kind, task=int(task, 16), times=tuple(int(time, 16) for time in times))
     return item
 
 
@@ -244,11 +323,27 @@ def read_runs(prefix: str, items: Iterable[tuple[str, bytes]]) -> list[StoredRun
             elif id in runs and rest == ":":
                 runs[id].call = value
             elif id in runs:
-                record = from_value(Record, value)
-                runs[id].records[record.name] = record
+                if (record := from_value(Record, value)).name == FACTS:
+                    runs[id].facts = Facts.read(record.outcome)
+                else:
+                    runs[id].records[record.name] = record
         except ValueError as error:
             runs[id].damage = f"its item {key} is damaged ({error}); restore the store, or drop the run"
     return sorted(runs.values(), key=lambda run: run.head.began)
+
+
+def facts_record(facts: Facts) -> Record:
+    """Return the record in which a run's facts are stored."""
+    return Record(FACTS, "facts", _DONE, outcome=facts.value)
+
+
+def cancellations(records: Iterable[Record]) -> list[Cancellation]:
+    """Return the cancellations among a run's records."""
+    return [
+        Cancellation(*decode(one.outcome)[:2]) if one.outcome else Cancellation()
+        for one in records
+        if one.kind == CANCEL
+    ]
 
 
 def for_retry(records: Iterable[Record], built_on: float, blamed: Collection[str]) -> dict[str, Record | None]:
@@ -270,6 +365,24 @@ def for_retry(records: Iterable[Record], built_on: float, blamed: Collection[str
             changes[record.name] = record._replace(ran=REOPENED)
         elif record.status == Status.FAILED and (record.name in blamed or record.outcome[0] != _INTERRUPTED):
             changes[record.name] = None if record.kind.isalpha() else Record(record.name, record.kind)
+    return changes
+
+
+def for_restart(records: Collection[Record], step: str) -> dict[str, Record | None]:
+    """Return the changes after which a run repeats one of its steps, and all that it has recorded since.
+
+    Each gets another `Record.attempt`, or an actor that it has asked would only repeat its reply. A step that has not
+    ended stays as it is, since its call may go on.
+    """
+    first = min((record.order for record in records if record.name == step), default=math.inf)
+    changes: dict[str, Record | None] = {}
+    for record in records:
+        if record.order < first or record.kind == PARENT:
+            continue
+        if not record.kind.startswith(("step", "child")):
+            changes[record.name] = None
+        elif not record.is_open:
+            changes[record.name] = Record(record.name, record.kind).with_next_attempt()
     return changes
 
 

@@ -9,54 +9,45 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-import os
 from collections.abc import Collection, Iterator
 from contextvars import Context
-from dataclasses import astuple
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
-from ringcast.errors import MAYBE_EXECUTED, CodecError, MailboxFull, RunCancelled, StoreError, WrongArguments
+from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled, StoreError
 
 from ....actors.messages import Message
 from ....actors.signatures import why_not_bound
 from ....security.identity import Identity
-from ...activation.context import caller_of
-from ...activation.delivery import Delivery, Unanswered
-from ...activation.envelope import ClientSink, Envelope
-from ...activation.idempotency import Remembered
+from ...activation.delivery import Unanswered
+from ...activation.envelope import Envelope
 from ...flow.slices import TASK, Job
 from ..outbox.batches import RECENT
-from ..outbox.outbox import Outbox
 from ..rows.row_items import AT_ONCE, RowItems
 from ..turn.participant import Participant, Stage
-from ..turn.transaction import transact
 from .aside import RunsAside
 from .askers import Askers
 from .description import describe
 from .endings import Endings
-from .failures import mark_final, raised_again
 from .gate import REPLAY_PATIENCE
 from .journal import Journal
-from .keyed_calls import require_retry, stored_reply
-from .parents import parent_in, parent_record
-from .records import CANCEL, Head, Status, printable
+from .names import id_of
+from .overlap import Lines
+from .records import CANCEL, Cancellation, Head, Status, printable
 from .settling import Settling, rest_of
+from .starts import Starts
 from .status import Event, RunStatus
 from .step import OPEN
-from .step_asks import StepAsk
 from .steps import Pass
 from .table import Run, RunTable
+from .watchers import Watchers
 
 if TYPE_CHECKING:
     from ...stores import Write
     from ..turn.cell import TransactionalCell
     from .node_runs import NodeRuns
-
-RUNS_MAX, BYTES_MAX = 10_000, 64 << 20
-"""The most runs of one actor, and the most bytes of their arguments. While it is active, all are in memory."""
 
 LIVED = 120.0
 """Seconds after which a resumed run has shown that it was not the cause of earlier crashes."""
@@ -72,18 +63,26 @@ class Runs(Participant):
         journal: Saves what the runs do.
         settling: Keeps the row's due time.
         askers: The asks that wait for the runs.
+        lines: The runs that take turns.
+        starts: Begins the runs.
         endings: Ends the runs.
+        watchers: The handles that wait for the runs, or follow them.
     """
 
     stage = Stage.SCHEDULE
 
     def __init__(self, node: NodeRuns, cell: TransactionalCell, items: RowItems) -> None:
         """Start with no run."""
-        self.node, self.cell, self.table = node, cell, RunTable(items)
+        self.node, self.cell, self.table = (
+            node,
+            cell,
+            RunTable(items, node.index.id_of(cell.kind.actor), is_keyed=cell.spawn_state is None),
+        )
         self.journal = Journal(cell, self.table, self._block_unwritable)
+        self.lines = Lines(self.table, cell.kind.actor.messages)
         self.settling = Settling(cell.host.loop, self.table, self.journal)
         self.askers = Askers(cell)
-        self.endings = Endings(self)
+        self.endings, self.starts, self.watchers = Endings(self), Starts(self), Watchers(self)
         self.is_closed = False
         self._aside = RunsAside(node, cell.kind, cell.key)
         self._delayed: set[Run] = set()
@@ -104,12 +103,17 @@ class Runs(Participant):
             self.endings.note_loaded(run)
             if run.misfit is not None:
                 self._log_blocked(run)
-        if self.cell.is_dormant or not all(run.status is RunStatus.WAITING for run in self.table):
+        for run in sorted(self.table, key=lambda run: run.facts.is_queued):
+            self.lines.note(run)
+        if self.cell.is_dormant or not all(run.status in (RunStatus.WAITING, RunStatus.QUEUED) for run in self.table):
             self.settling.saved_due = AT_ONCE  # the row's `due` has caused this activation
 
     async def resume(self) -> None:
         """Give each loaded run a pass, after the actor's `on_start`. Return when messages may change the state."""
         cell, loaded = self.cell, [run for run in self.table if run.current is None and run.trouble is None]
+        for run in self.table:
+            if run.trouble is not None and not self.table.is_listed(run):
+                self.journal.add(partial(self.table.stage_facts, run), run)
 
         def each() -> Job:
             for run in loaded:
@@ -136,12 +140,19 @@ class Runs(Participant):
     def _is_catching_up(self, run: Run) -> bool:
         if run.current is not None:
             return run.current.waits.is_catching_up
-        return run in self.table and run.trouble is None and run not in self._delayed
+        return run in self.table and run.trouble is None and run not in self._delayed and not run.facts.is_queued
 
     def _resume(self, run: Run) -> None:
         host, table = self.cell.host, self.table
+        if run.facts.is_queued:
+            self._hold(run)
+            if self.lines.is_next(run):  # a release has changed its handler's option, or has ended the run before it
+                self.journal.add(partial(table.stage_facts, run, is_queued=False), run)
+            return
         if run.status is RunStatus.WAITING:
             self._start(run)
+            if not table.is_listed(run):
+                self.journal.add(partial(table.stage_facts, run), run)
             return
         has_survived = self.node.relay.survived.pop(run.id, run.head.lost) < run.head.lost
 
@@ -149,6 +160,8 @@ class Runs(Participant):
             if has_survived:
                 table.stage(run, Event.SURVIVED)
             table.stage(run, Event.RESUMED)
+            table.stage_facts(run)
+            self.lines.stage_next(run.head.method)
             kinds = {CANCEL if one.status == Status.CANCELLED else one.kind for one in table.records(run)}
             if run.head.is_cancelled and CANCEL not in kinds:  # release 0.3 has cancelled it, and no step has raised
                 table.stage_cancellation(run)
@@ -175,9 +188,16 @@ class Runs(Participant):
             if run.head.lost:
                 self.journal.add(partial(self.table.stage, run, Event.LIVED), run)
 
+    def _hold(self, run: Run) -> None:
+        """Let a queued run wait for its turn, or end it if it is cancelled."""
+        run.is_held = True
+        if run.is_withdrawn and (message := self.cell.kind.actor.messages.get(run.head.method)) is not None:
+            what = f"{self.cell.name}.{message.name} was cancelled by its actor before it began"
+            self.endings.returned(run, None, self.cell.error(RunCancelled, message, what, MAYBE_EXECUTED))
+
     def _start(self, run: Run) -> None:
         cell, method = self.cell, run.head.method
-        if self.is_closed or run not in self.table:
+        if self.is_closed or run not in self.table or self.endings.is_ending(run):
             return
         message = cell.kind.actor.messages.get(method)
         if message is None or not message.options.resumable:
@@ -190,7 +210,7 @@ class Runs(Participant):
                 raise TypeError(why)
             if not isinstance(trace, str | None):
                 raise TypeError("its stored call is damaged")
-            sink = Unanswered(cell.host.node_id, run.id, None if caller is None else Identity(*caller), run.id)
+            sink = Unanswered(cell.host.node_id, run.id, caller and Identity(*caller), id_of(run.id, run.head.key))
         except Exception as error:  # a damaged call must cost no other run
             self.block(run, f"its arguments do not fit its handler: {error}")
             return
@@ -205,6 +225,7 @@ class Runs(Participant):
         if run.current is not None:
             run.current.put_away()
         self.journal.add(partial(self.table.stage, run, Event.LIVED), None)
+        self.journal.add(partial(self.table.stage_facts, run), None)
         self._log_blocked(run)
 
     def _block_unwritable(self, run: Run, error: Exception) -> None:
@@ -224,7 +245,8 @@ class Runs(Participant):
 
     @property
     def _may_leave(self) -> bool:
-        return all(run.trouble is not None or (run.head.is_resting and rest_of(run).may_leave) for run in self.table)
+        resting = (run for run in self.table if run.trouble is None)
+        return all((run.head.is_resting or run.facts.is_queued) and rest_of(run).may_leave for run in resting)
 
     def finishing_seconds(self) -> float:
         """Return for how long an activation that has failed should wait for the steps that run outside its turns."""
@@ -252,6 +274,7 @@ class Runs(Participant):
                 if len(survived) > RECENT:
                     survived.popitem(last=False)
         self.endings.close()
+        self.watchers.release()
 
     def leave(self, due: float) -> float:
         """Return the Unix time at which a closed activation needs a successor, given that for its other work."""
@@ -283,7 +306,8 @@ class Runs(Participant):
         return self.table.has_changes
 
     def add_to(self, write: Write, state: bytes) -> Write:
-        """Make the row due when its runs need an activation. No poll wakes a spawned actor."""
+        """List the runs, and make the row due when they need an activation. No poll wakes a spawned actor."""
+        write = self.table.with_entries(write)
         if self.cell.spawn_state is not None:
             return write
         return write._replace(due=self.settling.due_in_row(write.due, self.cell.host.dates.now))
@@ -305,12 +329,18 @@ class Runs(Participant):
             if run.current is not None:
                 run.current.put_away(has_ended=True)
             run.current = None  # it refers back
-        elif before is None:
-            self._start(run)
-        elif before.error is not None and run.head.error is None:
-            run.current = None
-            self.cell.host.background(self._start_again(run))
+        elif run.head.error is None and (before is None or before.error is not None or run.is_held):
+            run.current, run.is_held = None, False
+            if run.facts.is_queued:
+                self._hold(run)
+            elif run.call and (before is None or before.error is None):
+                self._start(run)
+            else:
+                self.start_again(run)
+        self.lines.note(run)
         self._note_trouble(run)
+        if run.feed is not None:
+            run.feed.wake()
 
     def roll_back(self) -> None:
         """See `RunTable.roll_back`."""
@@ -324,94 +354,20 @@ class Runs(Participant):
         """See `RunTable.restore`."""
         self.table.restore(draft)
 
-    # ---- starting, joining and cancelling --------------------------------------------------------
-
-    async def call(self, envelope: Envelope) -> Any:
-        """Run the turn of an ask or a tell: start its run or find it, and let an ask wait for the end."""
-        cell, sink, step, run = self.cell, envelope.sink, StepAsk.of(envelope), None
-        if isinstance(sink, Remembered):
-            if (run := self.table.with_key(None if step else envelope.message.name, sink.key)) is not None:
-                require_retry(cell, run.head.arguments, sink, envelope)
-            elif (found := await stored_reply(cell, sink, envelope)) is not None:
-                return found[0]
-            elif step is not None and step.is_parked:
-                what = f"{cell.name}.{envelope.message.name} has no outcome: an operator has dropped or erased its run"
-                raise mark_final(cell.error(RunCancelled, envelope.message, what, MAYBE_EXECUTED))
-        if run is not None and step is not None and (known := parent_in(run.records)) != StepAsk(*step[:3]):
-            await transact(cell, self._adopt(run, step, known), envelope)
-        is_new, run = run is None, run or await transact(cell, self.begin(envelope), envelope)
-        if sink is not None and envelope.deadline != math.inf and not (isinstance(sink, ClientSink) and sink.is_told):
-            if isinstance(sink, Remembered):
-                sink.forget()  # each further ask comes here, with its own deadline
-            self.askers.add(run, envelope.copy())
-            envelope.sink = None
-            if run.head.failure is not None:
-                self.endings.returned(run, None, raised_again(run.head.failure, cell.store.codec))
-            elif step is not None:
-                self.endings.note_parent(run, is_new=is_new)
-        return None
-
-    async def _adopt(self, run: Run, step: StepAsk, known: StepAsk | None) -> None:
-        """Record the parent of a run that release 0.3 has begun, or whose step a release has changed."""
-        self.table.stage_record(
-            run, parent_record(step._replace(may_park=step.may_park or bool(known and known.may_park)))
-        )
-
-    async def begin(self, envelope: Envelope) -> Run:
-        """Add a new run to the open transaction."""
-        cell, message, sink = self.cell, envelope.message, envelope.sink
-        call = self._packed_call(envelope)
-        key, arguments = (sink.key, sink.arguments) if isinstance(sink, Remembered) else (None, None)
-        run = Run(os.urandom(16).hex(), Head(message.name, cell.host.dates.now(), key, arguments), call)
-        run.cause = envelope.cause
-        self.table.stage_new(run)
-        if (step := StepAsk.of(envelope)) is not None:
-            self.table.stage_record(run, parent_record(step))
-        if isinstance(sink, Delivery) and (outbox := cell.participant(Outbox)) and outbox.is_cancelled(sink):
-            self.table.stage_cancellation(run)
-        return run
-
-    def _packed_call(self, envelope: Envelope) -> bytes:
-        """Encode the call of a new run, or raise why it cannot begin."""
-        cell, message, codec = self.cell, envelope.message, self.cell.store.codec
-        args, kwargs, caller, what = (
-            envelope.args,
-            envelope.kwargs or {},
-            caller_of(envelope),
-            f"{cell.name}.{message.name}",
-        )
-        if message.function is not None and (why := why_not_bound(message.function, len(args), *kwargs)):
-            raise cell.error(WrongArguments, message, f"{what}: {why}")
-        if len(self.table) >= RUNS_MAX:
-            full = f"{what} was not begun: the actor has {RUNS_MAX:,} runs, which is the most; use more actors"
-            raise cell.error(MailboxFull, message, full)
-        if not (self.table or cell.store.is_readable(cell.row.name)):  # no node could wake the actor
-            raise cell.error(WrongArguments, message, f"{what}: its key is too long for runs; use a digest of it")
-        try:
-            call = codec.pack([list(args), kwargs, envelope.trace, caller and astuple(caller)])
-        except CodecError:
-            why = f"{what} was not begun, because its call cannot be stored: {codec.explain_arguments(args, kwargs)}"
-            raise cell.error(WrongArguments, message, why) from None
-        if len(call) > (most := cell.store.max_state_bytes):
-            size = f"its arguments take {len(call)} bytes, and NodeConfig(max_state_bytes={most}) is the most"
-            raise cell.error(WrongArguments, message, f"{what} was not begun: {size}; pass their location instead")
-        if self.table and self.table.call_bytes + len(call) > max(BYTES_MAX, 8 * most):
-            size = f"the arguments of the actor's runs take {self.table.call_bytes:,} bytes, and there is no more room"
-            raise cell.error(MailboxFull, message, f"{what} was not begun: {size}; try later, or use more actors")
-        return call
+    # ---- asks and cancellations -------------------------------------------------------------------
 
     def waiting_asks(self) -> Iterator[Envelope]:
         """Yield the asks that wait for the end of a run."""
         for run in self.table:
             yield from self.askers.waiting(run)
 
-    def cancel(self, message: Message, own: str | None) -> int:
+    def cancel(self, message: Message, own: str | None, *, children: bool) -> int:
         """Cancel a handler's runs with the open transaction, except that of the step `own`; return their number."""
         messages, count = self.cell.kind.actor.messages, 0
         for run in self.table:
             known, is_own = messages.get(run.head.method), run.current is not None and run.current.has_step(own)
             if known and known.function is message.function and self.table.head(run) and not is_own:
-                self.table.stage_cancellation(run)
+                self.table.stage_cancellation(run, Cancellation(children=True) if children else None)
                 count += 1
         return count
 
@@ -427,7 +383,7 @@ class Runs(Participant):
         def described(run: Run) -> dict[str, Any]:
             steps = {} if run.current is None else run.current.steps
             calling = {name: step.calling for name, step in steps.items() if step.calling and not step.record.is_parked}
-            found = describe(run.id, run.head, run.records.values(), calling)
+            found = describe(run.id, run.head, run.records.values(), calling, run.facts)
             return found | {"status": run.status.value, "error": run.trouble}
 
         return list(map(described, islice(self.table, limit)))
@@ -439,11 +395,20 @@ class Runs(Participant):
         troubled = [run for run in self.table if run.trouble is not None and (ids is None or run.id in ids)]
         chosen = [run for run in troubled if not is_retry or run.misfit is None]
         for run in chosen:
-            self.table.stage(run, Event.RETRIED) if is_retry else self.endings.stage_drop(run)
+            self.stage_retry(run) if is_retry else self.endings.stage_drop(run)
         return chosen
 
+    def stage_retry(self, run: Run) -> None:
+        """Have the open transaction resume a failed run, behind the others in its line."""
+        self.table.stage_facts(run, is_queued=self.lines.must_wait(run.head.method), failed=())
+        self.table.stage(run, Event.RETRIED)
+
+    def start_again(self, run: Run) -> None:
+        """Give a run another pass. Its results have left memory, so they are read again."""
+        run.current = None
+        self.cell.host.background(self._start_again(run))
+
     async def _start_again(self, run: Run) -> None:
-        """Resume a run that was put aside. Its results have left memory, so they are read again."""
         try:
             order = None
             while order != run.order:  # a cancellation may be saved meanwhile

@@ -124,4 +124,6 @@ class Settling:
 
 def rest_of(run: Run) -> Rest:
     """Return whether a run only waits."""
+    if run.facts.is_queued and run.trouble is None:  # the end of another run lets it begin
+        return Rest(may_leave=not run.is_withdrawn)
     return Rest() if run.current is None or run.trouble is not None else run.current.waits.rest

@@ -3,7 +3,7 @@
     queued ──▶ running ◀──▶ waiting
                  │ ▲
                  ▼ │ retry
-               failed        done, cancelled: the run is deleted
+               failed        done, cancelled: the run is deleted, or kept in the `archive`
 
 A run of any of the first three is `blocked` while this node's code does not fit it. That is not stored, because another
 release may fit. Everything else follows from the run's `Head`, and only `after` changes that.

@@ -12,6 +12,7 @@ from .records import Record
 if TYPE_CHECKING:
     from ...activation.conditions import Condition
     from .branches import Branch
+    from .calls import StepCall
 
 
 class Phase(enum.Enum):
@@ -58,6 +59,7 @@ class Step:
         cancelling: The task's count of cancellations when the step was reached.
         scope: Interrupts its work.
         wait: Set while it only waits.
+        call: Makes its tries, unless it is a wait or a lock.
         calling: The number of the try that it is making, otherwise 0.
         is_outside: Whether that try runs outside any turn, in this process, or has ended the step there.
     """
@@ -66,6 +68,7 @@ class Step:
         "_is_given",
         "_waiter",
         "branch",
+        "call",
         "calling",
         "cancellation",
         "cancelling",
@@ -85,6 +88,7 @@ class Step:
         self.cancellation: asyncio.CancelledError | None = None
         self.scope: Interruptible | None = None
         self.wait: Wait | None = None
+        self.call: StepCall | None = None
         self.is_outside = self._is_given = False
         self._waiter: asyncio.Future[None] | None = None
 

@@ -21,6 +21,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled
 
 from ....actors.messages import BackgroundOptions, Message
+from ....actors.step_policy import StepPolicy
 from ....actors.turn import BetweenSteps, Turn, running_turn, set_turn
 from ...activation.conditions import Condition
 from ...activation.envelope import Envelope
@@ -32,6 +33,7 @@ from .interruption import Interrupted, Interruptible
 from .locks import RunLocks
 from .order import is_inserted
 from .records import CANCEL, OWN, REOPENED, Record, Status, printable, step_id
+from .replay import is_replayed
 from .step import ENDING, HELD, INTERRUPTED, OPEN, SAVED, Step
 from .table import SMALL, Run
 from .waits import Waits
@@ -91,6 +93,8 @@ class Pass:
         steps: The steps that the handler has reached, and whose outcomes it has not got.
         is_put_away: Whether it is over, so that its steps raise `CancelledError`.
         built_on: The place in the order at which the handler last began a step.
+        visited: The names of the steps that the handler has reached.
+        has_news: Whether it has saved an outcome.
     """
 
     def __init__(self, runs: Runs, run: Run, envelope: Envelope) -> None:
@@ -103,10 +107,10 @@ class Pass:
         self.gate = Gate(cell.host.loop, self, run.id, run.records)
         self.waits, self.locks = Waits(self), RunLocks(self)
         self.steps: dict[str, Step] = {}
-        self.is_put_away, self.built_on = False, 0.0
+        self.is_put_away, self.built_on, self.has_news = False, 0.0, False
         self._raised: dict[str, BaseException] = {}
         """The latest exceptions that the handler has got, by step."""
-        self._visited: set[str] = set()
+        self.visited: set[str] = set()
         self._unrecorded: dict[Step, None] = {}
         self._calls = AwaitedCalls()
         self._task: asyncio.Task[None] | None = None
@@ -141,13 +145,15 @@ class Pass:
                 explain_lost_attribute(error, failure)
         if not self.is_put_away:
             self._task = None
+            if self.runs.node.replays and is_replayed(self):
+                return
             self._warn_of_loose_ends(has_returned=error is None)
             self.put_away(has_ended=True)
             self.runs.endings.returned(self.run, value, error)
 
     def _warn_of_loose_ends(self, *, has_returned: bool) -> None:
         log, fields = self.cell.host.log, {"actor": self.cell.name, "method": self.message.name}
-        if unvisited := sorted(name for name in self.run.records.keys() - self._visited if name[0] != OWN):
+        if unvisited := sorted(name for name in self.run.records.keys() - self.visited if name[0] != OWN):
             what = "a run has ended without steps that it had recorded: has a release dropped or renamed them?"
             log.warning(what, **fields, steps=unvisited[:20])
         cut = [name for name, step in self.steps.items() if step.record.kind == "step" and step.phase in (HELD, OPEN)]
@@ -164,7 +170,10 @@ class Pass:
         self.gate.close()
         for name, step in self.steps.items():
             if step.phase is ENDING and step.is_outside and step.record.status == _DONE and not has_ended:
-                self.runs.node.unsaved_steps.keep(step_id(self.run.id, name), step.record)
+                log = self.run.feed and self.run.feed.log
+                self.runs.node.unsaved_steps.keep(
+                    step_id(self.run.id, name), step.record, log.items_of(name) if log else []
+                )
             if step.task.cancelling() <= step.cancelling:
                 step.task.cancel()
             step.wake()
@@ -173,7 +182,7 @@ class Pass:
 
     def has_reached(self, name: str) -> bool:
         """Return whether the handler has come to a step."""
-        return name in self._visited
+        return name in self.visited
 
     def has_step(self, id: str | None) -> bool:
         """Return whether the step of this id has not returned."""
@@ -206,9 +215,9 @@ class Pass:
 
     # ---- what the code between steps gets --------------------------------------------------------
 
-    def step(self, name: str, call: Callable[[], Any], tries: int, once: bool) -> Coroutine[Any, Any, Any]:
+    def step(self, name: str, call: Callable[[], Any], policy: StepPolicy) -> Coroutine[Any, Any, Any]:
         """See `Context.step`. `call` has its arguments."""
-        return self._begin(name, "step", StepCall(self, call, tries, once).perform)
+        return self._begin(name, "step", StepCall(self, call, policy))
 
     def wait(self, name: str, seconds: float | None, condition: Condition | None) -> Coroutine[Any, Any, Any]:
         """See `Context.until`, or without a condition `Context.sleep`."""
@@ -222,14 +231,14 @@ class Pass:
     def _begin(self, name: str, kind: str, work: Work, seconds: float | None = None) -> Coroutine[Any, Any, Any]:
         if not isinstance(name, str) or not 0 < len(name) <= NAME_MAX:
             raise TypeError(f"{self.name}: a {kind} takes a name of 1 to {NAME_MAX} characters, not {name!r:.100}")
-        if (name := printable(name)) in self._visited:
+        if (name := printable(name)) in self.visited:
             raise RuntimeError(
                 f"{self.name} uses the name {name!r} twice, and a step is found by its name: in a loop, add the "
                 f'item or the round, as in f"{name} {{n}}"'
             )
         if self._calls.has_dropped_call:
             raise self._unawaited()
-        self._visited.add(name)
+        self.visited.add(name)
         self._calls.add(visit := self.visit(name, kind, work, seconds))
         return visit
 
@@ -243,8 +252,9 @@ class Pass:
         assert task is not None
         branch, due = gate.branches.of(task), None if seconds is None else self.cell.host.dates.now() + seconds
         record = stored or Record(name, kind, due=due, task=branch.path)
-        step = self.steps[name] = Step(record, len(self._visited), task, branch)
+        step = self.steps[name] = Step(record, len(self.visited), task, branch)
         step.branch.is_in_step, self.built_on = True, gate.order.position
+        step.call = work if isinstance(work, StepCall) else None
         try:
             is_new, step.phase = stored is None or is_inserted(record.order), HELD if record.is_open else SAVED
             while True:
@@ -295,7 +305,11 @@ class Pass:
 
     async def _perform(self, step: Step, work: Work, is_sure: bool) -> None:
         """Take an open step to a saved outcome."""
+        if self.runs.node.replays and not is_sure and is_replayed(self):
+            await self.stay()
         began, outer = monotonic(), running_turn()
+        if not step.record.times:
+            step.record = step.record.timed(self.cell.host.dates.now(), is_over=False)
         set_turn(self.turn)
         try:
             if not is_sure and step.branch.owes:
@@ -312,6 +326,8 @@ class Pass:
                     self._note_cancellation(step, cancelled)
             if step.phase is not SAVED:
                 if step.record.is_open or step.phase is not ENDING:
+                    if step.phase is INTERRUPTED and step.call is not None:
+                        await self._cancel_child(step, step.call)
                     status = Status.CANCELLED if step.phase is INTERRUPTED else Status.ABANDONED
                     self._save_outcome(step, step.record._replace(status=status, ran=monotonic() - began))
                 await self._pause(step, lambda: step.phase is SAVED)
@@ -320,6 +336,16 @@ class Pass:
         finally:
             if running_turn() is self.turn:  # the garbage collector closes a coroutine in another context
                 set_turn(outer)
+
+    async def _cancel_child(self, step: Step, call: StepCall) -> None:
+        """Pass a cancellation on to a step's child, if it is meant for that too. Only then may the step end."""
+        if (cancelling := call.cancel_child(step)) is not None:
+            task = self.cell.host.background(cancelling)
+            task.add_done_callback(lambda _: step.wake(), context=Context())
+            try:
+                await self._pause(step, task.done)
+            finally:
+                task.cancel()
 
     async def _take_postponed_cancellation(self, step: Step) -> None:
         """Receive the cancellation that a turn has put off because it was being saved."""
@@ -391,6 +417,7 @@ class Pass:
         """Note an outcome that has just been saved."""
         if self.is_put_away:
             return
+        self.has_news = True
         if (step := self.steps.get(record.name)) is not None:
             step.record, step.phase = record, SAVED
             step.wake()
@@ -427,6 +454,8 @@ class Pass:
             self.runs.journal.add(partial(self.runs.table.stage_record, self.run, record), self.run)
 
     def _stage(self, step: Step, record: Record) -> None:
+        if not record.is_open:
+            record = record.timed(self.cell.host.dates.now(), is_over=True)
         self.runs.table.stage_record(self.run, record, self.gate.number_for(step))
 
     def _save_outcome(self, step: Step, record: Record) -> None:

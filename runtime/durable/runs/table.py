@@ -2,20 +2,45 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import math
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from ...activation.envelope import Envelope
+from ...stores import Write
 from ..rows.row_items import PAGE, RUNS, Extent, RowItems
-from .records import CANCEL, OWN, Head, Record, Status, StoredRun, read_runs, step_id, to_value
+from .names import EVENTS, Listed, kept_item
+from .records import (
+    CANCEL,
+    FACTS,
+    NO_FACTS,
+    OWN,
+    Cancellation,
+    Facts,
+    Head,
+    Record,
+    Status,
+    StoredRun,
+    encode,
+    facts_record,
+    read_runs,
+    step_id,
+    to_value,
+)
 from .status import Event, RunStatus, after, status_of
 
 if TYPE_CHECKING:
+    from .feed import Feed
+    from .replay import Reached
     from .steps import Pass
 
 SMALL = 1024
 """The least `Extent.largest` of runs, so that most records leave the row's head as it is."""
+
+_EVENT_PAGE_BYTES = 1 << 20
+_key = itemgetter(0)
 
 
 @dataclass(slots=True, eq=False)
@@ -33,6 +58,10 @@ class Run:
         current: Its pass in this activation.
         misfit: Why this node's code cannot go on with it. Another release may, so that is not saved.
         order: The highest order of its records.
+        facts: The rest of its condition as of the last write.
+        feed: Its events, once it has emitted or is followed.
+        is_held: Whether it gets a pass when it is no longer queued.
+        reached: How far its last pass has come, if `replay` has put that away.
     """
 
     id: str
@@ -45,11 +74,21 @@ class Run:
     misfit: str | None = None
     order: int = 0
     call_bytes: int = 0
+    facts: Facts = NO_FACTS
+    feed: Feed | None = None
+    is_held: bool = False
+    reached: Reached | None = None
 
     @property
     def status(self) -> RunStatus:
         """Its status as of the last write."""
-        return status_of(self.head, has_begun=self.current is not None or self.order > 0, fits=self.misfit is None)
+        return status_of(self.head, has_begun=not self.facts.is_queued, fits=self.misfit is None)
+
+    @property
+    def is_withdrawn(self) -> bool:
+        """Whether it was cancelled before it began, so that it ends without a pass."""
+        is_waiting = self.facts.is_queued and self.head.is_cancelled and self.head.error is None
+        return is_waiting and all(name[0] == OWN for name in self.records)
 
     @property
     def trouble(self) -> str | None:
@@ -63,10 +102,19 @@ class RunTable:
     Attributes:
         settled_at: The due time that the open transaction gives the row, if it settles that. A record unsettles it.
         call_bytes: The bytes of the saved runs' arguments.
+        has_kept: Whether this activation may have kept an ended run.
     """
 
-    def __init__(self, items: RowItems) -> None:
-        """Start with no run."""
+    def __init__(self, items: RowItems, index: str | None, *, is_keyed: bool) -> None:
+        """Start with no run. `index` is the id of the class's index, if the store keeps one.
+
+        Only the runs of an actor that `is_keyed` are listed. The first write of a spawned one has another index's
+        entry.
+        """
+        self._is_listed = is_keyed and index is not None
+        self._index, self.has_kept, self._last_began = index, False, -math.inf
+        self._facts: dict[Run, Facts] = {}
+        self._entries: dict[str, bool] = {}
         self.settled_at: float | None = None
         self._items = items
         self._prefix = (items.committed.get(RUNS) or Extent.new("p")).prefix
@@ -90,6 +138,15 @@ class RunTable:
         """Return whether a run is saved, and has not ended."""
         return run.id in self._runs
 
+    def get(self, id: str) -> Run | None:
+        """Return the saved run of a unique id."""
+        return self._runs.get(id)
+
+    def next_began(self, now: float) -> float:
+        """Return the `Head.began` of a new run. It gives the order of the runs, also if the date stands or falls."""
+        self._last_began = max(now, self._last_began + 1e-6)
+        return self._last_began
+
     def with_key(self, method: str | None, key: str) -> Run | None:
         """Return the run that an ask with this idempotency key has started, at one handler or at any."""
         found = self._by_key.get(key, {})
@@ -102,7 +159,8 @@ class RunTable:
     async def load(self) -> None:
         """Read the stored runs."""
         for stored in await stored_runs(self._items):
-            run = Run(stored.id, stored.head, stored.call, stored.records, misfit=stored.damage)
+            run = Run(stored.id, stored.head, stored.call, stored.records, misfit=stored.damage, facts=stored.facts)
+            self._last_began = max(self._last_began, run.head.began)
             run.order = int(max((record.order for record in run.records.values()), default=0))
             self._add(run)
 
@@ -147,17 +205,67 @@ class RunTable:
         seen = {**run.records, **{name: record for its, name, record in self._records if its is run}}
         return [record for record in seen.values() if record is not None]
 
-    def stage_new(self, run: Run) -> None:
+    def facts(self, run: Run) -> Facts:
+        """Return a run's facts as the open transaction sees them."""
+        return self._facts.get(run, run.facts)
+
+    def staged(self) -> list[Run]:
+        """Return the runs whose heads or facts the open transaction has."""
+        return list(self._heads)
+
+    def stage_new(self, run: Run, *, is_queued: bool) -> None:
         """Add a run."""
         self._heads[run] = run.head
         self._set(run.id, to_value(run.head), 1)
         self._set(f"{run.id}:", run.call)
+        self.stage_facts(run, is_queued=is_queued)
+
+    def stage_facts(self, run: Run, **changes: Any) -> None:
+        """Change some of a run's facts, and list the run under its status."""
+        if (head := self.head(run)) is None:
+            return
+        old = self.facts(run)
+        new = old._replace(**changes) if changes else old
+        if (entry := self._entry(run, head, new)) != old.entry:
+            self._entries |= {old.entry: False, entry: True}
+            new = new._replace(entry=entry)
+        if new != old:
+            self._heads[run], self._facts[run] = head, new
+            self._set(f"{run.id}:{step_id(run.id, FACTS)}", to_value(facts_record(new)))
+
+    def _entry(self, run: Run, head: Head, facts: Facts) -> str:
+        status = status_of(head, has_begun=not facts.is_queued, fits=run.misfit is None)
+        return Listed.of(status, head.began, run.id, head.key, self._prefix).entry if self._is_listed else ""
+
+    def is_listed(self, run: Run) -> bool:
+        """Return whether the index has a run under its status. Release 0.3 lists none."""
+        return run.facts.entry == self._entry(run, run.head, run.facts)
+
+    def stage_events(self, run: Run) -> None:
+        """Save the events of a run that are new."""
+        log = None if run.feed is None else run.feed.log
+        if log is not None and len(log.events) > (saved := self.facts(run).events) and self.head(run) is not None:
+            self._items.changes |= {kept_item(run.id, EVENTS, first): page for first, page in log.pages(saved)}
+            self.stage_facts(run, events=len(log.events))
+
+    def stage_kept(self, items: Mapping[str, bytes | None], entries: Mapping[str, bool]) -> None:
+        """Change the items and the entries of ended runs."""
+        self.has_kept = True
+        self._items.changes |= items
+        self._entries |= entries
+
+    def with_entries(self, write: Write) -> Write:
+        """Add the changes of the index to a write."""
+        if not any(self._entries) or self._index is None:
+            return write
+        return write._replace(index_id=self._index, entries=(*write.entries, *filter(_key, self._entries.items())))
 
     def stage(self, run: Run, event: Event, error: str = "", failure: list[Any] | None = None) -> None:
         """Change a run's head by an event; see `status.after`."""
         if (head := self.head(run)) is not None and (new := after(head, event, error, failure)) != head:
             self._set(run.id, to_value(new))
             self._heads[run] = new
+            self.stage_facts(run)
 
     def stage_record(self, run: Run, record: Record, order: float | None = None) -> None:
         """Add or replace a step's record. By default it follows all others."""
@@ -168,13 +276,17 @@ class RunTable:
         record, self.settled_at = record.numbered(order), None
         self._set(f"{run.id}:{step_id(run.id, record.name)}", to_value(record))
         self._records.append((run, record.name, record))
+        if run.feed is not None:
+            self.stage_events(run)
         if head.is_resting or head.lost:
             self.stage(run, Event.STIRRED if record.is_open else Event.PROGRESSED)
 
-    def stage_cancellation(self, run: Run) -> None:
+    def stage_cancellation(self, run: Run, how: Cancellation | None = None) -> None:
         """Add a cancellation to a run's outcomes."""
         self.stage(run, Event.CANCELLED)
-        self.stage_record(run, Record(f"{OWN}{CANCEL} {run.order + 1}", CANCEL, Status.DONE))
+        self.stage_record(
+            run, Record(f"{OWN}{CANCEL} {run.order + 1}", CANCEL, Status.DONE, outcome=how and encode(how))
+        )
 
     def stage_removal(self, run: Run, name: str) -> None:
         """Remove a step's record."""
@@ -182,12 +294,14 @@ class RunTable:
             self._records.append((run, name, None))
             self._set(f"{run.id}:{step_id(run.id, name)}", None)
 
-    def stage_end(self, run: Run) -> None:
-        """Remove a run."""
+    def stage_end(self, run: Run, *, is_kept: bool = False) -> None:
+        """Remove a run, and its events unless it `is_kept`."""
         if self.head(run) is None:
             return
-        self._heads[run] = None
-        names = {*run.records, *(name for its, name, _ in self._records if its is run)}
+        self._heads[run], self._entries[self.facts(run).entry] = None, False
+        if self.facts(run).events and not is_kept:
+            self._items.discard(kept_item(run.id), f"{kept_item(run.id)};", _EVENT_PAGE_BYTES)
+        names = {FACTS, *run.records, *(name for its, name, _ in self._records if its is run)}
         largest = self._items.extents[RUNS].largest
         self._set(run.id, None, -1)
         if len(names) > PAGE or run.misfit is not None:  # the names of damaged records are not known
@@ -207,6 +321,8 @@ class RunTable:
     def commit(self) -> list[tuple[Run, Head | None]]:
         """Take the changes as saved. Return each run whose head has changed, with the one before; None if it is new."""
         heads, records = self._heads, self._records
+        for run, facts in self._facts.items():
+            run.facts = facts
         self.roll_back()
         for run, name, record in records:
             if record is None:
@@ -228,15 +344,16 @@ class RunTable:
 
     def roll_back(self) -> None:
         """Forget the changes since the last write."""
-        self._heads, self._records, self.settled_at = {}, [], None
+        self._heads, self._records, self._facts, self._entries, self.settled_at = {}, [], {}, {}, None
 
     def draft(self) -> Any:
         """Return a copy of what handlers have changed since the last write, for `restore`."""
-        return dict(self._heads), list(self._records)
+        return dict(self._heads), list(self._records), dict(self._facts), dict(self._entries)
 
     def restore(self, draft: Any) -> None:
         """Replace those changes by a `draft`, or by none."""
-        self._heads, self._records = ({}, []) if draft is None else (dict(draft[0]), list(draft[1]))
+        heads, records, facts, entries = draft or ((), (), (), ())
+        self._heads, self._records, self._facts, self._entries = dict(heads), list(records), dict(facts), dict(entries)
 
 
 async def stored_runs(items: RowItems, id: str = "") -> list[StoredRun]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 
+from .events import OVERHEAD
 from .records import Record
 
 BYTES_MAX = 64 << 20
@@ -20,19 +21,23 @@ class UnsavedSteps:
 
     def __init__(self) -> None:
         """Start with none."""
-        self._records: OrderedDict[str, Record] = OrderedDict()
+        self._records: OrderedDict[str, tuple[Record, list[bytes]]] = OrderedDict()
         self._bytes = 0
 
-    def keep(self, id: str, record: Record) -> None:
-        """Remember the result of the step of this id."""
+    def keep(self, id: str, record: Record, items: list[bytes]) -> None:
+        """Remember the result of the step of this id, and the items that it has emitted."""
         self.take(id)
-        self._records[id] = record
-        self._bytes += _OVERHEAD + len(record.outcome)
+        self._records[id] = record, items
+        self._bytes += _size(record, items)
         while self._bytes > BYTES_MAX:
             self.take(next(iter(self._records)))
 
-    def take(self, id: str) -> Record | None:
+    def take(self, id: str) -> tuple[Record, list[bytes]] | None:
         """Return and forget the result of a step, if it is here."""
-        if (record := self._records.pop(id, None)) is not None:
-            self._bytes -= _OVERHEAD + len(record.outcome)
-        return record
+        if (kept := self._records.pop(id, None)) is not None:
+            self._bytes -= _size(*kept)
+        return kept
+
+
+def _size(record: Record, items: list[bytes]) -> int:
+    return _OVERHEAD + len(record.outcome) + sum(map(len, items)) + OVERHEAD * len(items)

@@ -194,6 +194,8 @@ class TransactionalCell(Cell):
         if message.options.read_only:
             if not self.kind.traits.is_guarded:
                 return super()._run_handler(envelope)
+            if message.streams and message.name in self.kind.actor.verbs:  # it runs none of the actor's code
+                return self.invoke(envelope)
             return self.read_guard.run(super()._run_handler, envelope)
         if isinstance(sink, Delivery) and not sink.sender:  # the work of `Maintenance.run`
             return _run_work(self, envelope)

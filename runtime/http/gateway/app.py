@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-from collections.abc import Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar, cast
 
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect, Request
@@ -18,9 +18,10 @@ from ringcast.errors import EXECUTED, MAYBE_EXECUTED, ConfigError, NotAllowed, S
 from ringcast.logger import get_logger
 
 from ....actors.ref import display
+from ....actors.run_verbs import RunVerb
 from ...links.authorization import ActorName
 from ..mounts import own_path
-from . import events
+from . import events, runs
 from .access import Access
 from .bodies import as_utf8
 from .disconnects import until_disconnected
@@ -31,6 +32,8 @@ from .openapi import describe
 from .problems import INTERNAL, Errors, Problem, check_errors, problem_of, problem_of_status
 from .remote_frames import with_remote_frames
 from .server_stop import watch_server
+
+T = TypeVar("T")
 
 
 class GatewayApp:
@@ -112,26 +115,60 @@ class _Exchange:
         class_name, _, rest = path.partition("/")
         key, _, method = rest.rpartition("/")  # a key may contain slashes
         if not key or (endpoint := app.endpoints.get((class_name, method))) is None:
-            raise Problem(404, f"There is no such handler. Paths are /Class/key/method; {root}/docs lists them.")
+            before, _, id = rest.rpartition(runs.SEPARATOR)
+            key, _, method = before.rpartition("/")
+            if not key or not (endpoint := app.endpoints.get((class_name, method))) or not endpoint.has_runs:
+                raise Problem(404, f"There is no such handler. Paths are /Class/key/method; {root}/docs lists them.")
+            return await self._respond_for_run(who, user, endpoint, key, id)
         self._require_method(endpoint.methods)
-        actor = ActorName(endpoint.message.class_name, endpoint.key_from(key))
+        is_start = endpoint.has_runs and "respond-async" in self._headers.get("prefer", "").lower()
+        actor = ActorName(endpoint.message.class_name, endpoint.key_from(key), "start" if is_start else None)
         await app.access.authorize(who, actor, method)
         body = as_utf8(await self._body(endpoint))
         invocation = Invocation(endpoint, actor.key, body, user, self._headers, app.backend.max_values())
         self._invocation = invocation
         encode = partial(_encode, endpoint)
         if endpoint.message.streams:
-            items, recheck = app.backend.stream(invocation), partial(self._recheck, who, actor, invocation)
-            app.backend.count(200)
-            await events.send_events(
-                items, self._receive, self._send, encode=encode, recheck=recheck, explain=self._explain
-            )
+            await self._send_events(who, actor, app.backend.stream(invocation), lambda item: b"data: " + encode(item))
             return None
-        call = self._call(who, actor, invocation) if app.access.has_hook else app.backend.call(invocation)
-        result = await (until_disconnected(call, self._receive) if endpoint.message.options.resumable else call)
+        if endpoint.has_runs and invocation.is_told:
+            return await self._call(who, actor, runs.start_run(app.backend, invocation, f"{root}/{path}"))
+        call = app.backend.call(invocation)
+        call = self._call(who, actor, call) if app.access.has_hook else call
+        result = await (until_disconnected(call, self._receive) if endpoint.has_runs else call)
         if invocation.is_told:
             return Response(None, 202, {"Preference-Applied": "respond-async"})
         return Response(None, 204) if result is None else Response(encode(result), media_type="application/json")
+
+    async def _respond_for_run(self, who: Any, user: str, endpoint: Endpoint, key: str, id: str) -> Response | None:
+        """Do the same for the address of a run."""
+        app, query = self._app, self._request.query_params
+        self._require_method(runs.METHODS)
+        verb: RunVerb = "follow" if "text/event-stream" in self._headers.get("accept", "").lower() else "result"
+        verb = "cancel" if self._scope["method"] == "DELETE" else verb
+        actor = ActorName(endpoint.message.class_name, endpoint.key_from(key), verb)
+        await app.access.authorize(who, actor, endpoint.message.name)
+        self._invocation = Invocation(endpoint, actor.key, None, user, self._headers, 0)
+        run = runs.RunAddress(app.backend, self._invocation, id)
+        if verb == "cancel":
+            if (children := query.get("children", "false")) not in ("true", "false"):
+                raise Problem(422, "`children=` takes true or false.")
+            return await self._call(who, actor, run.cancel(children == "true"))
+        if verb == "result":
+            showing = self._call(who, actor, run.show(partial(_encode, endpoint), self._explain))
+            return cast("Response", await until_disconnected(showing, self._receive))
+        opening = self._call(who, actor, run.events(self._headers.get("last-event-id") or query.get("after") or None))
+        await self._send_events(who, actor, await until_disconnected(opening, self._receive), runs.event_lines)
+        return None
+
+    async def _send_events(
+        self, who: Any, actor: ActorName, items: events.Items, encode: Callable[[Any], bytes]
+    ) -> None:
+        self._app.backend.count(200)
+        recheck = partial(self._recheck, who, actor)
+        await events.send_events(
+            items, self._receive, self._send, encode=encode, recheck=recheck, explain=self._explain
+        )
 
     def _require_method(self, methods: tuple[str, ...]) -> None:
         if self._scope["method"] not in methods:
@@ -145,26 +182,27 @@ class _Exchange:
             raise Problem(422, "A POST takes its arguments as a JSON object in the body, not in the query.")
         return await self._request.body()
 
-    async def _call(self, who: Any, actor: ActorName, invocation: Invocation) -> Any:
-        """Make an ask or a tell, and give it up if the gateway's hook refuses it while it waits."""
-        call = asyncio.create_task(self._app.backend.call(invocation))
+    async def _call(self, who: Any, actor: ActorName, calling: Coroutine[Any, Any, T]) -> T:
+        """Await a call, and give it up if the gateway's hook refuses it while it waits."""
+        call = asyncio.create_task(calling)
         try:
             while not (await asyncio.wait([call], timeout=events.RECHECK))[0]:
-                await self._reauthorize(who, actor, invocation)
+                await self._reauthorize(who, actor)
             return call.result()
         finally:
             call.cancel()  # of one that has ended, this silences the unused exception
 
-    async def _recheck(self, who: Any, actor: ActorName, invocation: Invocation) -> None:
+    async def _recheck(self, who: Any, actor: ActorName) -> None:
         """Raise if an open stream must end."""
         if self._app.is_closing or self._is_server_stopping():
             raise Problem(503, "The gateway is shutting down. Open the stream again.", MAYBE_EXECUTED)
-        await self._reauthorize(who, actor, invocation)
+        await self._reauthorize(who, actor)
 
-    async def _reauthorize(self, who: Any, actor: ActorName, invocation: Invocation) -> None:
+    async def _reauthorize(self, who: Any, actor: ActorName) -> None:
         """Ask the gateway's hook about a call that is under way. The nodes' own hooks have their `Review`."""
+        assert self._invocation is not None
         try:
-            await self._app.access.authorize(who, actor, invocation.message.name)
+            await self._app.access.authorize(who, actor, self._invocation.message.name)
         except (Problem, NotAllowed) as refusal:
             refusal.certainty = MAYBE_EXECUTED
             raise

@@ -31,7 +31,7 @@ def docs_page(document: Schema) -> HTMLResponse:
 
 def _sections(document: Schema) -> Iterator[str]:
     named, root = dict(document["components"]["schemas"]), document["servers"][0]["url"].rstrip("/")
-    posts = [(path, methods, methods["post"]) for path, methods in document["paths"].items()]
+    posts = [(path, methods, methods["post"]) for path, methods in document["paths"].items() if "post" in methods]
     for tag in document["tags"]:
         yield f"<h2>{escape(tag['name'])}</h2><p>{escape(tag['description'])}</p>"
         for path, methods, post in (one for one in posts if one[2]["tags"] == [tag["name"]]):
@@ -39,6 +39,11 @@ def _sections(document: Schema) -> Iterator[str]:
             rows = [("{key}", _content(post["parameters"][0])), *_fields(body)]
             rows.append(("→", _content(post["responses"]["200"]) if "200" in post["responses"] else "no content"))
             yield _section(f"{', '.join(methods).upper()} {root}{path}", post["description"], rows)
+            if run := document["paths"].get(f"{path}/runs/{{id}}"):
+                verbs = [(method.upper(), one["summary"]) for method, one in run.items()]
+                yield _section(
+                    f"{root}{path}/runs/{{id}}", "A POST with Prefer: respond-async gives this address.", verbs
+                )
     headers = {one["name"]: one["description"] for *_, post in posts for one in post["parameters"][1:]}
     yield f"<h2>Headers</h2>{_table((name, text.replace('`', '')) for name, text in headers.items())}"
     failures = [(status, one["description"]) for status, one in posts[0][2]["responses"].items() if status >= "400"]

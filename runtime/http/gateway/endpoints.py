@@ -49,6 +49,7 @@ class Endpoint:
         assert message.function is not None
         self.cls, self.message, self.class_name = actor.cls, message, short_name(actor.name)
         self.methods = ("GET", "POST") if message.options.read_only else ("POST",)
+        self.has_runs = message.options.resumable
         self.description = inspect.getdoc(message.function) or ""
         self.parameters = list(signature(message.function).parameters.values())[1:]
         hints = get_type_hints(message.function, include_extras=True)

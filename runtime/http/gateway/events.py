@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, Protocol
 
 from starlette.types import Receive, Send
 
 from ringcast.cancellation import wait_for_cancelled
 
-from ...routing.streams import StreamReader
 from .problems import Problem
 
 RECHECK = 1.0
@@ -24,8 +23,18 @@ CLEAN_UP = 5.0
 _HEADERS = [(b"content-type", b"text/event-stream"), (b"cache-control", b"no-store"), (b"x-accel-buffering", b"no")]
 
 
+class Items(Protocol):
+    """A streamed reply, or the events of a run."""
+
+    async def __anext__(self) -> Any:
+        """Return the next item."""
+
+    async def aclose(self) -> None:
+        """End the stream."""
+
+
 async def send_events(
-    items: StreamReader,
+    items: Items,
     receive: Receive,
     send: Send,
     *,
@@ -35,7 +44,8 @@ async def send_events(
 ) -> None:
     """Send one event per item, then ``end`` or ``error``. Close `items` when the reader leaves or `recheck` raises.
 
-    An item is taken only after the server has accepted the previous one, so a slow reader slows its own stream.
+    `encode` gives an event's lines. An item is taken only after the server has accepted the previous one, so a slow
+    reader slows its own stream.
     """
     writing = asyncio.Lock()
 
@@ -47,7 +57,7 @@ async def send_events(
     async def forward() -> None:
         with contextlib.suppress(StopAsyncIteration):
             while True:
-                await write(b"data: " + encode(await anext(items)))
+                await write(encode(await items.__anext__()))
 
     async def until_disconnected() -> None:
         while (await receive())["type"] != "http.disconnect":

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import copy
 import hashlib
 import json
 import re
 from collections.abc import Collection, Mapping
 from typing import Any, Protocol
 
-from ....actors.messages import TIMEOUT_MAX
+from ....actors.messages import TIMEOUT_MAX, Message
 from ...routing.streams import StreamReader
 from .endpoints import Endpoint
 from .problems import Problem
@@ -18,11 +19,11 @@ class Invocation:
     """One call of one user, with the options from the request's headers."""
 
     def __init__(
-        self, endpoint: Endpoint, key: Any, body: bytes, user: str, headers: Mapping[str, str], max_values: int
+        self, endpoint: Endpoint, key: Any, body: bytes | None, user: str, headers: Mapping[str, str], max_values: int
     ) -> None:
-        """Validate the arguments in `body` and read the headers, or raise a `Problem`."""
+        """Validate the arguments in `body` and read the headers, or raise a `Problem`. That of a run has no body."""
         self.cls, self.message, self.key, self.user = endpoint.cls, endpoint.message, key, user
-        self.args, self.kwargs = endpoint.arguments_from(body, max_values)
+        self.args, self.kwargs = ((), {}) if body is None else endpoint.arguments_from(body, max_values)
         # Baggage is left out: a stranger could use it to put values into every span and log of the trace.
         self.trace = f"{headers.get('traceparent', '').partition(' ')[0]}  {headers.get('tracestate', '')}".rstrip()
         self.is_told = False
@@ -32,18 +33,26 @@ class Invocation:
         """Tells a retry from a reused idempotency key where the arguments cannot, because they hold generated ids."""
         if "prefer" in headers:
             self._read_preferences(headers["prefer"])
+        if body is None:
+            return
         if once := headers.get("idempotency-key"):
             # Scoped by user, so that nobody can fetch another user's stored reply.
             self.idempotency_key = f"http {hashlib.sha256(ascii((user, once)).encode()).hexdigest()}"
             if endpoint.arguments.may_vary:
                 self.digest = hashlib.sha256(json.dumps(json.loads(body or b"{}"), sort_keys=True).encode()).digest()
-        if bool(once) + self.is_told + self.message.streams > 1:
+        if bool(once) + self.is_told + self.message.streams > 1 and not self.message.options.resumable:
             raise Problem(400, "Idempotency-Key, `Prefer: respond-async` and a streaming handler exclude each other.")
         accept = headers.get("accept", "*/*").lower()
         if self.message.streams and not any(one in accept for one in ("text/event-stream", "text/*", "*/*")):
             raise Problem(406, "This handler streams its reply: send Accept: text/event-stream.")
         if accept == "text/event-stream" and not self.message.streams:
             raise Problem(406, "This handler does not stream its reply: send Accept: application/json.")
+
+    def of_verb(self, message: Message, args: tuple[Any, ...], timeout: float | None) -> Invocation:
+        """Return the same user's call of a verb of the handler's runs; see `run_verbs`."""
+        other = copy.copy(self)
+        other.message, other.args, other.timeout, other.is_told = message, args, timeout, False
+        return other
 
     @property
     def may_stay_quiet(self) -> bool:

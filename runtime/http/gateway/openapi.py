@@ -6,11 +6,12 @@ import contextlib
 import inspect
 import json
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, get_args
 
 from ringcast.errors import Certainty
 from ringcast.version import __version__
 
+from ....actors.run_handle import RunStatus
 from .endpoints import Endpoint
 from .json_types import JsonType, Mode, Schema, SchemaWriter
 from .problems import MEDIA_TYPE, Errors
@@ -70,6 +71,9 @@ def describe(endpoints: list[Endpoint], errors: Errors, security: Mapping[str, A
         if one.parameters:
             post["requestBody"] = {"required": "required" in body, "content": _json(schemas[one, "body"])}
         operations["post"] = post
+        if one.has_runs:
+            path = f"/{one.class_name}/{{key}}/{one.message.name}/runs/{{id}}"
+            paths[path] = _run_operations(post, key, schemas[one, "result"], failures)
     classes = {one.class_name: inspect.cleandoc(one.cls.__doc__ or "") for one in endpoints}
     document: Schema = {
         "openapi": "3.1.0",
@@ -82,6 +86,32 @@ def describe(endpoints: list[Endpoint], errors: Errors, security: Mapping[str, A
         document["components"]["securitySchemes"] = {"user": dict(security)}
         document["security"] = [{"user": list[str]()}]
     return document
+
+
+def _run_operations(post: Schema, key: Schema, result: Schema, failures: Schema) -> Schema:
+    """Describe the address of the runs that a `post` starts."""
+    named = [key, _parameter("id", "path", _TEXT, is_required=True, is_json=False)]
+    problem = {"$ref": f"{_SCHEMAS}ringcast.Problem"}
+    fields = {"id": _TEXT, "status": {**_TEXT, "enum": list(get_args(RunStatus))}, "result": result, "error": problem}
+    shown = _json({"type": "object", "properties": fields, "required": ["id", "status"]})
+    failures = failures | {"404": failures["default"] | {"description": "There is no such run"}}
+    headers = {"Prefer": "`wait=SECONDS` waits for the run's end.", "Last-Event-ID": "Events go on behind this one."}
+    get: Schema = {
+        "summary": "Get the status and the outcome of a run, or with Accept: text/event-stream its events",
+        "parameters": [*named, *_headers(headers)],
+        "responses": {"200": {"description": "The run", "content": shown | {"text/event-stream": {"schema": _TEXT}}}},
+    }
+    delete: Schema = {
+        "summary": "Cancel a run",
+        "parameters": [*named, _parameter("children", "query", {"type": "boolean"}, is_required=False, is_json=False)],
+        "responses": {"202": {"description": "The cancellation is saved"}},
+    }
+    return {
+        method: one
+        | {"operationId": f"{post['operationId']}.{name}", "tags": post["tags"], "description": ""}
+        | {"responses": one["responses"] | failures}
+        for method, name, one in (("get", "run", get), ("delete", "cancel", delete))
+    }
 
 
 def _add_defaults(endpoint: Endpoint, body: Schema) -> None:
@@ -113,6 +143,10 @@ def _header_parameters(endpoint: Endpoint) -> list[Schema]:
     if not endpoint.message.streams:
         headers["Prefer"] += " `respond-async` does not wait for the handler."
         headers["Idempotency-Key"] = "A retry with the same key gets the first reply."
+    return _headers(headers)
+
+
+def _headers(headers: Mapping[str, str]) -> list[Schema]:
     return [{"name": name, "in": "header", "description": text, "schema": _TEXT} for name, text in headers.items()]
 
 
@@ -124,6 +158,9 @@ def _successes(endpoint: Endpoint, result: Schema) -> Schema:
     if endpoint.result_types != {"null"}:
         responses["200"] = {"description": "The result", "content": _json(result)}
     responses["202"] = {"description": "Accepted, with `Prefer: respond-async`"}
+    if endpoint.has_runs:
+        started = {"type": "object", "properties": {"id": _TEXT, "address": _TEXT}}
+        responses["202"] = {"description": "The run is saved, with `Prefer: respond-async`", "content": _json(started)}
     if endpoint.result_types & {"null", None}:
         responses["204"] = {"description": "The handler returned None"}
     return responses

@@ -24,12 +24,14 @@ from ringcast.errors import (
     RemoteError,
     RingcastError,
     StoreError,
+    UnknownRun,
     Unreachable,
     WrongArguments,
 )
 from ringcast.logger import get_logger
 
 from ....actors.naming import wire_name
+from ....actors.run_verbs import split_verb
 
 MEDIA_TYPE = "application/problem+json"
 INTERNAL = "The call failed. The gateway's log has the error."
@@ -98,6 +100,8 @@ def problem_of(error: Exception, actor: str, method: str, errors: Errors, *, is_
             return problem_of_status(error, certainty)
         case NotAllowed():
             status, detail = 403, str(error)
+        case UnknownRun() if is_unsent:
+            status, detail = 404, "There is no such run, or it is not kept any more."
         case CallError() if is_unsent and "idempotency key was used" in str(error):  # no class of its own on the wire
             status, detail = 422, "This Idempotency-Key was used with other arguments. Use a new key."
             if isinstance(error, WrongArguments):
@@ -143,6 +147,7 @@ def problem_of_status(error: HTTPException, certainty: Certainty = NOT_SENT) -> 
 def _certainty(error: Exception, actor: str, method: str) -> Certainty:
     """Return whether the requested handler ran. It did if the error is about a call that it made itself."""
     if isinstance(error, CallError | StoreError | NotAllowed):
-        is_own = getattr(error, "actor", None) in (None, actor) and getattr(error, "method", None) in (None, method)
+        handler = split_verb(getattr(error, "method", None) or method)[0]
+        is_own = getattr(error, "actor", None) in (None, actor) and handler == method
         return error.certainty if is_own else EXECUTED
     return MAYBE_EXECUTED if isinstance(error, RingcastError) and not isinstance(error, RemoteError) else EXECUTED

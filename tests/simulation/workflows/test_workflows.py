@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from ringcast.actors.step_policy import StepPolicy
 from ringcast.runtime.activation import idempotency
 from ringcast.runtime.durable.runs import keyed_calls as recorded_turns
 from ringcast.runtime.durable.runs.branches import Branches
@@ -60,8 +61,9 @@ def a_call_is_found_by_its_arguments(patch: Patch) -> None:
 def once_is_ignored_for_a_method(patch: Patch) -> None:
     real = Pass.step
 
-    def step(of: Pass, name: str, call: Any, tries: int, once: bool) -> Any:
-        return real(of, name, call, tries, once and getattr(call.func, "__self__", None) is not of.cell.actor)
+    def step(of: Pass, name: str, call: Any, policy: StepPolicy) -> Any:
+        once = policy.once and getattr(call.func, "__self__", None) is not of.cell.actor
+        return real(of, name, call, policy._replace(once=once))
 
     patch.setattr(Pass, "step", step)
 

@@ -28,14 +28,17 @@ from ringcast import (
     NodeConfig,
     NotAllowed,
     RingcastError,
+    RunHandle,
     Seeds,
     handler,
     index,
+    start,
     submit,
     tell,
     using,
 )
 from ringcast.http import gateway
+from ringcast.runtime.cli.runs import runs
 from ringcast.runtime.cli.state import state
 from ringcast.runtime.clients.blocking import BlockingClient
 from ringcast.runtime.http.gateway import events
@@ -84,6 +87,13 @@ TABLE = {
     "stream":     "G G G G G G G G -",
     "run":        "G G G G G G G G -",
     "keyed run":  "G G G G G G G G -",
+    "start":      "O O O O O O O O -",
+    "status":     "O O O O O O O O -",
+    "steps":      "O O O O O - - - -",
+    "cancel":     "O O O O O O O O -",
+    "result":     "G G G G G G G G -",
+    "follow":     "G G G G G G G G -",
+    "runs":       "T N - - - - - - T",
     "read":       "T N G G G - - - T",
     "find":       "T N G G G - - - T",
     "count":      "T N G G G - - - T",
@@ -104,27 +114,28 @@ def each(names: str, why: str) -> dict[str, str]:
 
 
 METHODS = {
-    **{name: name for name in ("tell", "stream", "read", "find", "count", "keys", "erase")},
+    **{name: name for name in ("tell", "stream", "read", "find", "count", "keys", "erase", "start", "runs")},
     **each("ref call", "ask"),
-    **each("start close leave forked lifespan provided locate wait_for_members events stats", NO_DATA),
+    **each("close leave forked lifespan provided locate wait_for_members events stats", NO_DATA),
     **each("lock semaphore limiter topic queue dict cache pool", SHARED),
     **each("spawn supervise stop", MEMBERS),
     **each("submit map put executor tasks", TASKS),
 }
 HANDLER_OPTIONS = {"background": "background", "resumable": "run"} | each(
-    "timeout read_only reentrant cancellable expose shares_commit", "ask"
+    "timeout read_only reentrant cancellable expose shares_commit overlap keep", "ask"
 )
 COMMANDS = {"show": "read", "find": "find", "export": "keys", "erase": "erase"} | each(
     "delete unsent retry drop", OPERATORS
 )
+RUN_COMMANDS = each("list show", "runs") | each("cancel retry", OPERATORS)
 NODE_VERBS = {
     "query_for": "find",
     "query": "it names no caller: see durable/test_queries_of_clients.py",
     "erase": "erase",
     "deliver": "a sent message: see durable/test_send.py",
     "date": NO_DATA,
-    "indexes": NO_DATA,
     "senders": NO_DATA,
+    "indexes": NO_DATA,
     "wake_parent": NO_DATA,
 }
 
@@ -163,9 +174,11 @@ class Vault(DurableActor[str], name="guard.Vault", expose=True):
 
     async def _done(self) -> str:
         gates.seen += self.context.key, (self.context.key, self.context.caller)
+        self.context.emit(DATA)
         return DATA
 
 
+RUN_VERBS = ("start", "status", "steps", "cancel", "result", "follow")
 HANDLERS = {
     "ask": "hold",
     "background": "later",
@@ -174,7 +187,7 @@ HANDLERS = {
     "stream": "feed",
     "run": "export",
     "keyed run": "export",
-}
+} | dict.fromkeys(RUN_VERBS, "export")
 
 
 class SlowStore(MemoryStore):
@@ -213,6 +226,14 @@ def through(caller: Any) -> Callable[[str, str], Awaitable[object]]:
     async def use(verb: str, key: str) -> object:
         ref = caller.ref(Vault, key)
         match verb:
+            case "start":
+                return await start(ref.export) and DATA
+            case "status" | "steps" | "cancel" | "result":
+                return await getattr(RunHandle(ref.export, "shared"), verb)() and DATA
+            case "follow":
+                return "".join([event.item async for event in RunHandle(ref.export, "shared").follow()])
+            case "runs":
+                return key in [one.key async for one in caller.runs(Vault)] and DATA
             case "tell":
                 await tell(ref.note)
                 return None
@@ -240,6 +261,12 @@ def blocking(client: BlockingClient) -> Callable[[str, str], Awaitable[object]]:
     def use(verb: str, key: str) -> object:
         ref = client.ref(Vault, key)
         match verb:
+            case "start":
+                return client.start(ref.export) and DATA
+            case "status" | "steps" | "cancel" | "result":
+                return client.call(getattr(RunHandle(ref.export, "shared"), verb)) and DATA
+            case "follow":
+                return "".join(event.item for event in client.stream(RunHandle(ref.export, "shared").follow))
             case "tell":
                 client.tell(ref.note)
                 return None
@@ -261,12 +288,21 @@ def blocking(client: BlockingClient) -> Callable[[str, str], Awaitable[object]]:
 
 def over_http(browser: httpx.AsyncClient) -> Callable[[str, str], Awaitable[object]]:
     async def use(verb: str, key: str) -> object:
-        headers = {"tell": {"Prefer": "respond-async"}, "keyed run": {"Idempotency-Key": "once"}}.get(verb)
-        response = await browser.post(f"/Vault/{key}/{HANDLERS[verb]}", headers=headers)
+        headers = {
+            "tell": {"Prefer": "respond-async"},
+            "start": {"Prefer": "respond-async"},
+            "keyed run": {"Idempotency-Key": "once"},
+            "result": {"Prefer": "wait=60"},
+            "follow": {"Accept": "text/event-stream"},
+        }.get(verb)
+        method, path = "POST", f"/Vault/{key}/{HANDLERS[verb]}"
+        if verb in RUN_VERBS[1:]:
+            method, path = "DELETE" if verb == "cancel" else "GET", f"{path}/runs/shared"
+        response = await browser.request(method, path, headers=headers)
         if response.status_code == 403 or '"status": 403' in response.text:
             assert DATA not in response.text
             raise NotAllowed(response.text)
-        return DATA if DATA in response.raise_for_status().text else None
+        return DATA if DATA in response.raise_for_status().text or verb in ("start", "status", "cancel") else None
 
     return use
 
@@ -274,13 +310,14 @@ def over_http(browser: httpx.AsyncClient) -> Callable[[str, str], Awaitable[obje
 def command(*options: object) -> Callable[[str, str], Awaitable[object]]:
     async def use(verb: str, key: str) -> object:
         words, expected = {
+            "runs": (("list", "Vault"), key),
             "read": (("show", "Vault", key), DATA),
             "find": (("find", "Vault", "by_text"), DATA),
             "count": (("find", "Vault", "by_text", "--count"), "\n"),
             "keys": (("export", "Vault"), key),
             "erase": (("erase", "Vault", key, "--yes"), ": erased"),
         }[verb]
-        result = await invoke("state", *words, *options, "--timeout", PATIENCE)
+        result = await invoke("runs" if verb == "runs" else "state", *words, *options, "--timeout", PATIENCE)
         if "a limited node may not" in result.error:
             raise NotAllowed(result.error)
         assert result.exit_code == 0, result
@@ -364,6 +401,9 @@ class Site:
         if verb in ("tell", "queued ask"):
             self.stack.callback(submit(vault.hold).cancel)
             await gates.entered(key)
+        if verb in (*RUN_VERBS[1:], "runs"):
+            await start(using(vault, idempotency_key="shared").export)
+            await gates.entered(key)
         self.store.gate = key if meanwhile and verb not in HANDLERS else None
         self.asked.clear()
         using_it = asyncio.ensure_future(way.use(verb, key))
@@ -376,7 +416,7 @@ class Site:
                 await eventually(lambda: self.owner.stats()["refused_calls"] > before)
                 await asyncio.wait([using_it], timeout=PATIENCE)
                 assert using_it.done(), "the wait ends while the handler or the store is still busy"
-            elif verb == "tell":
+            elif verb == "tell" or (verb in RUN_VERBS and TABLE[verb].startswith(ONCE)):
                 await asyncio.wait([using_it], timeout=PATIENCE)
         finally:
             gates.let_go(key)
@@ -393,7 +433,7 @@ class Site:
         if verb == "tell":
             await vault.put(DATA)
             assert (key in gates.seen) == (got == DATA)
-        if "run" in verb and meanwhile:
+        if verb.endswith("run") and meanwhile:
             await eventually(lambda: key in gates.seen)  # the run goes on in any case
             caller = gates.seen[gates.seen.index(key) + 1][1]
             assert caller is None or caller.name == way.name
@@ -464,9 +504,10 @@ async def test_no_verb_is_missing_from_the_table(tmp_path: Path) -> None:
     async with a_site(tmp_path) as site:
         served = site.owner._parts.system.verbs.items()
         verbs = {name for name, serve in served if {"durable", "clients"} & {*serve.__module__.split(".")}}
-    listed = METHODS, HANDLER_OPTIONS, COMMANDS, NODE_VERBS
-    assert [methods, options, set(state.commands), verbs] == [set(one) for one in listed]
+    listed = METHODS, HANDLER_OPTIONS, COMMANDS, RUN_COMMANDS, NODE_VERBS
+    assert [methods, options, set(state.commands), set(runs.commands), verbs] == [set(one) for one in listed]
     assert all(why in TABLE or ": see " in why or why == NO_DATA for one in listed for why in one.values())
+    assert {"start", *(name for name in vars(RunHandle) if not name.startswith("_"))} == {*RUN_VERBS} <= TABLE.keys()
     assert all(len(row.split()) == len(WAYS) for row in TABLE.values())
 
 

@@ -5,14 +5,22 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from ringcast.runtime.durable.runs.description import SHOWN, describe
+from ringcast.runtime.durable.runs.description import SHOWN, describe, describe_steps
 from ringcast.runtime.durable.runs.records import (
+    CANCEL,
     REOPENED,
     TIMER,
+    TIMES_MAX,
+    Cancellation,
+    Facts,
     Head,
     Record,
     Status,
     call_key,
+    cancellations,
+    encode,
+    facts_record,
+    for_restart,
     for_retry,
     from_value,
     printable,
@@ -120,3 +128,53 @@ def test_the_task_of_a_record_is_stored_in_the_fields_that_release_0_3_knows() -
     record = Record("a", "step 2", Status.DONE, 1, ran=0, task=0x4C)
     assert to_value(record) == b"\x98\xa1a\xa9step 2@4c\x02\x01\xc0\xc0\x00\x00"
     assert from_value(Record, to_value(record)) == record
+
+
+def test_the_times_of_the_first_try_and_the_latest_are_stored_there_too() -> None:
+    record = Record("a", "step").timed(1, is_over=False).timed(2, is_over=False).timed(3, is_over=True)
+    assert (record.times, b"step@0@3e8@bb8" in to_value(record)) == ((1000, 3000), True)
+    for moment in range(4, 200):
+        record = record.timed(moment, is_over=bool(moment % 2))
+    assert (len(record.times), record.times[:2], record.times[-1]) == (TIMES_MAX, (1000, 3000), 199_000)
+    assert (from_value(Record, to_value(record)), Record("a", "step").timed(1, is_over=True).times) == (
+        record,
+        (1000,) * 2,
+    )
+
+
+def test_facts_and_cancellations_are_records_that_release_0_3_passes_over() -> None:
+    facts = Facts("!r", True, True, 3, (("half \ud83c", b"digest"),), (b"record",))
+    stops = [
+        Record(f"\0cancel {n}", CANCEL, Status.DONE, outcome=how) for n, how in enumerate([None, encode([True, "t"])])
+    ]
+    values = [to_value(Head("place", 1.0)), *map(to_value, [facts_record(facts), *stops])]
+    [run] = read_runs("", zip([FIRST, *(f"{FIRST}:{n}" for n in range(3))], values, strict=True))
+    assert (run.facts, cancellations(run.records.values())) == (facts, [Cancellation(), Cancellation(True, "t")])
+    with pytest.raises(ValueError, match="unpack"):
+        Facts.read(encode(7))
+
+
+def test_a_restart_repeats_a_step_and_all_that_has_ended_since() -> None:
+    records = [
+        Record("before", "step", order=1).done(b""),
+        Record("chosen", "child 0", order=2).done(b""),
+        Record("\0parent", "parent", Status.DONE, order=3),
+        Record("nap", "sleep", order=4).done(b""),
+        Record("goes on", "child 0", order=5),
+    ]
+    assert for_restart(records, "chosen") == {"chosen": Record("chosen", "step 1"), "nap": None}
+    assert (for_restart(records, "other"), [one.has_result for one in records[1:3]]) == ({}, [True, False])
+
+
+def test_steps_are_described_with_the_failures_that_a_retry_would_repeat() -> None:
+    failed = Record("ship", "step", Status.FAILED, 1, outcome=FAILURE, times=(3000, 4000))
+    records = [Record("nap", "sleep", due=9.0, times=(1000,)), Record("old", "step").done(b""), Record("new", "step 1")]
+    for has_ended, napping in ((False, "waiting"), (True, "abandoned")):
+        calling = [Record("mail", "step", times=(5000,))]
+        steps = describe_steps(records, Facts(failed=(to_value(failed),)), calling, has_ended=has_ended)
+        assert [(step["name"], step["status"], step["began"], step["ended"]) for step in steps] == [
+            ("old", "done", None, None),
+            ("nap", napping, 1.0, None),
+            ("ship", "failed", 3.0, 4.0),
+            ("mail", "running", 5.0, None),
+        ]

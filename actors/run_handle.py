@@ -1,0 +1,279 @@
+"""`start` and `RunHandle`: begin a run of a resumable handler now, and ask about it later.
+
+A handle is a ref, a handler's name and an id, and holds nothing in the cluster. Its verbs are messages to the actor
+(see `run_verbs`), each of which may be repeated. So the handle outlasts moves and crashes by asking again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from contextlib import aclosing
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+from typing import Any, Generic, Literal, ParamSpec, TypeAlias, TypeVar, cast
+
+from ringcast.clock import monotonic
+from ringcast.delays import delays
+from ringcast.errors import (
+    MAYBE_EXECUTED,
+    CallTimeout,
+    ConfigError,
+    MailboxFull,
+    NodeStopped,
+    RingcastError,
+    StoreError,
+    Unreachable,
+)
+
+from .messages import TIMEOUT_MAX, Message
+from .named import named
+from .ref import ActorRef, CallOptions, display
+from .reminders import in_seconds
+from .run_verbs import RunVerb, verb_name
+from .verbs import message_parts
+
+P = ParamSpec("P")
+R = TypeVar("R")
+Result_co = TypeVar("Result_co", covariant=True)
+
+RunStatus: TypeAlias = Literal["queued", "running", "waiting", "blocked", "done", "failed", "cancelled"]
+"""Where a run stands. The last three have ended."""
+
+ID_MAX = 1024
+
+HEARTBEAT = 10.0
+"""Seconds after which a quiet run's node shows its followers that it is still there. They wait three times as long."""
+
+PATIENCE = 30.0
+"""Seconds for which a question is repeated while the actor is away, unless its ref has a timeout."""
+
+FINAL = "is_final"
+"""The attribute that marks one of ringcast's errors as the end of a call, rather than a failure to reach the actor."""
+
+_AWAY = (CallTimeout, MailboxFull, NodeStopped, StoreError, Unreachable)
+
+
+@dataclass(frozen=True, slots=True)
+class RunEvent:
+    """An item that a step has emitted, or the news that a step begins again.
+
+    Attributes:
+        position: Pass it as ``after=`` to go on behind this event. It is ASCII text that fits ``Last-Event-ID``.
+        step: The name of the step.
+        item: The item; None for a restart.
+        is_restart: Whether the step begins again, so that its earlier items no longer count.
+    """
+
+    position: str
+    step: str
+    item: Any
+    is_restart: bool
+
+
+@dataclass(frozen=True, slots=True)
+class RunStep:
+    """The record of one step of a run. Times are Unix seconds, and None where release 0.3 has made the record.
+
+    Attributes:
+        name: Its name.
+        kind: ``step``, ``child`` while it waits for another run, ``sleep`` or ``until``.
+        status: ``running``, ``waiting``, ``done``, ``failed``, ``cancelled``, or ``abandoned`` if the handler has
+            cancelled it.
+        tries: How often it was called.
+        began: When it began.
+        ended: When it ended, if it has.
+        due: When its wait, or its pause before the next try, is over.
+        error: The exception of its last try.
+        times: The beginning and the end of its first try and of its latest ones. One that goes on has no end.
+    """
+
+    name: str
+    kind: str
+    status: str
+    tries: int
+    began: float | None
+    ended: float | None
+    due: float | None
+    error: str | None
+    times: list[tuple[float, float | None]]
+
+
+@named("ringcast.RunHandle")
+@dataclass(frozen=True, init=False, repr=False)
+class RunHandle(Generic[Result_co]):
+    """One run of a resumable handler. `start` gives one, and it can be stored and sent like a ref.
+
+    Attributes:
+        id: The idempotency key of the run's call, or else a random text.
+    """
+
+    id: str
+    _ref: Any
+    _handler: str
+    _unique_id: str | None = field(compare=False)
+    """Finds the run also for a caller whose keys are apart from those of the one that has started it."""
+
+    def __init__(self, method: Callable[..., Awaitable[Result_co]], id: str) -> None:
+        """Name a run, without asking whether it exists: ``RunHandle(chat.answer, "q-17")``.
+
+        Raises:
+            TypeError: If `method` is no resumable handler of a ref.
+            ConfigError: If `id` is no text of at most 1,024 characters.
+        """
+        ref, message = _resumable(method, "RunHandle")
+        if not isinstance(id, str) or len(id) > ID_MAX:
+            raise ConfigError(f"RunHandle(…, {id!r:.60}): a run's id is a str of at most {ID_MAX:,} characters")
+        options = ref._options and replace(ref._options, idempotency_key=None)
+        vars(self).update(id=id, _ref=_with(ref, options), _handler=message.name, _unique_id=None)
+
+    def __repr__(self) -> str:
+        """Show the actor, the handler and the id."""
+        return f"<run {self.id!r} of {self._name}>"
+
+    async def status(self) -> RunStatus | None:
+        """Return where the run stands; None if there is no such run, or if it is not kept any more."""
+        return cast("RunStatus | None", await self._ask("status"))
+
+    async def result(self, timeout: float | timedelta | None = None) -> Result_co:  # noqa: ASYNC109
+        """Wait for the run's end, through moves and crashes, and return its result or raise its exception.
+
+        Raises:
+            UnknownRun: If there is no such run, or if it is not kept any more.
+            RunCancelled: If it was cancelled.
+            CallTimeout: If it has not ended within `timeout`. The run goes on.
+        """
+        seconds = None if timeout is None else in_seconds(timeout)
+        if seconds is not None and (not isinstance(seconds, int | float) or not seconds >= 0):
+            raise ConfigError(f"result(timeout={timeout!r:.100}): give seconds, a timedelta, or None for no limit")
+        scope = asyncio.timeout(None if seconds is None else min(seconds, TIMEOUT_MAX))
+        try:
+            async with scope, aclosing(self._stream("result", tuple)) as answers:
+                while not (answer := await anext(answers)):
+                    pass
+                return cast("Result_co", answer[0])
+        except TimeoutError:
+            if not scope.expired():
+                raise
+        what = f"the run {self.id!r} of {self._name} has not ended within {seconds} s. It goes on: ask again later"
+        raise CallTimeout(what, certainty=MAYBE_EXECUTED)
+
+    async def follow(self, after: str | None = None) -> AsyncGenerator[RunEvent, None]:
+        """Yield what the run's steps emit, from its beginning or behind the position `after`, until the run ends.
+
+        Raises:
+            UnknownRun: If there is no such run, or if it is not kept any more.
+            WrongArguments: If `after` is not the position of one of this run's events.
+        """
+        async with aclosing(self._stream("follow", lambda: (after,))) as batches:
+            async for batch in batches:
+                if batch is None:
+                    return
+                for after, step, is_restart, item in batch:
+                    yield RunEvent(cast("str", after), step, item, is_restart)
+
+    async def steps(self) -> list[RunStep]:
+        """Return the run's steps, in the order in which they began. Raise `UnknownRun` as `result` does."""
+        found: list[dict[str, Any]] = await self._ask("steps")
+        return [
+            RunStep(**cast("Any", step | {"times": [(began, ended) for began, ended in step["times"]]}))
+            for step in found
+        ]
+
+    async def cancel(self, children: bool = False) -> bool:
+        """Cancel this run, and with `children` the runs that are its steps, and theirs; see `Context.cancel`.
+
+        Returns:
+            True once the cancellation is saved, or False if the run had ended. `result` waits for the end.
+
+        Raises:
+            UnknownRun: If there is no such run, or if it is not kept any more.
+        """
+        return cast("bool", await self._ask("cancel", bool(children), os.urandom(8).hex()))
+
+    # ---- asking again ----------------------------------------------------------------------------
+
+    @property
+    def _name(self) -> str:
+        return f"{display(self._ref._type_name, self._ref._key)}.{self._handler}"
+
+    def _through(self, ref: ActorRef) -> RunHandle[Result_co]:
+        """Return the same handle with another ref to its actor."""
+        other = object.__new__(type(self))
+        vars(other).update(vars(self), _ref=ref)
+        return other
+
+    async def _ask(self, verb: RunVerb, *args: object, patience: float | None = None) -> Any:
+        ref: ActorRef = self._ref
+        end, pauses = monotonic() + (patience or (ref._options and ref._options.timeout) or PATIENCE), _pauses()
+        while True:
+            try:
+                return await getattr(ref, verb_name(self._handler, verb))(self._unique_id or self.id, *args)
+            except _AWAY as error:
+                if not _is_passing(error, ref) or monotonic() + (pause := next(pauses)) >= end:
+                    raise
+            await asyncio.sleep(pause)
+
+    async def _stream(self, verb: RunVerb, args: Callable[[], tuple[Any, ...]]) -> AsyncGenerator[Any, None]:
+        """Yield the items of a verb's stream, and open another whenever that is cut off."""
+        ref, pauses = _with(self._ref, CallOptions(3 * HEARTBEAT)), _pauses()
+        while True:
+            method, began = getattr(ref, verb_name(self._handler, verb)), monotonic()
+            try:
+                async with aclosing(method(self._unique_id or self.id, *args())) as items:
+                    async for item in items:
+                        yield item
+            except _AWAY as error:
+                if not _is_passing(error, ref):
+                    raise
+            pauses = _pauses() if monotonic() > began + HEARTBEAT else pauses
+            await asyncio.sleep(next(pauses))
+
+
+async def start(method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> RunHandle[R]:
+    """Start a run of a resumable handler, and return once it is saved: ``run = await start(chat.answer, "Why?")``.
+
+    If the ref has an idempotency key, that is the run's id, and a second start with it gives the same run.
+
+    Raises:
+        TypeError: If `method` is no resumable handler of a ref.
+        CallError: As an ask does. With an idempotency key, it is safe to try again.
+    """
+    ref, message = _resumable(method, "start")
+    id, unique_id = await getattr(ref, verb_name(message.name, "start"))(*args, **kwargs)
+    handle = RunHandle(method, id)
+    vars(handle)["_unique_id"] = unique_id
+    return handle
+
+
+async def cancel_child(method: Callable[..., Any], key: str, token: str) -> None:
+    """Cancel the run of a key with its children, however long its actor is away. One `token` counts once."""
+    await RunHandle(method, key)._ask("cancel", True, token, patience=math.inf)
+
+
+def _resumable(method: object, verb: str) -> tuple[ActorRef, Message]:
+    ref, message = message_parts(method, verb)
+    if ref._actor_type is not None and not message.options.resumable:
+        raise TypeError(f"{verb} takes a handler with @handler(resumable=True), and {message.name} is none")
+    return ref, message
+
+
+def _with(ref: ActorRef, options: CallOptions | None) -> ActorRef:
+    copy = type(ref)(ref._caller, ref._type_name, ref._key, ref._node, options)
+    copy._route = ref._route
+    return copy
+
+
+def _pauses() -> Iterator[float]:
+    return delays(0.02, 2.0)
+
+
+def _is_passing(error: RingcastError, ref: ActorRef) -> bool:
+    """Return whether an error says that the actor, its store or the way there is away for now."""
+    if FINAL in vars(error) or "has no message" in str(error):  # no class of its own on the wire
+        return False
+    if isinstance(error, NodeStopped):  # that may be this node, or the actor's
+        return getattr(ref._caller, "stopped", "") is None
+    return not isinstance(error, StoreError) or error.is_transient

@@ -1,0 +1,124 @@
+"""Finds the run that a caller means by an id, whether it goes on or has ended.
+
+A unique id serves everybody who may call the handler. A client or a limited node finds the runs of its own keys, and
+those that members have started for a handle; never those of another client's keys. A member finds all.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from ringcast.errors import NOT_SENT, RunCancelled, UnknownRun
+
+from ....actors.messages import Message, run_options
+from ....actors.run_handle import ID_MAX
+from ...activation.context import caller_of
+from ...activation.envelope import Envelope
+from ..rows.row_names import reply_key
+from .archive import Ended, find_ended, keys_of, stored_outcome
+from .failures import mark_final, raised_again
+from .names import bare_key, is_of_member, is_unique_id, kept_item, key_item
+from .records import Facts
+from .table import Run
+
+if TYPE_CHECKING:
+    from ..turn.cell import TransactionalCell
+    from .runs import Runs
+
+
+class Replied(NamedTuple):
+    """A run of which only the reply under its idempotency key is left."""
+
+    value: Any
+    failure: list[Any] | None
+
+    @property
+    def status(self) -> str:
+        """How it has ended."""
+        if self.failure is None:
+            return "done"
+        return "cancelled" if self.failure[0] == f"{RunCancelled.__module__}:{RunCancelled.__name__}" else "failed"
+
+
+Found = Run | Ended | Replied
+
+
+def names_of(cell: TransactionalCell, handler: Message) -> list[str]:
+    """Return a handler's name and its aliases."""
+    others = (name for name, one in cell.kind.actor.messages.items() if one.function is handler.function)
+    return list(dict.fromkeys([handler.name, *others]))
+
+
+async def find_run(runs: Runs, handler: Message, id: object, envelope: Envelope) -> Found | None:
+    """Return a handler's run of an id, as the sender of `envelope` may see it. Raise `StoreError` if that is away."""
+    if not isinstance(id, str) or len(id) > ID_MAX:
+        return None
+    cell, methods, owner = runs.cell, names_of(runs.cell, handler), _owner(envelope)
+    own = None if owner is None else owner + id
+    shared = id if owner != "" and is_of_member(id) else None
+
+    def has_handle(facts: Facts) -> bool:
+        return facts.is_started or run_options(handler).keep is not None
+
+    def with_key(key: str | None) -> Run | None:
+        found = (runs.table.with_key(method, key) for method in methods) if key is not None else ()
+        return next(filter(None, found), None)
+
+    def among_others() -> Run | None:
+        if (run := with_key(shared)) is not None and has_handle(run.facts):
+            return run
+        for run in runs.table:
+            keys = keys_of(run.head, run.facts) if run.head.method in methods else []
+            if own in keys or (owner == "" and id in map(bare_key, keys)):
+                return run
+        return None
+
+    if (run := runs.table.get(id) or with_key(own)) is not None:
+        return run if run.head.method in methods else None
+    other = among_others()
+    if other is not None and (own is None or own in keys_of(other.head, other.facts)):
+        return other
+    items = [kept_item(id)] if is_unique_id(id) else []
+    items += [key_item(method, own) for method in methods if own is not None]
+    count = len(items)  # a caller's own run counts first, also if it has ended
+    if other is None:
+        items += [key_item(method, id, is_bare=owner == "") for method in methods if owner == "" or shared is not None]
+    kept = await find_ended(cell.store, cell.row.name, items, cell.host.dates.earliest()) if items else []
+    kept = [(item, ended) for item, ended in kept if ended.head.method in methods]
+    if kept and kept[0][0] in items[:count]:
+        return kept[0][1]
+    if own is not None and (reply := await cell.store.reply(cell.row.name, reply_key(handler.name, own))) is not None:
+        _, value, *failure = cell.store.codec.unpack_stored(reply, value_at=1)
+        return Replied(value, failure[0] if failure else None)
+    return other or next((ended for _, ended in kept if owner == "" or has_handle(ended.facts)), None)
+
+
+def _owner(envelope: Envelope) -> str | None:
+    """Return what the stored keys of a message's sender begin with. None for an HTTP user, whose keys are digests."""
+    if (client := caller_of(envelope)) is not None:
+        return None if client.signed_by == "http" else f"client {client.name}: "
+    node = getattr(envelope.sink, "identity", None)
+    return "" if node is None or node.allow is None else f"node {node.name}: "
+
+
+def unknown_run(cell: TransactionalCell, handler: Message, id: object) -> BaseException:
+    """Return the error for an id that `find_run` has not found."""
+    what = (
+        f"{cell.name}.{handler.name} has no run {id!r:.100}: none has begun with that id, or it has ended and is not "
+        f"kept any more. @handler(keep=…) keeps runs for longer"
+    )
+    return mark_final(cell.error(UnknownRun, handler, what, NOT_SENT))
+
+
+async def outcome_of(
+    cell: TransactionalCell, handler: Message, found: Ended | Replied
+) -> tuple[Any, BaseException | None]:
+    """Return the result of an ended run, or its exception."""
+    codec = cell.store.codec
+    if isinstance(found, Ended):
+        if (outcome := await stored_outcome(cell.store, cell.row.name, found.id)) is None:
+            return None, unknown_run(cell, handler, found.id)
+        if isinstance(outcome, bytes):
+            return codec.unpack_stored(outcome, value_at=0)[0], None
+        found = Replied(None, outcome)
+    return found.value, None if found.failure is None else mark_final(raised_again(found.failure, codec))

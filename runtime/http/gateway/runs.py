@@ -1,0 +1,148 @@
+"""The address of a run, ``/Class/key/method/runs/id``: its status and result, its events, and its cancellation.
+
+A request uses an ordinary `RunHandle`, whose ref sends each message as a call of the HTTP user. So it outlasts moves
+and crashes, and is authorized, as any handle is.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+from collections.abc import AsyncIterator, Callable
+from typing import Any, cast
+from urllib.parse import quote
+
+from starlette.responses import JSONResponse, Response
+
+from ringcast.errors import EXECUTED, CallTimeout, UnknownRun, Unreachable
+
+from ....actors.actor import actor_type
+from ....actors.messages import Message
+from ....actors.ref import ActorRef, CallOptions, ref_class
+from ....actors.run_handle import RunEvent, RunHandle
+from ....actors.run_verbs import verb_name
+from ...durable.runs.failures import is_final
+from .invocation import Backend, Invocation
+from .json_types import JsonType
+from .problems import INTERNAL, Problem
+
+SEPARATOR = "/runs/"
+
+METHODS = ("GET", "DELETE")
+
+_ANY = JsonType(Any)
+_ENDED = ("done", "failed", "cancelled")
+
+
+async def start_run(backend: Backend, invocation: Invocation, path: str) -> Response:
+    """Start the run of a request with ``Prefer: respond-async``, and answer with its address below `path`."""
+    headers, message = {"Preference-Applied": "respond-async"}, invocation.message
+    start = actor_type(invocation.cls).verbs[verb_name(message.name, "start")]
+    try:
+        _, unique_id = await backend.call(invocation.of_verb(start, invocation.args, invocation.timeout))
+    except Unreachable as error:
+        if "has no message" not in str(error) or invocation.idempotency_key is not None:
+            raise
+        await backend.call(invocation)  # its node runs release 0.3, which gives a run no address
+        return Response(None, 202, headers)
+    if unique_id is None:
+        raise Problem(409, "This Idempotency-Key was used without `Prefer: respond-async`. Repeat that request.")
+    address = quote(f"{path}{SEPARATOR}{unique_id}")
+    return JSONResponse({"id": unique_id, "address": address}, 202, headers | {"Location": address})
+
+
+class RunAddress:
+    """The run that one request names."""
+
+    def __init__(self, backend: Backend, invocation: Invocation, id: str) -> None:
+        """Use the handler, the key and the user of `invocation`. Raise a 404 `Problem` if no run can have the id."""
+        actor, self._wait = actor_type(invocation.cls), invocation.timeout
+        ref = ref_class(actor)(cast("Any", _UserCaller(backend, invocation)), actor.name, invocation.key, None)
+        if len(id) > 1024:
+            raise unknown_run()
+        self._run: RunHandle[Any] = RunHandle(getattr(ref, invocation.message.name), id)
+
+    async def show(self, encode: Callable[[Any], bytes], explain: Callable[[Exception], Problem]) -> Response:
+        """Answer with the status, and the result or the error if there is one. ``Prefer: wait=`` waits for that."""
+        run, outcome = self._run, b""
+        if (status := await run.status()) is None:
+            raise unknown_run()
+        if status in _ENDED or self._wait is not None:
+            try:
+                value = await run.result(None if status in _ENDED else self._wait)
+            except Exception as error:
+                if is_final(error) and not isinstance(error, UnknownRun):
+                    outcome = b', "error": ' + explain(error).body()
+                elif not isinstance(error, CallTimeout):
+                    raise
+                status = await run.status()
+            else:
+                status, outcome = "done", b', "result": ' + encode(value)
+        body = json.dumps({"id": run.id, "status": status}).encode()[:-1] + outcome + b"}"
+        return Response(body, headers={"Cache-Control": "no-store"}, media_type="application/json")
+
+    async def cancel(self, children: bool) -> Response:
+        """Cancel the run, or raise a 409 `Problem` if it has ended."""
+        if not await self._run.cancel(children):
+            raise Problem(409, "The run has ended already.")
+        return Response(None, 202)
+
+    async def events(self, after: str | None) -> Events:
+        """Return the run's events. An unknown run or a wrong position raises now, while there can be a status."""
+        async with contextlib.aclosing(self._run._stream("follow", lambda: (after,))) as batches:
+            await anext(batches)
+        return Events(self._run, after)
+
+
+def unknown_run() -> Problem:
+    """Return the problem for an id that finds nothing."""
+    return Problem(404, "There is no such run, or it is not kept any more.", name=UnknownRun.__name__)
+
+
+class Events:
+    """The events of a run. Like a streamed reply, they may be closed while a cancelled task still waits for one."""
+
+    def __init__(self, run: RunHandle[Any], after: str | None) -> None:
+        """Follow a run behind a position."""
+        self._events = run.follow(after)
+
+    async def __anext__(self) -> RunEvent:
+        """Return the next event."""
+        return await anext(self._events)
+
+    async def aclose(self) -> None:
+        """End the stream, unless that task is about to."""
+        if not self._events.ag_running:  # type: ignore[attr-defined]
+            await self._events.aclose()
+
+
+def event_lines(event: RunEvent) -> bytes:
+    """Return a run's event as a server-sent one. Its data is one line of JSON, whatever the step and the item are."""
+    start = f'id: {event.position}\ndata: {{"step": {json.dumps(event.step)}'.encode()
+    if event.is_restart:
+        return b"event: restart\n" + start + b"}"
+    try:
+        return start + b', "item": ' + _ANY.write(event.item) + b"}"
+    except Exception as error:  # pydantic's `ValueError` must not match the application's `errors`
+        raise Problem(500, INTERNAL, EXECUTED) from error
+
+
+class _Ask(asyncio.Task[Any]):
+    number = 0
+
+
+class _UserCaller:
+    """The `Caller` of a ref whose messages are calls of one HTTP user."""
+
+    def __init__(self, backend: Backend, invocation: Invocation) -> None:
+        self._backend, self._invocation = backend, invocation
+
+    def ask(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: object) -> _Ask:
+        return _Ask(self._backend.call(self._invocation.of_verb(message, args, None)))
+
+    def abandon(self, number: int) -> None:
+        """Do nothing: cancelling the task has cancelled the call."""
+
+    def stream(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: object) -> AsyncIterator[Any]:
+        return self._backend.stream(self._invocation.of_verb(message, args, (ref._options or CallOptions()).timeout))

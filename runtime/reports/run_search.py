@@ -1,0 +1,87 @@
+"""`RunSearch`: lists and finds the runs of a whole cluster, for `ringcast runs` and the dashboard.
+
+Each class's runs are read by one of its hosts; see `durable.runs.operators`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import Any
+
+from ringcast.errors import RingcastError
+
+from .cluster import Cluster
+from .errors import NoAnswerError, RefusedError
+from .names import full_name
+from .shapes import MemberRow
+
+Row = dict[str, Any]
+
+
+class RunSearch:
+    """One look at the runs of a cluster. Its methods raise `NoAnswerError`, or `RefusedError` with a node's reason."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        """Ask nothing yet."""
+        self._cluster = cluster
+
+    async def hosts(self, wanted: str | None = None) -> dict[str, MemberRow]:
+        """Return a host of each class with a resumable handler, or of the one of a full or short name."""
+        members = await self._cluster.roster()
+        asked = (self._cluster.request(member, "runs", {}) for member in members)
+        answers: list[Any] = await asyncio.gather(*asked, return_exceptions=True)
+        if all(isinstance(answer, BaseException) for answer in answers):
+            raise NoAnswerError(f"no node lists runs; those before release 0.4 cannot: {answers[:1]}")
+        hosts: dict[str, MemberRow] = {}
+        for member, answer in zip(members, answers, strict=True):
+            for name in () if isinstance(answer, BaseException) else answer["classes"]:
+                hosts.setdefault(name, member)
+        if wanted is None:
+            return hosts
+        try:
+            return {(name := full_name(wanted, set(hosts))): hosts[name]}
+        except RingcastError as error:
+            raise RefusedError(f"among the classes with resumable handlers: {error}") from None
+
+    async def page(
+        self, hosts: Mapping[str, MemberRow], status: str | None, after: str | None, limit: int
+    ) -> list[Row]:
+        """Return the newest runs of some classes behind the ``place`` of a run; `limit` is at most 200."""
+        details = {"status": status, "after": after, "limit": limit}
+        asked = (self._cluster.request(member, "runs", {"class": name, **details}) for name, member in hosts.items())
+        rows: list[Row] = [row for answer in await asyncio.gather(*asked) for row in answer["runs"]]
+        return sorted(rows, key=lambda row: row["place"])[:limit]
+
+    async def with_id(self, id: str, wanted: str | None) -> Row:
+        """Return the one run that has an id or a unique id. This reads the entries of all newer runs, or of all."""
+        found: list[Row] = []
+        for name, member in (await self.hosts(wanted)).items():
+            after = ""
+            while after is not None:
+                answer = await self._cluster.request(member, "runs", {"class": name, "id": id, "after": after})
+                found, after = found + answer["runs"], answer["after"]
+                if unique := [row for row in found if row["unique_id"] == id]:
+                    return dict(unique[0])
+        if len(found) == 1:
+            return found[0]
+        if not found:
+            raise RefusedError(f"there is no run {id!r:.100}, or it is not kept any more; see `ringcast runs list`")
+        some = ", ".join(f"{row['unique_id']} at {row['actor']}" for row in found[:10])
+        raise RefusedError(f"{len(found)} runs have the id {id!r:.100}; name one by its unique id: {some}")
+
+    async def ask_owner(self, run: Mapping[str, Any], what: str, **details: object) -> Row:
+        """Send a request about a listed run to the node of its actor, or if that has gone to another host."""
+        members = await self._cluster.roster()
+        hosts = sorted(
+            (one for one in members if run["class"] in one["hosts"]), key=lambda one: one["id"] != run["node"]
+        )
+        if not hosts:
+            raise RefusedError(f"no node hosts {run['class']!r:.200}")
+        named = {name: run[name] for name in ("class", "row", "unique_id")}
+        return dict(await self._cluster.request(hosts[0], what, named | details))
+
+    async def shown(self, run: Mapping[str, Any]) -> Row:
+        """Describe a run with its steps, as its actor's node sees it."""
+        found = await self.ask_owner(run, "run")
+        return found if found["node"] in (None, run["node"]) else await self.ask_owner(found, "run")

@@ -1,0 +1,31 @@
+"""The ids of runs, and the keys of their items and entries."""
+
+from __future__ import annotations
+
+from ringcast.runtime.durable.runs import names
+from ringcast.runtime.durable.runs.names import Listed
+
+ID, OF_USER = "a" * 32, "http " + "0" * 64
+
+
+def test_the_stored_form_stays() -> None:
+    items = names.kept_item(ID), names.kept_item(ID, names.OUTCOME), names.kept_item(ID, names.EVENTS, 255)
+    assert items == (f"={ID}", f"={ID}:o", f"={ID}:e000000ff")
+    assert names.key_item("place", "k") == "=kb302a30be72f7099b7ab2f94dd4a2eef"
+    assert Listed.of("failed", 1.0, ID, "k", "p0:").entry == f"!ffffffffff0bdbf{ID}ae97166ep0:"
+    assert names.expiry_entry(255, ID) == f"!x00000000ff{ID}"
+
+
+def test_an_id_is_the_key_without_its_owner() -> None:
+    keys = ["k", "client ann: k", "node edge: k", OF_USER, f"client web: {OF_USER}", None]
+    assert [names.id_of(ID, key) for key in keys] == ["k", "k", "k", ID, ID, ID]
+    assert [names.is_of_member(key) for key in keys if key] == [True, False, False, False, False]
+    assert [len(names.key_items("place", [key])) for key in ("k", "client ann: k")] == [1, 2]
+    assert (names.is_unique_id(ID), names.is_unique_id(ID + "\n")) == (True, False)
+
+
+def test_entries_sort_the_newest_first_and_are_read_back() -> None:
+    old, new = (Listed.of("done", began, ID, None, "") for began in (1e9, 1e9 + 1e-6))
+    assert names.listed_after("done", "") < new.entry < names.listed_after("done", new.place) < old.entry
+    assert (Listed.read(old.entry), old.unique_id, Listed.read("by_name:x")) == (old, ID, None)
+    assert (names.read_expiry(names.expiry_entry(7, ID)), names.read_expiry(old.entry)) == ((7, ID), None)

@@ -1,0 +1,112 @@
+"""A run has an address at the gateway, for its status, its events and its cancellation."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+
+import httpx
+import pytest
+import pytest_asyncio
+
+from ringcast import Client, DurableActor, Node, NodeConfig, handler
+from ringcast.http import gateway
+from tests.unit.runtime.http.gateway.shop import TELL, OutOfStock, browser, problem, user_of
+from tests.unit.runtime.places import gates, new_cluster
+
+EVENTS = {"Accept": "text/event-stream"}
+SLY = "a\n\ndata: <b>\r\nevent: end"
+
+
+class Chat(DurableActor[int], name="addresses.Chat", expose=True):
+    @handler(resumable=True)
+    async def answer(self, question: str) -> str:
+        async def think() -> str:
+            gates.seen.append(question)
+            self.context.emit(SLY)
+            if gates.seen.count(question) == 1:
+                raise OutOfStock("no words")
+            await gates.passing(question)
+            self.context.emit({"n": 2})
+            return question.upper()
+
+        return await self.context.step(SLY, think, tries=1 if question == "fail" else 2, retry_if=lambda _: 0)
+
+    async def plain(self) -> None:
+        pass
+
+
+@pytest_asyncio.fixture(params=["node", "client"])
+async def web(request: pytest.FixtureRequest) -> AsyncIterator[httpx.AsyncClient]:
+    async with AsyncExitStack() as stack:
+        config = NodeConfig(task_slots=0, drain_timeout=0.5)
+        node = Node(cluster=new_cluster(), discovery=[], store="memory:", hosts=[__name__], config=config)
+        caller: Node | Client = await stack.enter_async_context(node)
+        if request.param == "client":
+            caller = await stack.enter_async_context(Client(node.address, cluster=node.cluster))
+        app = gateway(caller, [Chat], authenticate=user_of, errors={OutOfStock: 409})
+        yield await stack.enter_async_context(browser(app=app, root_path="/api"))
+
+
+async def started(web: httpx.AsyncClient, question: str, **headers: str) -> str:
+    response = await web.post("/api/Chat/a%20b/runs/c/answer", json={"question": question}, headers=TELL | headers)
+    assert (response.status_code, response.json()["address"]) == (202, response.headers["location"])
+    return response.headers["location"]
+
+
+def events_in(response: httpx.Response) -> list[dict[str, str]]:
+    blocks = response.text.removesuffix("\n\n").split("\n\n")
+    return [{name: value for name, _, value in (line.partition(": ") for line in one.splitlines())} for one in blocks]
+
+
+async def test_a_run_is_started_awaited_and_followed(web: httpx.AsyncClient) -> None:
+    address = await started(web, "why", **{"Idempotency-Key": "k"})
+    assert address == await started(web, "why", **{"Idempotency-Key": "k"})
+    id = address.rpartition("/")[2]
+    assert (await web.get(address, headers={"Prefer": "wait=0.01"})).json() == {"id": id, "status": "running"}
+    await gates.entered("why")
+    gates.let_go("why")
+    assert (await web.get(address, headers={"Prefer": "wait=30"})).json() == {
+        "id": id,
+        "status": "done",
+        "result": "WHY",
+    }
+    events = events_in(await web.get(address, headers=EVENTS))
+    assert [(one.get("event"), json.loads(one["data"])) for one in events] == [
+        (None, {"step": SLY, "item": SLY}),
+        ("restart", {"step": SLY}),
+        (None, {"step": SLY, "item": SLY}),
+        (None, {"step": SLY, "item": {"n": 2}}),
+        ("end", None),
+    ]
+    assert events_in(await web.get(address, headers=EVENTS | {"Last-Event-ID": events[1]["id"]})) == events[2:]
+    assert events_in(await web.get(address, headers=EVENTS, params={"after": events[3]["id"]})) == events[4:]
+    problem(await web.delete(address), 409)
+
+
+async def test_a_run_fails_or_is_cancelled(web: httpx.AsyncClient) -> None:
+    failed, stopped = await started(web, "fail"), await started(web, "stop")
+    assert (await web.delete(stopped, params={"children": "true"})).status_code == 202
+    shown = [(await web.get(address, headers={"Prefer": "wait=30"})).json() for address in (failed, stopped)]
+    assert [(one["status"], one["error"]["status"], one["error"]["detail"]) for one in shown] == [
+        ("failed", 409, "no words"),
+        ("cancelled", 409, "The actor has cancelled the call."),
+    ]
+
+
+async def test_what_is_made_up_is_refused(web: httpx.AsyncClient) -> None:
+    address = await started(web, "fail", **{"Idempotency-Key": "k"})
+    assert address != await started(web, "fail", **{"Idempotency-Key": "k", "user": "bob"})
+    base = address.rpartition("/")[0]
+    for id in ("k", "0" * 32, "", "x" * 2000, "%00"):
+        for response in (web.get(f"{base}/{id}"), web.get(f"{base}/{id}", headers=EVENTS), web.delete(f"{base}/{id}")):
+            assert "no such run" in problem(await response, 404)
+    assert "not the position" in problem(await web.get(address, headers=EVENTS | {"Last-Event-ID": "7"}), 422)
+    problem(await web.get(address.replace("/c/", "/d/")), 404)
+    problem(await web.get(address.replace("/answer/", "/plain/")), 404)
+    problem(await web.delete(address, params={"children": "yes"}), 422)
+    problem(await web.post(address), 405)
+    problem(await web.get(address, headers={"user": ""}), 401)
+    assert "/Chat/{key}/answer/runs/{id}" in (await web.get("/api/openapi.json")).json()["paths"]
+    assert "Cancel a run" in (await web.get("/api/docs")).text
