@@ -36,7 +36,7 @@ class DurableLayer:
         self.indexing = Indexing(host, store, system.timeout)
         self.retention = Retention(host, store, self.runs, self.indexing)
         self.unsent = Unsent(host, store, self.relay, self.runs)
-        self._orphans = Orphans(host)
+        self._orphans = Orphans(host, store)
         self._poll = Poll(host, store, self.runs, self.retention, self._orphans)
         # A row is loaded in this order. Indexes come first, because they may need the row claimed again.
         self._features: list[Feature] = [

@@ -20,19 +20,21 @@ from ringcast.errors import StoreError
 from ...actors.actor import ActorType
 from ...actors.ref import is_spawned
 from ..flow.slices import UPDATE, Job, run_to_end
+from .access import scan
 from .reminders.alarms import LOOKAHEAD
 from .reminders.date_mark import DateMark
-from .rows.row_items import AFTER_PARKED, AT_ONCE, PARKED
+from .retention.time_to_live import TimeToLive
+from .rows.row_items import AFTER_PARKED, PARKED
 from .rows.row_names import actor_of_row
 
 if TYPE_CHECKING:
     from ..activation.host import Host
     from ..stores import Store
     from .access.node_store import NodeStore
-    from .durable_cell import DurableCell
     from .inspection.orphans import Orphans
     from .retention.retention import Retention
     from .runs.node_runs import NodeRuns
+    from .turn.cell import TransactionalCell
 
 PAGE = 500
 """Rows per query."""
@@ -110,8 +112,7 @@ class Poll:
         class_of = functools.cache(self._store.class_of)
         last, is_first = None if self._runs.parents.must_poll() else AFTER_PARKED, True
         before = max(time.time() + LOOKAHEAD, self._suspect_until)
-        while True:
-            page = await store.due(before, last, PAGE)
+        async for page in scan.due_rows(store, before, last, PAGE):
             if is_first and (len(page) < PAGE or page[-1][0] != PARKED):
                 is_first = False
                 self._suspect(self._date_mark.read(page))
@@ -119,11 +120,8 @@ class Poll:
             await run_to_end(self._expect_each(page, class_of, doubtful))
             for due, name, written in doubtful:
                 self._expect_if_idle(due, name, await self._store.key_of(store, name, written), class_of)
-            if len(page) < PAGE:
-                if self._suspect_until <= before:
-                    self._suspect_until = 0.0
-                return
-            last = page[-1]
+        if self._suspect_until <= before:
+            self._suspect_until = 0.0
 
     def _expect_each(
         self, page: list[tuple[float, str]], class_of: _ClassOf, doubtful: list[tuple[float, str, Any]]
@@ -141,16 +139,14 @@ class Poll:
     def _expect_if_idle(self, due: float, name: str, key: Any, class_of: _ClassOf) -> None:
         if (actor := class_of(name)) is None:
             if due < time.time():
-                self._orphans.report_overdue(name, key, is_reminder=due > AT_ONCE)
+                self._orphans.report_overdue(name, key)
             return
         kinds = self._host.kinds
         kind = kinds.of(actor)
         cell = kind.cells.get(key)
         is_active = cell is not None and cell.actor is not None and not cell.life.is_ending
-        if (
-            is_active and due != AT_ONCE and self._store.span_of(actor) is not None
-        ):  # an actor may expire while it is read
-            is_active = bool(cast("DurableCell", cell).reminders.known)
+        if is_active and (time_to_live := cast("TransactionalCell", cell).participant(TimeToLive)) is not None:
+            is_active = not time_to_live.is_running  # an actor may expire while it is read
         if cell is None and (aside := self._runs.failed.get((kind, key))) is not None and aside.due is not None:
             due = aside.due
         if not is_active and kinds.owner_or_none(kind, key) == self._host.node_id:

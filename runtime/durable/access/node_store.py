@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import json
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -47,6 +48,7 @@ from ..rows.former_rows import AS_MEMBER, AS_TEXT, FormerKeys, RowMarks, as_rele
 from ..rows.row_format import RowFormat
 from ..rows.row_names import actor_of_row, row_id, row_prefix, tuple_key
 from ..rows.state_format import StateForm
+from ..rows.work import Work, work_in
 from .claim_line import ClaimLine
 from .save_line import SaveLine
 from .store_failures import StoreFailures
@@ -454,6 +456,10 @@ class NodeStore:
     def successes(self) -> int:
         """The number of claims and saves that have succeeded."""
         return self._counts["state_claims"] + self._counts["state_saves"]
+
+    def work_in(self, payload: bytes | None) -> Work:
+        """Return the work that a row holds."""
+        return work_in(payload, functools.partial(self.codec.unpack_stored, for_migration=True))
 
     def stats(self) -> dict[str, int]:
         """Return counts, by name."""

@@ -6,11 +6,12 @@ It holds one page of rows at a time. A build that starts again skips what is don
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 
 from ringcast.errors import NOT_SENT, StoreError
 
 from ...stores import Head, IndexStore, Outcome, Write
+from ..access import scan
 from .entries import Entries
 from .keys import LIST
 from .stamps import is_kept
@@ -41,8 +42,7 @@ class Build:
 
     def __init__(self, store: IndexStore, prefix: str, entries: Entries) -> None:
         """Prepare to walk the rows whose names begin with `prefix`."""
-        self._store, self._prefix, self._entries = store, prefix, entries
-        self._after: str | None = None
+        self._store, self._entries, self._scan = store, entries, scan.heads(store, prefix)
         self._total: int | None = None
         self.checked = self.repaired = 0
 
@@ -58,28 +58,21 @@ class Build:
             StoreError: If the store is unavailable.
         """
         stamp = self._entries.stamp
-        while await proceed():
-            page, after = await self._store.heads(self._prefix, self._after)
+        if not await proceed():
+            return False
+        async for page in self._scan:
             stale = [head for head in page if not is_kept(stamp, head[1], head[2], head[3])]
             if self._total is None and len(stale) >= BATCH:  # only a build that takes long is worth the count
-                self._total = self.checked + sum([len(heads) async for heads in self._rest()])
+                self._total = self.checked + sum([len(heads) async for heads in self._scan.rest()])
             for batch in batches(stale):
                 while batch:
                     if not await proceed():
                         return False
                     batch = await self._repair(batch)
-            self.checked, self._after = self.checked + len(page), after
-            if after is None:
-                return True
-        return False
-
-    async def _rest(self) -> AsyncIterator[list[Head]]:
-        after = self._after
-        while True:
-            page, after = await self._store.heads(self._prefix, after)
-            yield page
-            if after is None:
-                return
+            if not await proceed():
+                return False
+            self.checked += len(page)
+        return True
 
     async def _repair(self, ids: list[str]) -> list[str]:
         """Repair rows, and return those to look at again. One that has vanished needs nothing."""

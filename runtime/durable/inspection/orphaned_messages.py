@@ -17,7 +17,8 @@ from ringcast.errors import CodecError, ConfigError, StoreError
 from ....actors.ref import display, is_spawned
 from ...activation.traits import traits_of
 from ...stores import Claim, Write
-from ..outbox.outbox import Sent, mark_key
+from ..access import scan
+from ..outbox.outbox import MESSAGES, Sent, mark_key
 from ..reminders.reminder_pages import ReminderPages
 from ..rows.reminder_table import Reminder
 from ..rows.row_format import pages_of, split_head
@@ -31,8 +32,8 @@ if TYPE_CHECKING:
 PATIENCE = 1.5
 """Seconds for the search; less than the command's default timeout."""
 
-ROWS, ITEMS, READS = 500, 64, 8
-"""The rows in one query, the messages in one, and the senders that are read at a time."""
+ROWS, READS = 500, 8
+"""The rows in one query, and the senders that are read at a time."""
 
 
 class OrphanedMessages:
@@ -59,27 +60,19 @@ class OrphanedMessages:
             self.errors.append(f"the search of the store for messages of inactive senders is incomplete: {why}")
 
     async def _search(self) -> None:
-        store, last = await self._store.opened(), AFTER_PARKED
-        while page := await store.due(AT_ONCE + 1, last, ROWS):
-            last = page[-1]
+        async for page in scan.due_rows(await self._store.opened(), AT_ONCE + 1, AFTER_PARKED, ROWS):
             rows = [row for _, row in page if (actor := actor_of_row(row)) and traits_of(actor[0]).is_inspectable]
             rows = await self._inactive(rows)
             for start in range(0, len(rows), READS):
                 some = rows[start : start + READS]
                 read = dict(zip(some, await asyncio.gather(*map(self._messages, some)), strict=True))
                 self.found |= {row: read[row] for row in await self._inactive(some) if read[row]}
-            if len(page) < ROWS:
-                return
 
     async def _messages(self, row: str) -> list[Sent]:
         found: list[Sent] = []
-        after = "o"  # begins the keys of an outbox, and no others
-        while True:
-            page = [item for item in await self._store.items(row, after, ITEMS) if item[0].startswith("o")]
+        async for page in scan.items(self._store, row, MESSAGES):
             found += (Sent.from_item(item, self._store.codec)._replace(packed=b"") for item in page)
-            if len(page) < ITEMS:
-                return found
-            after = page[-1][0]
+        return found
 
     def described(self) -> list[dict[str, Any]]:
         """Describe the messages as `Outbox.troubles` does, but all of them: none is on its way."""

@@ -17,22 +17,32 @@ from ....actors.naming import MAIN_MODULES
 from ....actors.ref import display
 from ...activation.traits import traits_of
 from ...stores import Store, with_listing
+from ...stores.interfaces import RECEIPT
 from ..rows.class_names import classes_below
-from ..rows.row_names import actor_of_row
+from ..rows.row_names import actor_of_row, row_id
+from ..rows.work import Work
 
 if TYPE_CHECKING:
     from ...activation.background import Background
+    from ..access.node_store import NodeStore
 
 SCAN_PAGES, PAGE = 200, 250
 """The search for former names reads at most this many pages of row names, once per node."""
+
+_DUE_FOR = {
+    Work.MESSAGES: "an actor has unsent messages or items to delete",
+    Work.GARBAGE: "an actor has unsent messages or items to delete",
+    Work.RUNS: "an actor has a run",
+    Work.REMINDERS: "a reminder is due",
+}
 
 
 class Orphans:
     """Logs each orphaned class of a store once."""
 
-    def __init__(self, host: Background) -> None:
+    def __init__(self, host: Background, store: NodeStore) -> None:
         """Start without having read the store."""
-        self._host = host
+        self._host, self._store = host, store
         self._examples: dict[str, Any] | None = None
         """One key for each class name in the store."""
         self._scanning = asyncio.Lock()
@@ -45,13 +55,20 @@ class Orphans:
             self._searched.add(actor)
             self._host.background(self._find_former_names(store, actor.cls))
 
-    def report_overdue(self, name: str, key: Any, *, is_reminder: bool) -> None:
+    def report_overdue(self, name: str, key: Any) -> None:
         """Report a due row of a class that this node does not have, unless another member has it."""
         if name not in self._overdue and self._host.kinds.view is not None:
             self._overdue.add(name)
             if self._is_orphaned(name):
-                what = "a reminder is due" if is_reminder else "an actor has unsent messages or items to delete"
-                self._host.log.warning(f"{what}, but no member hosts its class", **_fields(name, key))
+                self._host.background(self._report_overdue(name, key))
+
+    async def _report_overdue(self, name: str, key: Any) -> None:
+        what = "an actor is due"
+        with contextlib.suppress(StoreError, ConfigError):  # a store of the application's may read no row unclaimed
+            for row in await self._store.index_store().read_rows([row_id(name, key)], RECEIPT):
+                work = self._store.work_in(row.payload)
+                what = next((text for kind, text in _DUE_FOR.items() if kind in work), "a state has expired")
+        self._host.log.warning(f"{what}, but no member hosts its class", **_fields(name, key))
 
     async def _find_former_names(self, store: Store, cls: type[Actor]) -> None:
         """Report orphans whose default name has the module or the class name of `cls`."""

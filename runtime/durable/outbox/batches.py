@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 Target = tuple[str, Any, "str | None"]
@@ -49,3 +50,14 @@ class Report(NamedTuple):
 
 Origin = tuple[str, str]
 """The row of a sender, and the prefix of its messages' items."""
+
+
+def is_waiting(line: str, number: int, first_waiting: Mapping[str, int]) -> bool:
+    """Return whether a message, or an earlier one of its line, may still be delivered in earnest.
+
+    Args:
+        line: Names the sender and the target.
+        number: The message's number.
+        first_waiting: The lowest number of each line that is stored and not put aside, read after the message was sent.
+    """
+    return line in first_waiting and first_waiting[line] <= number

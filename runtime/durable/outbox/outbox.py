@@ -73,6 +73,9 @@ WARY_CALLS = 8
 BATCH, BATCH_BYTES = 64, 1 << 20
 """The messages, and their bytes, at which one call to the target's node is full."""
 
+MESSAGES = "o"
+"""Begins the keys of an outbox's items, and no others."""
+
 _COUNT_BITS = 17
 """The low bits of a number, which count the messages of one write. They must hold `MESSAGES_MAX` with `HEADROOM`."""
 
@@ -400,7 +403,7 @@ class Outbox(Participant):
         if not planned:
             return
         items, codec = self._items, self._cell.store.codec
-        prefix, _, _, largest = items.committed.get(OUTBOX) or items.extents.get(OUTBOX) or Extent.new("o")
+        prefix, _, _, largest = items.committed.get(OUTBOX) or items.extents.get(OUTBOX) or Extent.new(MESSAGES)
         count = len(self._stored)
         for number, sent in planned.items():
             value = items.changes[_key(prefix, number)] = None if sent is None else sent.to_value(codec)

@@ -1,4 +1,4 @@
-"""Reads from the senders' rows which messages still wait; see `rules` for what follows from that."""
+"""Reads from the senders' rows which messages still wait; see `retention.rules` for what follows from that."""
 
 from __future__ import annotations
 
@@ -6,8 +6,7 @@ import asyncio
 import math
 import re
 from collections import OrderedDict
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncIterator, Sequence
 from contextvars import Context
 from itertools import starmap
 from typing import TYPE_CHECKING
@@ -16,10 +15,11 @@ from ringcast.errors import NOT_SENT, CodecError, StoreError
 
 from ...stores import RemovingStore
 from ...stores.interfaces import RECEIPT
-from ..retention.rules import SPAN, is_waiting
-from ..rows.row_format import is_headless
+from ..access import scan
 from ..rows.row_items import AT_ONCE, decode
-from .outbox import Sent, line_name
+from ..rows.work import Work, work_in
+from .batches import is_waiting
+from .outbox import MESSAGES, Sent, line_name
 
 if TYPE_CHECKING:
     from ...codec.codec import Codec
@@ -61,7 +61,7 @@ class Senders:
         `origin` is that row and the prefix of its outbox. An earlier release does not tell it, so all are searched.
         """
         if origin is None:
-            has_collected = await self._store.read_rows([COLLECTED], SPAN)
+            has_collected = await self._store.read_rows([COLLECTED], RECEIPT)
             return not has_collected or is_waiting(line, number, await self.first_waiting())
         key = f"{origin[1]}{number:016x}"
         found = await self._store.find_items(origin[0], [key])
@@ -111,9 +111,9 @@ class Senders:
         """Add the lowest waiting number of each line to `first`. Each row is read up to the number given with it."""
 
         async def read(row: str, highest: float) -> None:
-            async with aclosing(items_of(self._store, row, "o")) as items:  # no other keys begin with that
-                async for item in items:
-                    if (sent := self._decoded(row, item)).number > highest:
+            async for page in scan.items(self._store, row, MESSAGES):
+                for sent in (self._decoded(row, item) for item in page):
+                    if sent.number > highest:
                         return
                     if sent.error is None:
                         line = line_name(row, sent.target[:2])
@@ -123,30 +123,16 @@ class Senders:
 
     async def _rows_with_work(self) -> AsyncIterator[list[str]]:
         """Yield at least each row that has a message all the while. Its `due` then stays `AT_ONCE`."""
-        last = 0.0, ""
-        while page := await self._store.due(AT_ONCE + 1, last, PAGE):
-            last = page[-1]
+        async for page in scan.due_rows(self._store, AT_ONCE + 1, (0.0, ""), PAGE):
             for start in range(0, len(page), ROWS):
-                rows = await self._store.read_rows([id for _, id in page[start : start + ROWS]], SPAN)
-                yield [row.id for row in rows if not is_headless(row.payload)]
+                rows = await self._store.read_rows([id for _, id in page[start : start + ROWS]], RECEIPT)
+                yield [row.id for row in rows if Work.MESSAGES in work_in(row.payload)]
 
     def _decoded(self, row: str, item: tuple[str, bytes]) -> Sent:
         try:
             return Sent.from_item(item, self._codec)
         except (CodecError, TypeError, ValueError) as error:
             raise StoreError(f"a message in the row {row} does not decode: {error}", certainty=NOT_SENT) from error
-
-
-async def items_of(store: RemovingStore, row: str, prefix: str) -> AsyncGenerator[tuple[str, bytes]]:
-    """Yield a row's items whose keys extend `prefix`. The pages start small, since other items may be large."""
-    after, size = prefix, 4
-    while True:
-        page = [item for item in await store.items(row, after, size) if item[0].startswith(prefix)]
-        for item in page:
-            yield item
-        if len(page) < size:
-            return
-        after, size = page[-1][0], min(4 * size, PAGE)
 
 
 def is_receipt(key: str) -> bool:
@@ -158,6 +144,7 @@ async def receipts_of(store: RemovingStore, row: str) -> AsyncIterator[Receipt]:
     """Yield the receipts in a row."""
     if row.startswith(OWN_ROWS) and not row.startswith(_LEDGERS):  # users choose the keys of a dict's items
         return
-    async for key, value in items_of(store, row, RECEIPT):
-        if is_receipt(key):
-            yield row, key, value
+    async for page in scan.items(store, row, RECEIPT):
+        for key, value in page:
+            if is_receipt(key):
+                yield row, key, value

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from ringcast.errors import ConfigError, StoreError
 
+from ..access import scan
 from ..rows.row_names import actor_of_row
 from ..turn.participant import Participant, Stage
 from .rules import SPAN
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 
 CHILDREN = '["ringcast:Children"]'
 
-_PATH_MAX, _PAGE = 800, 100
+_PATH_MAX = 800
 
 
 def _start(path: str) -> str:
@@ -41,9 +42,7 @@ def with_entry(write: Write, key: str, *, is_listed: bool) -> Write:
 
 async def children_of(store: ItemStore, path: str) -> AsyncIterator[tuple[str, str]]:
     """Yield the entry's key and the row of each listed actor below a path."""
-    after = start = _start(f"{path}/")
-    while page := [item for item in await store.items(CHILDREN, after, _PAGE) if item[0].startswith(start)]:
-        after = page[-1][0]
+    async for page in scan.items(store, CHILDREN, _start(f"{path}/")):
         for key, value in page:
             if (found := actor_of_row(row := value.decode())) is not None and found[1][1].startswith(f"{path}/"):
                 yield key, row

@@ -25,7 +25,9 @@ from ringcast.errors import NOT_SENT, StoreError
 from ....actors.ref import is_spawned
 from ....discovery.member import ENDS
 from ...stores import Claim, RemovingStore, Row
-from ..outbox.receipts import COLLECTED, OWN_ROWS, PAGE, Receipt, Senders, items_of, receipts_of
+from ..access import scan
+from ..access.scan import IDLE_SHARE
+from ..outbox.receipts import COLLECTED, OWN_ROWS, PAGE, Receipt, Senders, receipts_of
 from ..rows.row_names import actor_of_row
 from ..runs import step_asks
 from ..runs.step_asks import STEP_RECEIPT
@@ -51,11 +53,8 @@ TRIES = 8
 NOTED_MAX = 100_000
 """The most rows, and the most receipts, that a node keeps in mind."""
 
-IDLE_SHARE = 2.0
-"""The pause after each piece of work, as a multiple of its duration."""
-
 PAUSE_MAX = 3.0
-"""The longest such pause, or a fifth of it where a round walks the store. On a busy node, a round mostly waits."""
+"""The longest pause after a round, or a fifth of it if rounds walk the store. A busy node's round mostly waits."""
 
 WALK_PRICE = 30.0
 """The seconds of waiting, plus the rows that wait, which pay for each page of such a walk but the first."""
@@ -260,8 +259,9 @@ class Collector:
                         self.note_receipt(*receipt)
                         await self._wait_for_room()
                 if self._owns(kind, key) and not row.startswith(OWN_ROWS):
-                    async for item, _ in items_of(self.store, row, STEP_RECEIPT):
-                        self.note_receipt(row, item, b"")
+                    async for page in scan.items(self.store, row, STEP_RECEIPT):
+                        for item, _ in page:
+                            self.note_receipt(row, item, b"")
                         await self._wait_for_room()
                 self.note_row(row, kind, key)
                 await self._wait_for_room()
@@ -275,18 +275,10 @@ class Collector:
             await asyncio.sleep(RECEIPT_REST)
 
     async def _leftovers(self) -> AsyncIterator[str]:
-        after, pages = None, 0
-        while True:
-            began = monotonic()
-            page, after = await self.store.leftovers(after)
-            pause = IDLE_SHARE * (monotonic() - began)
+        async for page in (pages := scan.leftovers(self.store)):
             for row in page:
                 yield row
-            if after is None:
-                self._next_walk = monotonic() + WALK_PRICE * pages
-                return
-            pages += 1
-            await asyncio.sleep(pause)
+        self._next_walk = monotonic() + WALK_PRICE * (pages.pages - 1)
 
 
 def _is_ending(kind: Kind, key: Any) -> bool:

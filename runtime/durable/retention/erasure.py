@@ -18,8 +18,9 @@ from ringcast.errors import NOT_SENT, CallError, CodecError, RingcastError, Stor
 from ....actors.ref import ActorRef, display, is_spawned
 from ...stores import Claimed, Write, with_removal
 from ...transport import verbs
+from ..access import scan
 from ..indexes.entries import without_entries
-from ..outbox.receipts import PAGE, is_receipt, receipts_of
+from ..outbox.receipts import is_receipt, receipts_of
 from ..reminders.reminders import SUBSCRIPTION
 from ..rows.class_names import stored_name
 from ..rows.former_rows import mark_row
@@ -170,9 +171,7 @@ class Erasure(StoredActor):
             pages = tuple((key, None) for key in reminder_pages)
             first = await without_entries(store, stored_name(self._kind.actor), write._replace(items=pages))
             write = _following(await self._delete(first, head, RESERVED, math.inf))
-        after = None
-        while page := await store.items(name, after, PAGE):
-            after = page[-1][0]
+        async for page in scan.items(store, name, ""):
             if others := tuple((key, None) for key, _ in page if not is_receipt(key)):
                 await self._store.write(write._replace(items=others))
                 write = _following(write)

@@ -16,18 +16,16 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from ringcast.clock import monotonic
-from ringcast.errors import CodecError, StoreError
+from ringcast.errors import StoreError
 
 from ....actors.ref import is_spawned
 from ...stores import IndexStore, Row, Write
+from ..access import scan
 from ..indexes.build import batches
 from ..rows.class_names import stored_name
-from ..rows.row_format import pages_of, split_head
-from ..rows.row_items import RESERVED, RowItems
+from ..rows.row_format import is_only_head, split_head
 from ..rows.row_names import actor_of_row, row_prefix
 from .agreed_date import AgreedDate
-from .collector import IDLE_SHARE
 from .rules import EARLIEST_DATE, SPAN, expiry
 from .stored_actor import SWEEP_SECONDS, StoredActor
 from .time_to_live import TimeToLive
@@ -80,15 +78,8 @@ class Expiry:
         return None if span is None else expiry(row.due, _span(row), span, self.date.latest())
 
     def has_work(self, row: Row) -> bool:
-        """Return whether a row has a reminder, a run, a message or garbage, or cannot be read."""
-        payload, head = split_head(row.payload)
-        try:
-            items = RowItems(self._store, row.id, head)
-            if payload is None or items.has_work or RESERVED & items.committed.keys() or pages_of(payload):
-                return True
-            return bool(self._store.codec.unpack_stored(payload, for_migration=True)[2])
-        except (CodecError, TypeError, ValueError, LookupError):
-            return True
+        """Return whether a row has work, which keeps its state from expiring, or has no state."""
+        return is_only_head(row.payload) or bool(self._store.work_in(row.payload))
 
     async def is_over(self, actor: ActorType, row: Row) -> bool:
         """Return whether the state has expired in a row that was read with its item `SPAN`."""
@@ -184,10 +175,8 @@ class Expiry:
         del self._walks[kind]
 
     async def _walk(self, store: IndexStore, kind: Kind) -> None:
-        host, span, after = self._host, self._store.span_of(kind.actor), None
-        while True:
-            began = monotonic()
-            page, after = await store.heads(row_prefix(stored_name(kind.actor)), after)
+        host, span = self._host, self._store.span_of(kind.actor)
+        async for page in scan.heads(store, row_prefix(stored_name(kind.actor)), is_paced=True):
             keys = {head[0]: found[1] for head in page if head[4] and (found := actor_of_row(head[0]))}
             own = {id for id, key in keys.items() if not is_spawned(key) and _owns(host, kind, key)}
             for ids in batches([head for head in page if head[0] in own]):
@@ -196,9 +185,6 @@ class Expiry:
                     self.look(kind, key, is_due=False)
             while len(self._waiting) > WORKERS:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
-            if after is None:
-                return
-            await asyncio.sleep(IDLE_SHARE * (monotonic() - began))
 
 
 def _owns(host: Host, kind: Kind, key: Any) -> bool:

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import math
 import statistics
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 
 SPAN = "@expiry"
 """The key of the item that holds the span with which a row's `due` was computed, as text."""
@@ -29,17 +29,6 @@ EARLIEST_DATE = 2.0
 def may_remove_row(claimant: str, me: str, members: Collection[str], *, is_owner: bool, is_active: bool) -> bool:
     """Return whether this node is to remove an empty row. Only its last claimant knows that nobody uses it."""
     return not is_active and (claimant == me or (is_owner and claimant not in members))
-
-
-def is_waiting(line: str, number: int, first_waiting: Mapping[str, int]) -> bool:
-    """Return whether a message, or an earlier one of its line, may still be delivered in earnest.
-
-    Args:
-        line: Names the sender and the target.
-        number: The message's number.
-        first_waiting: The lowest number of each line that is stored and not put aside, read after the message was sent.
-    """
-    return line in first_waiting and first_waiting[line] <= number
 
 
 def expiry(due: float | None, stored_span: float | None, span: float, now: float) -> float:

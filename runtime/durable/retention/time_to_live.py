@@ -39,6 +39,11 @@ class TimeToLive(Participant):
         self.has_span = self._is_deleting = False
         cell.guard_start = self.expire_if_due
 
+    @property
+    def is_running(self) -> bool:
+        """Whether the row's `due` is the time at which its state expires."""
+        return self._due is not None
+
     def add_to(self, write: Write, state: bytes) -> Write:
         """Give a due time to a row that holds nothing but a state which its owner could find and delete."""
         cell, items, self._planned = self._cell, self._cell.items, None

@@ -21,6 +21,7 @@ from ....actors.actor import ActorType, actor_type
 from ....actors.props import unsubscripted
 from ....actors.ref import is_spawned
 from ....actors.run_handle import RunStatus
+from ..access import scan
 from ..indexes.entries import index_id
 from ..indexes.keys import END, brief, cursor_of, key_of_cursor
 from ..rows.class_names import stored_name
@@ -196,7 +197,7 @@ class RunIndex:
             self._host.log.info("the removal of expired runs is put off", error=str(error))
 
     async def _sweep(self, store: RemovingStore, actor: ActorType, index: str) -> None:
-        host, after, kind = self._host, EXPIRIES, self._host.kinds.of(actor)
+        host, kind = self._host, self._host.kinds.of(actor)
         before = host.dates.earliest() - GRACE
 
         def is_own(row: str) -> bool:
@@ -210,12 +211,11 @@ class RunIndex:
             else:
                 await store.remove_items([(index, entry, row.encode())])
 
-        while page := await self._store.items(index, after, REMOVED_AT_ONCE * len(host.kinds.members)):
+        async for page in scan.items(self._store, index, EXPIRIES, REMOVED_AT_ONCE * len(host.kinds.members)):
             due = [(key, row.decode(), *at) for key, row in page if (at := read_expiry(key)) and at[0] < before]
             await asyncio.gather(*(remove(*one) for one in due if is_own(one[1])))
             if len(due) < len(page):
                 return
-            after = page[-1][0]
 
 
 async def _taken(entries: AsyncIterator[Entry], count: int) -> list[Entry]:
