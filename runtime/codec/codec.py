@@ -46,6 +46,7 @@ from .buffers import (
     snapshot,
     take_apart_buffer,
 )
+from .columns import Columns, CompactFrame, Flattener, replaced
 from .containers import CONTAINERS
 from .copier import FIXED_ZONES, IMMUTABLE, Copier
 from .decoder import Decoder
@@ -57,7 +58,6 @@ from .hints import classes_in, hints_of
 from .local_objects import WithOwnLocks, local_reason
 from .nesting import MAX_DEPTH, NESTED_FACTOR, check_levels, check_nested_bytes
 from .outdated import Outdated, renamed
-from .record_lists import SHORTEST, CompactFrame, Flatten, RecordList, flattener, replaced
 from .records import RECORD_CODES, kind_of, name_in_messages, take_apart_record
 from .registered import registered
 from .scripts import Selection, definition_of, script_name
@@ -132,13 +132,13 @@ class Codec(Decoder):
         self._take_apart: dict[type, TakeApart] = {
             **extensions.OF_TYPE,
             **({} if allow_pickle else CONTAINERS | extensions.IN_STANDARD_ZONES),
-            RecordList: (Code.RECORDS, self._record_list_parts),
+            Columns: (Code.COLUMNS, list),
             Digest: (Code.MEMORYVIEW, digest_parts),
             DumpedField: (Code.FIELD, DumpedField.parts),
         }
         self._encoders: dict[type, Callable[[Any], object]] = {}
         self._pack_leaf = self._packer()
-        self._flatteners: dict[type, tuple[str, Flatten] | None] = {}
+        self._flattener = Flattener(self._take_apart, self._flat_name)
         self._with_scripts: dict[bool, Codec] = {}
         self._copier = Copier(self._take_apart, self._repacked, ref_type)
         self._pack = self._packer()
@@ -275,17 +275,19 @@ class Codec(Decoder):
             self._out_of_band = None
 
     def pack_compact(self, frame: Any, values: Any = None) -> tuple[bytes, list[memoryview]]:
-        """Like `pack_parts`, but pack each list of records among `values` as one extension; see `record_lists`."""
+        """Like `pack_parts`, but pack each value with many records among `values` as one extension; see `columns`."""
         compact, is_scalar, has_only_records = frame, True, True
         for value in frame if values is None else values:
             kind: Any = type(value)  # pyright: ignore[reportUnknownVariableType]
             if kind not in _SCALARS:
                 is_scalar = False
                 if (known := self._take_apart.get(kind)) and known[0] in RECORD_CODES:
-                    continue
-                has_only_records = False
-                if kind is list and len(value) >= SHORTEST and (records := self._record_list(value)):
-                    compact = replaced(compact, value, records)
+                    flat = self._flat(self._flattener.of_record, value)
+                else:
+                    flat = self._flat(self._flattener.of_list, value) if kind is list else None
+                    has_only_records = False
+                if flat is not None:
+                    compact = replaced(compact, value, flat)
         if is_scalar:
             return self.pack(frame), []
         if compact is not frame:
@@ -299,25 +301,25 @@ class Codec(Decoder):
         compact = frame
         for value in frame:
             kind: object = type(value)  # pyright: ignore[reportUnknownVariableType]
-            if kind is list and len(value) >= SHORTEST and (records := self._record_list(value)):
-                compact = replaced(compact, value, records)
+            if kind is list and (flat := self._flat(self._flattener.of_list, value)):
+                compact = replaced(compact, value, flat)
         if compact is not frame:
             with contextlib.suppress(CodecError):  # as in `pack_compact`
                 return CompactFrame(self.pack(compact))
         return self.pack(frame)
 
-    def _record_list(self, items: list[object]) -> RecordList | None:
-        cls = type(items[0])
-        if cls not in self._flatteners:
-            if cls in _BUILT_IN or not self._is_record(items[0]):
-                return None
-            name, flatten = name_in_messages(cls, has_pickle=self._allow_pickle), flattener(cls)
-            self._flatteners[cls] = (name, flatten) if name and flatten else None
-        known = self._flatteners[cls]
-        if known is None or operator.countOf(map(type, items), cls) != len(items):
+    def _flat(self, flatten: Callable[[Any], Columns | None], value: object) -> Columns | None:
+        try:
+            return flatten(value)
+        except Exception:  # packing it as it is gives the better error
             return None
-        content = known[1](items)
-        return None if content is None else RecordList(cls, known[0], content)
+
+    def _flat_name(self, value: object) -> str | None:
+        """Return the name of a record's class if that is all that a peer needs to know of it."""
+        cls = type(value)
+        if cls in _BUILT_IN or cls is Props or not self._is_record(value) or (self._defines and self._defines(cls)):
+            return None
+        return name_in_messages(cls, has_pickle=self._allow_pickle)
 
     def _is_record(self, value: object) -> bool:
         """Return whether `value` is sent as a record. A dataclass may also be an exception or an actor."""
@@ -325,12 +327,6 @@ class Codec(Decoder):
             return (self._take_apart.get(type(value)) or self._take_apart_for(value))[0] in RECORD_CODES
         except CodecError:
             return False
-
-    def _record_list_parts(self, records: RecordList) -> object:
-        parts: list[object] = [records.name, records.content]
-        if self._defines and self._defines(records.cls):
-            parts.append({"definition": definition_of(records.cls)})
-        return parts
 
     def digest(self, value: object) -> bytes:
         """Return a digest that equal values have in every process; see `digests`. Raise as `pack` does."""

@@ -7,9 +7,11 @@ import functools
 import inspect
 import operator
 import weakref
+from collections import deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import partial
+from itertools import repeat
 from types import MemberDescriptorType
 from typing import Any, cast
 
@@ -157,6 +159,19 @@ class DataclassKind(RecordKind):
 
         setters = [(name, inspect.getattr_static(cls, name).__set__) for name in layout.slots]
         return into_slots if layout.slots == names else into_dict if keeps_all_in_dict(cls) else general
+
+    def from_columns(self, columns: list[list[Any]], given: list[list[str]]) -> list[Any]:
+        """See `RecordKind`. It sets one field of all records at a time."""
+        cls, layout = self.cls, layout_of(self.cls)
+        records: list[object] = list(map(object.__new__, repeat(cls, len(columns[0]))))
+        dicts: list[Any] = list(map(vars, records)) if cls.__dictoffset__ else []
+        for name, column in zip(layout.fields, columns, strict=True):
+            if name in layout.slots:
+                set_slot: Callable[[object, object], None] = getattr(cls, name).__set__
+                deque(map(set_slot, records, column), 0)
+            else:
+                deque(map(operator.setitem, dicts, repeat(name), column), 0)
+        return records
 
     def from_fields(self, fields: Fields) -> object:
         """See `RecordKind`."""

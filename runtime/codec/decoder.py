@@ -34,6 +34,7 @@ from .buffers import (
     put_together_bytes,
 )
 from .classes import ClassResolver
+from .columns import expanded, put_together_columns
 from .constructors import construct_error, construct_record, guarded
 from .containers import put_together_container
 from .decoded_size import weigh
@@ -44,7 +45,6 @@ from .merged_keys import whole_dict, whole_set
 from .nesting import MAX_DEPTH, NESTED_BYTES, NESTED_FACTOR
 from .outdated import outdated
 from .record_kind import RecordKind, restore_attributes
-from .record_lists import put_together_records
 from .records import RECORD_CODES, kind_sent_as
 from .registered import put_together_registered
 from .unknown_fields import Doubt, Undecoded, keeps_them_in_dict, reveal, undecoded_in, with_loaded
@@ -135,7 +135,7 @@ class Decoder:
             **extensions.PUT_TOGETHER,
             **{code: self._record_reader(code) for code in RECORD_CODES},
             **{code: partial(put_together_buffer, code) for code in BUFFER_CODES},
-            Code.RECORDS: self._records,
+            Code.COLUMNS: self._columns,
             Code.CONTAINER: put_together_container,
             Code.REGISTERED: put_together_registered,
             Code.ADAPTED: self._adapted,
@@ -391,7 +391,8 @@ class Decoder:
                 constants.remember(remembered, data, value)
             return value
         except Exception as error:
-            return self._failed(code, parts, error)
+            value = self._failed(code, parts, error)
+            return self._decode_again(code, data) if code == Code.COLUMNS and parts and not depth else value
         finally:
             self._decode_depth, self._nested_left = depth, allowed
 
@@ -406,6 +407,8 @@ class Decoder:
         """Make the sparing pass over an outermost extension of a message, in which something has failed."""
         if self._is_stored or self._substitute is not None or self._bounds.is_for_own_classes:
             return None
+        if code == Code.COLUMNS:
+            return self._decode_expanded(data) if self._is_for_members else None
         self.failure, self._decode_depth = None, 0
         with self._sparing():
             value = self._hook(code, data)
@@ -413,6 +416,14 @@ class Decoder:
             return value
         self.failure = CodecError(value.reason)
         return None
+
+    def _decode_expanded(self, data: bytes) -> object:
+        """Decode columns record by record, which has the rules for classes that differ."""
+        self.failure, self._decode_depth = None, 0
+        try:
+            return self._unpack_at(0, expanded(data))
+        except Exception as error:
+            return self._failed(Code.COLUMNS, None, error)
 
     @contextlib.contextmanager
     def _sparing(self) -> Generator[list[Undecoded]]:
@@ -525,10 +536,10 @@ class Decoder:
         load = partial(load_field, cls, name, plain)
         return guarded(cls, load) if self._constructs else load()
 
-    def _records(self, parts: list[Any]) -> object:
+    def _columns(self, parts: list[Any]) -> object:
         if self._is_stored or not self._is_for_members:
-            raise CodecError("a list of records in one extension is accepted only in the messages of members")
-        return put_together_records(self._class_of(parts), parts[1], self._record)
+            raise CodecError("columns of records are accepted only in the messages of members")
+        return put_together_columns(parts, lambda name: self._classes.resolve(name))
 
     def _class_of(self, parts: list[Any]) -> type:
         return self._classes.resolve(parts[0], _extras(parts).get("definition"))

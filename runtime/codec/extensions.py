@@ -70,8 +70,9 @@ class Code(enum.IntEnum):
     STRUCT = 36
     """A msgspec Struct."""
     EXCEPTION = 37
-    RECORDS = 38
-    """A list of records of one class; see `record_lists`."""
+    # 38 was for lists of records. Earlier releases send it only to a peer that has offered to read it.
+    COLUMNS = 39
+    """Many records at once; see `columns`."""
 
     BYTEARRAY = 48
     MEMORYVIEW = 49

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import operator
 import sys
 import weakref
 from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
+from itertools import repeat
 from typing import Any, cast, get_args
 
 from ...actors.signatures import signature
@@ -40,6 +42,16 @@ class ModelKind(RecordKind):
     def content_getter(self) -> Callable[[Any], Any]:
         """See `RecordKind`."""
         return cast("Callable[[Any], Any]", self.cls.__getstate__)
+
+    def flat_getter(self) -> Callable[[Any], Any] | None:
+        """See `RecordKind`."""
+        is_plain = is_plain_model(self.cls) and not self.cls.__private_attributes__
+        return operator.itemgetter(*self.names) if is_plain else None
+
+    def from_columns(self, columns: list[list[Any]], given: list[list[str]]) -> list[Any]:
+        """See `RecordKind`."""
+        fields = map(dict, map(zip, repeat(tuple(self.names)), zip(*columns, strict=True)))
+        return list(map(model_maker(self.cls), fields, map(set, given), repeat(None), repeat(None)))
 
     def is_content(self, content: Any) -> bool:
         """See `RecordKind`."""

@@ -67,7 +67,7 @@ class RecordKind(ABC):
         return self.extras_getter()
 
     def flat_getter(self) -> Callable[[Any], Any] | None:
-        """Return the function that gives the values of all fields, for `record_lists`; None if there may be more.
+        """Return the function that gives the values of all fields, for `columns`; None if there may be more.
 
         It takes the ``__dict__`` of a record that has one.
         """
@@ -121,6 +121,11 @@ class RecordKind(ABC):
     def builder(self, general: Build) -> Build:
         """Return a function like `restore`, to be cached. It calls `general` unless the fields are the class's."""
         return general
+
+    def from_columns(self, columns: list[list[Any]], given: list[list[str]]) -> list[Any]:
+        """Rebuild records from the values of each field, for a class that has a `flat_getter`; see `columns`."""
+        names = list(self.names)
+        return [self.restore(dict(zip(names, row, strict=True))) for row in zip(*columns, strict=True)]
 
     def from_fields(self, fields: Fields) -> object:
         """Make a record of the fields that `migrate` has returned."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import operator
 from collections.abc import Callable, Collection
 from functools import partial
+from itertools import repeat
 from typing import Any, cast
 
 from ringcast.errors import CodecError
@@ -42,6 +43,10 @@ class TupleKind(RecordKind):
         """See `RecordKind`."""
         # By position, because a subclass may override a field's attribute.
         return None if self.cls.__dictoffset__ else operator.itemgetter(*range(len(self.names)))
+
+    def from_columns(self, columns: list[list[Any]], given: list[list[str]]) -> list[Any]:
+        """See `RecordKind`."""
+        return list(map(cast("Any", tuple).__new__, repeat(self.cls), zip(*columns, strict=True)))
 
     def unknown_in(self, content: Any) -> Fields:
         """See `RecordKind`."""

@@ -18,7 +18,7 @@ from ringcast.errors import HandshakeRefused
 
 from ...actors.naming import main_module_name
 from ...security.channels import LINKS
-from ..codec import record_lists
+from ..codec import columns
 from ..transport.frames import PROTOCOL
 
 if TYPE_CHECKING:
@@ -71,7 +71,7 @@ class Handshake:
             "max_message": self._config.max_message_bytes,
             "in_flight": self._config.link_in_flight_bytes,
             "dials": dials,
-            record_lists.HELLO_KEY: True,
+            columns.HELLO_KEY: True,
             "receipts": True,
             "tellers": True,
             "accepts": list(self._trust.accepted),

@@ -22,8 +22,8 @@ from ...actors.ref import unknown_messages
 from ...actors.turn import ChainEntry
 from ..codec.buffers import OUT_OF_BAND
 from ..codec.codec import Codec
+from ..codec.columns import CompactFrame
 from ..codec.exceptions import error_to_wire
-from ..codec.record_lists import CompactFrame
 from ..flow.in_flight import Account
 from ..transport import frames as wire
 from ..transport.frames import REPLY, REQUEST  # a module global is faster to look up, and each call needs them
@@ -80,7 +80,7 @@ class Outbound:
         "pack_lists",
         "pack_parts",
         "peer",
-        "reads_record_lists",
+        "reads_columns",
         "receipts",
         "router",
         "small_bytes",
@@ -127,7 +127,7 @@ class Outbound:
         self._waited = 0
         """The value of `account.waiting` at the start of the current read."""
         self._defined: dict[int, Message] = {}
-        self.reads_record_lists = False
+        self.reads_columns = False
         self.receipts: Receipts | None = None
         """None without a connection, and for a peer of an earlier release."""
         self.use(codec)
@@ -136,12 +136,12 @@ class Outbound:
         """Switch to the codec negotiated with the peer."""
         self.codec = codec
         self.pack = codec.pack
-        self.pack_lists = codec.pack_lists if self.reads_record_lists else codec.pack
-        self.pack_parts = codec.pack_compact if self.reads_record_lists else codec.pack_parts
+        self.pack_lists = codec.pack_lists if self.reads_columns else codec.pack
+        self.pack_parts = codec.pack_compact if self.reads_columns else codec.pack_parts
 
     def readable(self, frame: bytes) -> bytes:
         """Return a frame that was packed for another connection in a form that this peer can decode."""
-        return frame.expanded() if type(frame) is CompactFrame and not self.reads_record_lists else frame
+        return frame.expanded() if type(frame) is CompactFrame and not self.reads_columns else frame
 
     def connect_soon(self) -> None:
         """Start connecting in the background. Implemented by `Link`."""

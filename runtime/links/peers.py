@@ -31,7 +31,7 @@ from ...security.channels import LINKS
 from ...security.identity import LIMITED_MAX, Identity
 from ...security.trust import explained, has_expired
 from ...security.tunnel import Tunnel
-from ..codec import record_lists
+from ..codec import columns
 from ..codec.codec import Codec
 from ..transport.connection import Connection
 from ..transport.dial import dial
@@ -458,7 +458,7 @@ class Peers:
         link.incarnation = int_field(hello, "incarnation")
         codec = self._codec if self.handshake.uses_pickle(hello, connection.identity) else self._plain_codec
         codec = codec.with_scripts(own=hello.get("script") != main_module_name())
-        link.reads_record_lists = hello.get(record_lists.HELLO_KEY) is True
+        link.reads_columns = hello.get(columns.HELLO_KEY) is True
         link.reads_tellers = hello.get("tellers") is True
         link.up(connection, codec, self.handshake.max_message(hello), has_receipts=hello.get("receipts") is True)
         self.on_up(link.peer)

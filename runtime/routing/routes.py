@@ -484,7 +484,7 @@ class Routes:
                 what = f"{route.name}.{parcel.message.name}: the arguments could not be decoded on node {self._node_id}"
                 self._refuse(parcel, CodecError(f"{what}: {error}"))
             return False
-        if not link.reads_record_lists:
+        if not link.reads_columns:
             parcel.frame = link.readable(parcel.frame)
         if (refused := link.refusal(parcel, route.kind.name)) is not None:
             self._refuse(parcel, refused)

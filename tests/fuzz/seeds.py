@@ -65,8 +65,9 @@ def values() -> dict[str, bytes]:
     found = {name: codec.pack(value) for name, value in kinds.items()}
     found["ref"] = pack(_msgpack.ExtType(Code.REF, pack(["m:C", "k", None])))
     found["record"] = pack(_msgpack.ExtType(Code.DATACLASS, pack(["tests.fuzz.seeds:Point", {"x": 1, "y": 2}])))
-    rows = [Code.DATACLASS, ["levels", "decoded_bytes", "hashed", "is_for_own_classes"], list(range(8)), " " * 14]
-    found["records"] = pack(_msgpack.ExtType(Code.RECORDS, pack(["ringcast.runtime.codec.bounds:Bounds", rows])))
+    names, columns = ["levels", "decoded_bytes", "hashed", "is_for_own_classes"], [[0, [1, 2]]] * 4
+    rows = [3, Code.DATACLASS, "ringcast.runtime.codec.bounds:Bounds", names, columns, None, " " * 20]
+    found["records"] = pack(_msgpack.ExtType(Code.COLUMNS, pack([True, rows])))
     found["pickle"] = pack(_msgpack.ExtType(Code.PICKLE, pack(b"I1\n.")))
     return found
 

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from ringcast import Actor, submit, tell
-from ringcast.runtime.codec.record_lists import SHORTEST
+from ringcast.runtime.codec.columns import SHORTEST
 from tests.unit.runtime.places import REMOTE, a_place
 
 

@@ -1,22 +1,28 @@
-"""Lists of records in one extension give the same values as single records, and reach only peers that read them."""
+"""Records in columns give the same values as single records, and reach only peers that read them."""
 
 from __future__ import annotations
 
 import asyncio
+import random
+import uuid
 from dataclasses import dataclass, field
+from datetime import UTC, date, datetime
+from decimal import Decimal
 from typing import Any, NamedTuple
 from unittest import mock
 
 import msgspec
+import pydantic
 import pytest
 
 from ringcast import Actor, CodecError, handler, submit
 from ringcast.discovery.msgpack_check import EXPANSION
 from ringcast.runtime.codec.buffers import OUT_OF_BAND
+from ringcast.runtime.codec.columns import HELLO_KEY, SHORTEST, CompactFrame, put_together_columns
 from ringcast.runtime.codec.extensions import Code
-from ringcast.runtime.codec.record_lists import HELLO_KEY, SHORTEST, CompactFrame, put_together_records
 from ringcast.runtime.links.hello import Handshake
 from tests.unit.runtime.codec.test_bounds import CLIENTS, ext, make_codec, peak_memory
+from tests.unit.runtime.codec.test_reuse import value as any_value
 from tests.unit.runtime.places import REMOTE, a_place
 
 
@@ -47,19 +53,26 @@ class Struct(msgspec.Struct):
     b: Any = 0
 
 
+class Model(pydantic.BaseModel):
+    a: Any
+    b: Any = 0
+
+
 @dataclass
 class Failure(Exception):
     a: Any
 
 
-DECODE = "ringcast.runtime.codec.decoder.put_together_records"
+DECODE = "ringcast.runtime.codec.decoder.put_together_columns"
 CLASSES = {Plain: Code.DATACLASS, Slotted: Code.DATACLASS, Pair: Code.NAMEDTUPLE, Struct: Code.STRUCT}
 VALUES: list[Any] = [None, 1 << 70, 0.5, "text", b"bytes", (1, [2]), {(1,): {2}}, Plain(Pair(1))] * 2
 
 
-def packed(cls: type, code: int, names: Any, values: Any, padding: Any = None) -> bytes:
-    padding = " " * 4 * len(values) if padding is None else padding
-    return ext(Code.RECORDS, [f"{cls.__module__}:{cls.__name__}", [int(code), names, values, padding]])
+def packed(cls: type, code: int, names: Any, values: Any, padding: Any = None, given: Any = None) -> bytes:
+    """Return a list of records whose `values` follow each other record by record."""
+    padding = " " * 12 * len(values) if padding is None else padding
+    columns = [[0, values[at :: len(names)]] for at in range(len(names))]
+    return ext(Code.COLUMNS, [True, [3, int(code), f"{cls.__module__}:{cls.__name__}", names, columns, given, padding]])
 
 
 @pytest.mark.parametrize("cls", [*CLASSES, Single])
@@ -72,6 +85,37 @@ def test_values_survive_and_expand_to_the_released_format(cls: Any, odd: object)
     assert repr(codec.unpack_parts(head, apart)) == repr(frame)
     assert head.expanded() == codec.pack_parts(frame)[0]
     assert repr(codec.copy(records)) == repr(records)
+
+
+def shape(rng: random.Random, levels: int) -> Any:
+    """Return a function that makes values which are mostly alike."""
+    leaves: list[Any] = [uuid.uuid4, lambda: datetime.now(UTC), date.today, lambda: Decimal("1.50"), rng.random]
+    if not levels or rng.random() < 0.3:
+        return rng.choice([*leaves, lambda: any_value(rng, 2)])
+    cls, first, second = rng.choice([*CLASSES, Model, Model]), shape(rng, levels - 1), shape(rng, levels - 1)
+    if rng.random() < 0.3:
+        return lambda: [first() for _ in range(rng.randrange(3))]
+    return lambda: cls(a=first(), **{"b": second()} if rng.random() < 0.8 else {})
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_nested_records_are_what_they_would_be_one_by_one(seed: int) -> None:
+    rng, codec = random.Random(seed), make_codec()
+    make, cls = shape(rng, 4), rng.choice([Plain, Model])
+    items = [cls(a=make()) for _ in range(SHORTEST)]
+    value = rng.choice([items, cls(a=items)])
+    plain = codec.pack([value])
+    head, _ = codec.pack_compact([value])
+    assert isinstance(head, CompactFrame)
+    assert codec.digest(codec.unpack(head)) == codec.digest(codec.unpack(head.expanded())) == codec.digest([value])
+    assert len(head.expanded()) == len(plain)
+
+
+def test_a_field_of_newer_code_may_hold_records_of_a_class_that_is_unknown_here() -> None:
+    unknown = [3, int(Code.DATACLASS), "newer:Class", ["x"], [[0, [1, 2]]], None, " " * 40]
+    name, columns = f"{__name__}:Model", [[0, [1, 2]], [0, [3, 4]], unknown]
+    column = [3, int(Code.MODEL), name, ["a", "b", "c"], columns, [[["a"]], [0, 0]], " " * 40]
+    assert make_codec().unpack(ext(Code.COLUMNS, [True, column])) == [Model(a=1, b=3), Model(a=2, b=4)]
 
 
 def test_irregular_lists_are_packed_record_by_record() -> None:
@@ -106,6 +150,11 @@ def test_malformed_lists_are_refused() -> None:
         packed(Plain, Code.DATACLASS, ["a", "b"], [1, 2, 3]),
         packed(Single, Code.NAMEDTUPLE, ["a"], [1]),
         packed(Single, Code.MODEL, ["a"], [1]),
+        packed(Model, Code.MODEL, ["a", "b"], [1, 2], given=[[["a"]], [1]]),
+        packed(Model, Code.MODEL, ["a", "b"], [1, 2], given=[[["z"]], [0]]),
+        ext(Code.COLUMNS, [False, [0, [1, 2]]]),
+        ext(Code.COLUMNS, [True, [2, [3, -1], [0, [1, 2]]]]),
+        ext(Code.COLUMNS, [True, [1, int(Code.RANGE), [[0, 9, 1]]]]),
         packed(asyncio.Event, Code.DATACLASS, ["a"], [1]),
     ):
         with pytest.raises(CodecError):
@@ -139,7 +188,7 @@ async def test_a_packed_call_is_rewritten_for_an_older_peer(count: int, monkeypa
     async with a_place(REMOTE) as place:
         mirror, link = place.node.ref(Mirror, 0), place.node._parts.peers.link(place.owner.id)
         assert await mirror.echo([]) == []
-        with mock.patch(DECODE, wraps=put_together_records) as decode:
+        with mock.patch(DECODE, wraps=put_together_columns) as decode:
             assert await mirror.echo(records) == records
         assert decode.call_count == 2
         assert link.connection is not None
