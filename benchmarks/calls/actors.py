@@ -23,6 +23,9 @@ class Till(Actor):
         await asyncio.sleep(0)
         return price(cents) if cents else 0
 
+    async def echo(self, value: object) -> object:
+        return value
+
     async def confirm(self, order: Order) -> Order:
         return order if price(order.cents) else order.model_copy()
 

@@ -7,10 +7,13 @@ import asyncio
 import itertools
 import sys
 from dataclasses import dataclass
+from functools import partial
 
 import uvloop
 from casty import ActorSystem, Askable, Cluster, Context, actor
+from pydantic import TypeAdapter
 
+from .conversation import KINDS, SENT, TALKERS
 from .order import ORDER, Order, price
 from .worker import IN_FLIGHT, Load, free_address, serve
 
@@ -36,6 +39,15 @@ class Confirm(Askable[str]):
     order: str
 
 
+@dataclass(frozen=True)
+class Echo(Askable[str]):
+    kind: str
+    text: str
+
+
+ADAPTERS = {kind: TypeAdapter(classes[0]) for kind, classes in KINDS.items()}
+
+
 async def behave(context):
     behind = None
     async for message in context.inbox:
@@ -48,18 +60,20 @@ async def behave(context):
             case Forward(cents=cents, address=address):
                 behind = behind or ref(context.system, "behind", address)
                 message.reply_to.tell(await behind.ask(Charge(cents)))
+            case Echo(kind=kind, text=text):
+                message.reply_to.tell(ADAPTERS[kind].dump_json(ADAPTERS[kind].validate_json(text)).decode())
             case Confirm(order=text):
                 order = Order.model_validate_json(text)
                 message.reply_to.tell((order if price(order.cents) else order.model_copy()).model_dump_json())
 
 
 @actor(initial=0)
-async def local_till(context: Context[int, Charge | ChargeLater | Forward | Confirm]) -> None:
+async def local_till(context: Context[int, Charge | ChargeLater | Forward | Confirm | Echo]) -> None:
     await behave(context)
 
 
 @actor(initial=0, pinned=True)
-async def pinned_till(context: Context[int, Charge | ChargeLater | Forward | Confirm]) -> None:
+async def pinned_till(context: Context[int, Charge | ChargeLater | Forward | Confirm | Echo]) -> None:
     await behave(context)
 
 
@@ -75,7 +89,12 @@ def loads_of(system, address):
     async def confirm(_):
         return Order.model_validate_json(await till.ask(Confirm(ORDER.model_dump_json())))
 
+    async def echo(kind, _):
+        adapter = ADAPTERS[kind]
+        return adapter.validate_json(await till.ask(Echo(kind, adapter.dump_json(SENT[kind]).decode())))
+
     return {
+        **{kind: Load([partial(echo, kind)] * TALKERS, it, first=0) for kind, it in SENT.items()},
         "plain": Load([lambda cents: till.ask(Charge(cents))] * in_flight),
         "single": Load([lambda cents: till.ask(Charge(cents))]),
         "second": Load([lambda cents, one=one: one.ask(Forward(cents, address)) for one in own]),

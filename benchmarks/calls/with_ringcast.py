@@ -14,6 +14,7 @@ import ringcast
 from ringcast import Node, NodeConfig, Seeds, run, tell, using
 
 from .actors import Clerk, Till
+from .conversation import SENT, TALKERS
 from .order import ORDER, Order, price
 from .worker import IN_FLIGHT, Call, Load, serve
 
@@ -55,6 +56,9 @@ def loads_of(node: Node, in_flight: int) -> dict[str, Load]:
     def later(own: Till) -> Call:
         return lambda cents: own.charge_later(cents)
 
+    def echo(value: object) -> Call:
+        return lambda _: till.echo(value)
+
     async def tells(cents: int) -> int:
         for _ in range(100):
             await tell(till.charge, cents)
@@ -77,6 +81,7 @@ def loads_of(node: Node, in_flight: int) -> dict[str, Load]:
         "second": Load([through(node.ref(Clerk, key)) for key in range(in_flight)]),
         "suspends": Load([later(node.ref(Till, f"own {key}")) for key in range(in_flight)]),
         "model": Load(each(lambda _: till.confirm(ORDER)), ORDER),
+        **{kind: Load([echo(it)] * TALKERS, it, first=0) for kind, it in SENT.items()},
         "first": Load([lambda cents: node.ref(Till, next(keys)).charge(cents)]),
         "connect": Load([reconnect]),
         "task": Load([lambda cents: asyncio.create_task(bare_handler(cents))]),

@@ -3,7 +3,7 @@
 Each row has processes and a PostgreSQL server of its own. Its two sides take turns in short rounds; each figure is the
 median of its rounds, and each ratio the median of the rounds' ratios. Missing peers are installed first. The run then
 moves into namespaces that have only the loopback, because Restate's server would call its maker. The exit code is 1 if
-a row fails, for example by a wrong total. A missed goal, or a peer that is left out, shows only in the output.
+a row fails, for example by a wrong total. A peer that is left out shows only in the output.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from tests import namespaces
 from .rows import ROWS
 from .stage import DurableStage
 
-HEADS = ["Work", "ringcast", "Beside", "Ratio", "Goal", "Met"]
+HEADS = ["Work", "ringcast", "Beside", "Ratio"]
 ROW_SECONDS = 120
 """A row that takes longer has failed."""
 
@@ -44,10 +44,11 @@ async def measure(rows: Mapping[str, Row], options: argparse.Namespace) -> tuple
             try:
                 async with stage, asyncio.timeout(ROW_SECONDS):
                     costs = await stage.measure(row.works, options.rounds or (1 if options.quick else 5), absent)
-                cells = row.cells(costs, is_cpu=options.cpu)[1:]
+                cells = row.cells(costs, is_cpu=options.cpu)[1:4]
+                cells[-1] = cells[-1] or "not measured"
             except (RuntimeError, TimeoutError) as error:
                 failures.append(f"{row.name} failed: {str(error) or f'it took more than {ROW_SECONDS} s'}.")
-                cells = [*row.cells({})[1:-1], "failed"]
+                cells = [*row.cells({})[1:3], "failed"]
         lines.append([title, *cells])
         print(f"{row.name}, in {time.monotonic() - began:.0f} s:", *filter(None, cells), sep="  ", file=sys.stderr)
     return lines, [*(f"{name} was left out: {reason}." for name, reason in absent.items()), *failures], bool(failures)

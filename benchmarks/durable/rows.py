@@ -1,4 +1,4 @@
-"""The comparisons of the durable benchmark, and the goal of each."""
+"""The comparisons of the durable benchmark."""
 
 from __future__ import annotations
 
@@ -13,46 +13,45 @@ def _rows() -> dict[str, Row]:
     def near(load: str, system: str) -> Work:
         return Work("saved", load, system)
 
-    def with_sql(name: str, setting: str, load: str, system: str, goal: float | None = None) -> Row:
+    def with_sql(name: str, setting: str, load: str, system: str) -> Row:
         baseline = {"new": "one `INSERT`"}.get(load, "one `UPDATE`")
-        return Row(name, Work(setting, load, system), baseline, (Work(setting, load, "update"),), at_least=goal)
+        return Row(name, Work(setting, load, system), baseline, (Work(setting, load, "update"),))
 
     asked, many = (near("hot", "shared"),), f"{KEYS:,} keys"
     rows = {
         "One hot key": with_sql("hot-plain", "saved", "hot", "plain"),
         "One hot key, 1 ms away": with_sql("hot-plain-far", "saved-far", "hot", "plain"),
-        "One hot key with `shares_commit`": with_sql("hot-shared", "saved", "hot", "shared", 4),
-        "One hot key with `shares_commit`, 1 ms away": with_sql("hot-shared-far", "saved-far", "hot", "shared", 4),
+        "One hot key with `shares_commit`": with_sql("hot-shared", "saved", "hot", "shared"),
+        "One hot key with `shares_commit`, 1 ms away": with_sql("hot-shared-far", "saved-far", "hot", "shared"),
         "One hot key with `shares_commit` and idempotency keys": Row(
-            "idempotent-shared", near("idempotent", "shared"), "without keys", asked, at_least=0.6
+            "idempotent-shared", near("idempotent", "shared"), "without keys", asked
         ),
         f"{SENDERS:,} actors `send` to one with `shares_commit`": Row(
-            "sent-shared", near("sent", "shared"), "asks", asked, at_least=0.5
+            "sent-shared", near("sent", "shared"), "asks", asked
         ),
-        many: with_sql("many-near", "saved", "many", "plain", 2.5),
-        f"{many}, 1 ms away": with_sql("many-far", "saved-far", "many", "plain", 2.5),
-        "The first call to a new key": with_sql("new", "saved", "new", "plain", 1.2),
+        many: with_sql("many-near", "saved", "many", "plain"),
+        f"{many}, 1 ms away": with_sql("many-far", "saved-far", "many", "plain"),
+        "The first call to a new key": with_sql("new", "saved", "new", "plain"),
         f"{many}, from a `Client`": Row(
-            "client", near("many", "plain client"), "from a node", (near("many", "plain node"),), at_least=0.7
+            "client", near("many", "plain client"), "from a node", (near("many", "plain node"),)
         ),
-        "A FastAPI route on one hot key with `shares_commit`": with_sql("web-shared", "web", "hot", "shared", 2),
+        "A FastAPI route on one hot key with `shares_commit`": with_sql("web-shared", "web", "hot", "shared"),
         "The same route, 1 ms away": with_sql("web-shared-far", "web-far", "hot", "shared"),
         "The same route, beside the most that the web server can do": Row(
             "web-ceiling", Work("web", "hot", "shared"), "nothing saved", (Work("web", "hot", "unsaved"),)
         ),
         "A pydantic model each way, nothing saved, 256 callers": Row(
-            "model", Work("remote", "model"), "casty", (Work("remote", "model", "casty"),), at_least=2.5
+            "model", Work("remote", "model"), "casty", (Work("remote", "model", "casty"),)
         ),
     }
     loads = {"hot": "One hot key", "many": many, "alone": "Ten steps, one run at a time"}
     loads["together"] = f"Ten steps, {CALLERS} runs at once"
-    goals = {"dbos-steps-alone": 3, "dbos-steps-together": 8, "restate-steps-together": 3}
     for peer, role, where in (("DBOS", "", "in the caller's process"), ("Restate", " node", "in another process")):
         for load, title in loads.items():
             kind = "plain" if load in ("hot", "many") else "steps"
             name = f"{peer.lower()}-{load if kind == 'plain' else f'steps-{load}'}"
             theirs = (near(load, peer.lower()),)
-            rows[f"{title}, {where}"] = Row(name, near(load, kind + role), peer, theirs, at_least=goals.get(name))
+            rows[f"{title}, {where}"] = Row(name, near(load, kind + role), peer, theirs)
     return rows
 
 

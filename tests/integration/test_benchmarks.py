@@ -89,7 +89,14 @@ def test_saved_calls_are_measured_beside_sql_at_a_distance_and_from_a_client() -
     found, done = saved("many-far", "client")
     assert done.returncode == 0, done.stderr
     assert len(found) == 2
-    assert set(found) <= {"yes", "NO"}
+    assert all(float(ratio) > 0 for ratio in found)
+
+
+def test_an_ordinary_state_is_measured_without_casty_too(tmp_path: Path) -> None:
+    servers.program("postgres")
+    done = command("state", "--quick", PEERS_HOME=str(tmp_path))
+    assert done.returncode == 0, done.stderr
+    assert [done.stdout.count(text) for text in ("× the time", "× the rate", "not measured")] == [4, 4, 2]
 
 
 def test_a_saved_row_that_fails_leaves_the_others_measured(tmp_path: Path) -> None:
@@ -99,7 +106,8 @@ def test_a_saved_row_that_fails_leaves_the_others_measured(tmp_path: Path) -> No
     python.chmod(0o755)
     found, done = saved("new", "model", PEERS_HOME=str(tmp_path))
     assert done.returncode == 1
-    assert found in (["yes", "failed"], ["NO", "failed"])
+    assert float(found[0]) > 0
+    assert found[1:] == ["failed"]
     assert "model failed: calls.with_casty ended" in " ".join(done.stdout.split())
 
 
