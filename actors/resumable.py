@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import Any, TypeVar, TypeVarTuple, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, cast, overload
 
 from .messages import HOOKS
 from .methods import method_of
 from .step_policy import StepKeywords
 from .turn import BetweenSteps, running_turn
+
+if TYPE_CHECKING:
+    from .context import Context
 
 A = TypeVar("A")
 Ts = TypeVarTuple("Ts")
@@ -24,12 +27,28 @@ class CurrentRun:
         id: That of its `RunHandle`: the idempotency key of its call, or else a random text.
         step_id: Inside a step, an id that is the same in each try, and so serves as an idempotency key. Else None.
         try_number: Inside a step, the number of its try, from 1. Else None.
+        context: That of the run's actor, for refs to other actors.
     """
 
     id: str
     step_id: str | None
     try_number: int | None
-    _context: Any = field(repr=False, compare=False)
+    context: Context = field(repr=False, compare=False)
+
+    @property
+    def _context(self) -> Any:
+        return self.context
+
+    @property
+    def cancellations(self) -> int:
+        """Between steps, how often the run has been cancelled, even if the `RunCancelled` was swallowed."""
+        return cast("int", _pass("cancellations").gate.branches.cancellations)
+
+    def numbered(self, name: str) -> str:
+        """Between steps, return `name` the first time, and then ``name #2`` and so on, for steps whose names repeat."""
+        counts: dict[str, int] = _pass("numbered()").counts
+        count = counts[name] = counts.get(name, 0) + 1
+        return name if count == 1 else f"{name} #{count}"
 
     @overload
     def step(
@@ -60,12 +79,18 @@ class CurrentRun:
         emit(item)
 
 
+def _pass(what: str) -> Any:
+    if type(turn := running_turn()) is not BetweenSteps:
+        raise RuntimeError(f"current_run().{what} is for the code between the steps of a run, and this is none")
+    return turn.steps
+
+
 def current_run() -> CurrentRun | None:
     """Return the run that the calling code belongs to, or None outside a run. It is for code that has no ``self``."""
     if (turn := running_turn()) is None or getattr(sink := turn.envelope.sink, "run_id", None) is None:
         return None
     step_id, context = None if sink.try_number is None else sink.message_id, getattr(turn.cell.actor, "context", None)
-    return CurrentRun(sink.run_id, step_id, sink.try_number, context)
+    return CurrentRun(sink.run_id, step_id, sink.try_number, cast("Context", context))
 
 
 def emit(item: object) -> None:

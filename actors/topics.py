@@ -21,7 +21,6 @@ from typing import (
     cast,
     get_args,
     get_origin,
-    is_typeddict,
     overload,
 )
 
@@ -194,7 +193,8 @@ def classes_of(annotation: Any) -> tuple[type[Any], ...]:
         )
     if annotation is Any or getattr(cls, "_is_protocol", False):
         return (object,)
-    return (dict,) if is_typeddict(cls) else (float, int) if cls is float else (cls,)
+    is_typed_dict = issubclass(cls, dict) and hasattr(cls, "__total__")  # `typing` does not know typing_extensions'
+    return (dict,) if is_typed_dict else (float, int) if cls is float else (cls,)
 
 
 class TopicAccess(SharedAccess):

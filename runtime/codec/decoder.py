@@ -41,6 +41,7 @@ from .decoded_size import weigh
 from .error_parts import put_together_error
 from .explain import TOO_DEEP, without_data
 from .extensions import LEAVES, PARTS, Code
+from .former_names import adopt_former_names
 from .merged_keys import whole_dict, whole_set
 from .nesting import MAX_DEPTH, NESTED_BYTES, NESTED_FACTOR
 from .outdated import outdated
@@ -493,6 +494,8 @@ class Decoder:
         code = kind.code
         if extras:
             content = kind.corrected(content, extras)
+        if self._substitute is not outdated:
+            adopt_former_names(kind, content)
         if self._constructs:
             return construct_record(kind, content, extras.get("attributes", {}))
         if (self._is_stored or self._undecoded) and (unknown := kind.unknown_in(content)):

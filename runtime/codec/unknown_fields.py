@@ -152,7 +152,7 @@ def reveal(record: object) -> None:
 def _is_method(cls: type, name: str) -> bool:
     """Return whether a class has a method that an instance's attribute of this name would hide."""
     member = next((vars(base)[name] for base in cls.__mro__ if name in vars(base)), None)
-    return hasattr(member, "__get__") and not hasattr(member, "__set__")
+    return hasattr(type(member), "__get__") and not hasattr(type(member), "__set__")
 
 
 class Carried(Fields):
@@ -233,7 +233,7 @@ def may_set(cls: type, name: str) -> bool:
     """Return whether a class could set an attribute that `is_attribute` misses: by a computed name, or by a helper."""
     for base in cls.__mro__ if keeps_them_in_dict(cls) else ():
         if base.__module__.partition(".")[0] not in _LIBRARIES:
-            words = {word for member in vars(base).values() for word in words_in(member)}
+            words = {word for member in list(vars(base).values()) for word in words_in(member)}
             module = getattr(sys.modules.get(base.__module__), "__dict__", {})
             if words & {name, "setattr", "vars", "__dict__"} or any(_is_foreign(module.get(word)) for word in words):
                 return True
@@ -251,10 +251,10 @@ def _names_in(cls: type) -> Iterator[str]:
     for base in cls.__mro__:
         if base.__module__.partition(".")[0] in _LIBRARIES:
             continue
-        for name, member in vars(base).items():
-            if issubclass(type(member), functools.cached_property) or not hasattr(member, "__get__"):
+        for name, member in list(vars(base).items()):  # ask only its type: a lazy proxy would build the class's schema
+            if issubclass(kind := type(member), functools.cached_property) or not hasattr(kind, "__get__"):
                 yield name
-            for function in (member.fget, member.fset) if isinstance(member, property) else (member,):
+            for function in (member.fget, member.fset) if issubclass(kind, property) else (member,):
                 if isinstance(function, FunctionType):
                     yield from _assigned_by(inspect.unwrap(function))
 

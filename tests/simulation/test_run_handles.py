@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import pickle
 import time
 from collections import Counter
@@ -490,6 +491,29 @@ async def adapter(_: Chat) -> Any:
 async def test_code_without_self_takes_steps() -> None:
     async with cluster(1) as c:
         assert await using(c.ref(Chat, "a"), idempotency_key="k").run(adapter) == ["k", 7, ["k", True, 1]]
+
+
+@story
+async def stubborn(_: Chat) -> Any:
+    run: Any = current_run()
+    counts: list[int] = []
+    for _round in range(3):
+        with contextlib.suppress(RunCancelled):
+            await run.sleep(10, name=run.numbered("nap"))
+        counts.append(run.cancellations)
+    with pytest.raises(RuntimeError, match="between the steps"):
+        await run.step("inside", run.numbered, "nap")
+    return [run.context.key, counts]
+
+
+@simulated
+async def test_an_adapter_numbers_its_steps_and_sees_a_swallowed_cancellation() -> None:
+    async with cluster(1, replay=True) as c:
+        run = await start(c.ref(Chat, "a").kept, stubborn)
+        await asyncio.sleep(15)
+        await run.cancel()
+        assert await run.result() == ["a", [0, 1, 1]]
+        assert [step.name for step in await run.steps()] == ["nap", "nap #2", "nap #3", "inside"]
 
 
 # ---- cancelling --------------------------------------------------------------------------------------------------

@@ -27,6 +27,7 @@ from ....actors.topics import classes_of
 from ...codec.adapters import DumpedField, load_field
 from ...codec.dataclass_kind import keeps_all_in_dict
 from ...codec.extensions import Code
+from ...codec.former_names import adopt_former_names
 from ...codec.outdated import StoredFields, fields_of, short_name, warn_of_other_class
 from ...codec.record_kind import RecordKind, restore_attributes
 from ...codec.records import kind_of, name_in_messages
@@ -98,6 +99,7 @@ class _RecordForm:
         """Rebuild a record of the current schema."""
         if not self.kind.is_content(content):
             raise CodecError(f"the stored state is not a record like {self.name}, but {content!r:.100}")
+        adopt_former_names(self.kind, content)
         fields = self.read(content)
         attributes = None if self._extras is None else fields.pop(ATTRIBUTES, None)
         if (unknown := self.unknown_in(content)) and (

@@ -48,7 +48,7 @@ class Branch(Generator[Any, Any, Any]):
     def __init__(self, family: Branches, coro: Any, parent: Branch | None) -> None:
         """Use `Branches.add`."""
         self._family, self._coro, self._parent = family, coro, parent
-        self._owes: bool = family.is_cancelled if parent is None else parent.owes
+        self._owes: bool = family.cancellations > 0 if parent is None else parent.owes
         self.is_in_step = False
         self._made: dict[str, int] = {}
         self.path: int = 0 if parent is None else (parent.path * 1_000_003 + parent._count("task")) % 2**61
@@ -169,14 +169,14 @@ class Branches:
     """The living tasks of one pass.
 
     Attributes:
-        is_cancelled: Whether the pass has got a cancellation.
+        cancellations: How many the pass has got.
         seed: Keeps the hashes of its tasks apart from those of other runs.
     """
 
     def __init__(self, window: Window, run: str) -> None:
         """Start with none, for the run of this id."""
         start_coroutines_in_order()
-        self.window, self.is_cancelled, self.seed = window, False, zlib.crc32(run.encode())
+        self.window, self.cancellations, self.seed = window, 0, zlib.crc32(run.encode())
         self.alive: dict[Branch, None] = {}
         self.by_task: dict[object, Branch] = {}
 
@@ -202,7 +202,7 @@ class Branches:
 
     def cancel(self) -> None:
         """Have each owe a `RunCancelled`."""
-        self.is_cancelled = True
+        self.cancellations += 1
         for branch in self.alive:
             branch.set_debt(True)
 

@@ -111,6 +111,8 @@ class Pass:
         self._raised: dict[str, BaseException] = {}
         """The latest exceptions that the handler has got, by step."""
         self.visited: set[str] = set()
+        self.counts: dict[str, int] = {}
+        """How often `CurrentRun.numbered` has got each name."""
         self._unrecorded: dict[Step, None] = {}
         self._calls = AwaitedCalls()
         self._task: asyncio.Task[None] | None = None
