@@ -75,6 +75,12 @@ def test_links_of_every_page_lead_somewhere() -> None:
     assert dead == []
 
 
+def test_the_index_of_the_examples_names_each() -> None:
+    index = (ROOT / "examples/README.md").read_text()
+    names = {file.relative_to(ROOT / "examples").parts[0] for file in tracked("examples/*.py")}
+    assert {name for name in names if f"[{name}" not in index} == set()
+
+
 def test_examples_are_short() -> None:
     """Examples that also start and kill processes may be longer."""
     lines = {file.name: len(file.read_text().splitlines()) for file in tracked("examples/*.py")}

@@ -10,10 +10,14 @@ import sys
 import time
 import uuid
 from collections.abc import Callable, Iterator
+from datetime import timedelta
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from ringcast import DurableActor, handler, start
+from ringcast.testing import cluster, simulated
 from tests.servers import NoServer, free_port, postgresql_server, program
 from tests.test_docs import DOCS, LIMIT, ROOT, Block, Session, blocks, fits
 
@@ -60,6 +64,20 @@ class Terminal(contextlib.ExitStack):
         elif block.language == "sh":
             for line in block.text.splitlines():
                 self.enter(line)
+
+    def paste(self, lines: str) -> str:
+        """Give lines to a shell all at once, and return what was printed by the time that the last has ended."""
+        for shown, used in self._instead.items():
+            lines = lines.replace(shown, used)
+        folder, environment = self._session.folder, self._session.environment
+        with (log := folder / "pasted.log").open("wb") as file:
+            script = ["sh", "-c", f"{lines}\nsleep 1; echo ENDED; wait"]
+            shell = subprocess.Popen(
+                script, cwd=folder, env=environment, stdout=file, stderr=file, start_new_session=True
+            )
+        self.callback(self._end, shell)
+        wait_until(lambda: "ENDED" in log.read_text(), log.read_text)
+        return log.read_text()
 
     def enter(self, line: str) -> None:
         for shown, used in self._instead.items():
@@ -130,10 +148,32 @@ def database() -> Iterator[str]:
 
 @pytest.mark.smoke
 def test_the_front_page_loses_nothing_when_a_worker_is_killed(tmp_path: Path) -> None:
+    source, commands, _ = blocks(ROOT / "README.md")
     with Terminal(tmp_path, "bank") as terminal:
-        for block in blocks(ROOT / "README.md")[:2]:
-            terminal.follow(block)
-        assert len(terminal.killed) == 1
+        terminal.follow(source)
+        printed = terminal.paste(commands.text)
+    assert '{"balance":750,' in printed, printed
+    assert "died" in printed, "uvicorn reports the killed worker"
+
+
+@simulated
+async def test_the_workflow_of_the_front_page_goes_on_after_a_kill() -> None:
+    done: list[object] = []
+
+    async def act(argument: object) -> None:
+        done.append(argument)
+
+    names: dict[str, Any] = {"__name__": __name__, "timedelta": timedelta, "charge": act, "ship": act}
+    names |= {"DurableActor": DurableActor, "handler": handler}
+    exec(blocks(ROOT / "README.md")[2].text, names)
+    globals()["Order"] = names["Order"]  # where the nodes look for the class
+    async with cluster(3, hosts=[__name__]) as c:
+        order = c.ref(names["Order"], "book")
+        placed = await start(order.place, 950)
+        await c.kill(c.owner(order))
+        await c.settled()
+        await order.approve()
+        assert (await placed.result(), done) == ("shipped", [950, "book"])
 
 
 def test_one_machine_from_the_first_route_to_the_killed_worker_and_the_mailer(tmp_path: Path) -> None:
@@ -144,15 +184,15 @@ def test_one_machine_from_the_first_route_to_the_killed_worker_and_the_mailer(tm
 
 
 def test_a_cart_that_is_filled_on_one_machine_is_seen_on_the_other(tmp_path: Path, database: str) -> None:
-    secret, start, use = PAGE[SECOND_MACHINE:]
+    secret, begin, use = PAGE[SECOND_MACHINE:]
     cluster = f"shop-{uuid.uuid4().hex[:8]}"
     with Terminal(tmp_path, cluster, database) as one, Terminal(tmp_path, cluster, database) as other:
         for block in PAGE:
             if block.language == "python":
                 one.follow(block)
         one.follow(secret)
-        one.follow(start)
-        other.follow(start)
+        one.follow(begin)
+        other.follow(begin)
         *on_one, on_the_other = use.text.splitlines()
         for line in on_one:
             one.enter(line)
