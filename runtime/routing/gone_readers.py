@@ -40,7 +40,7 @@ class GoneReaders:
 
     def watch(self, sink: Sink, number: int, limit: float) -> None:
         """Note that a stream begins, whose reader has `limit` seconds for each item."""
-        if limit > FAR and sink.peer != self._host.node_id and self._host.ended is None:
+        if limit > FAR and self._host.ended is None:
             if sink.peer not in self._unasked:
                 self._host.background(self._keep_asking(sink.peer))
             self._unasked[sink.peer].append((sink, number))

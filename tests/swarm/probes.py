@@ -7,8 +7,6 @@ from collections.abc import Generator, Sequence
 from typing import Any
 from unittest import mock
 
-import msgpack
-
 from ringcast.runtime.links.calls import Call, Parcel
 from ringcast.runtime.links.link import Link
 from ringcast.runtime.routing import routes
@@ -23,10 +21,13 @@ from .workload.ballast import is_ballast
 _REPEATED = ("work", "work_until_cancelled", "read")
 
 
-def _first_argument(frame: bytes) -> Any:
-    parts, unpack = outline(frame), msgpack.unpackb  # pyright: ignore
+def _first_argument(sent: Parcel | bytes) -> Any:
+    parts = outline(sent.frame if isinstance(sent, Parcel) else sent)
     if parts[0] in (frames.FOR_CLIENT, frames.CALL):
-        return unpack(parts[7][0] if parts[0] == frames.FOR_CLIENT else parts[7])[0][0]  # pyright: ignore
+        sealed = parts[7][0] if parts[0] == frames.FOR_CLIENT else parts[7]
+        if isinstance(sent, Parcel) and sent.buffers:  # large arguments travel beside the frame
+            sealed = bytes(sent.buffers[0])
+        return outline(sealed)[0][0]
     return parts[6] if parts[0] == frames.REQUEST else parts[6][0][0]
 
 
@@ -37,7 +38,7 @@ def probes() -> Generator[None]:
     def note_repetition(call: Call, *, is_ahead: bool) -> None:
         if call.message.name in _REPEATED and (sent := call.parcel) is not None:
             party = record.cluster.here()
-            recorded = record.calls.get(_first_argument(sent.frame if isinstance(sent, Parcel) else sent))
+            recorded = record.calls.get(_first_argument(sent))
             if recorded is not None:
                 recorded.repetitions.append((party.node.id if isinstance(party, ClusterNode) else "", call.number))
         queue_again(call, is_ahead=is_ahead)

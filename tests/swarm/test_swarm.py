@@ -55,6 +55,7 @@ FOUND = {
     "a refusal is lost in a short cut that heals with a longer one": 147428005,
     "a gateway is blocked while the answers to forwarded tells wait for it": 527142342,
     "a stream without a limit begins after its reader has gone": 681000006,
+    "such a stream is forwarded to its reader's own node": 681000147,
 }
 
 
