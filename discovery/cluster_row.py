@@ -10,20 +10,24 @@ References:
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from .member import Member, View
 
 __all__ = [
     "DECIDER",
     "MARGIN",
+    "ROW",
     "TIMEOUT",
     "TIMEOUT_MAX",
     "WITHOUT_STORE",
+    "Guest",
     "Register",
     "Row",
     "RowUse",
     "first_number",
+    "follows_row",
+    "guest_of",
     "has_store",
     "is_decided_by_store",
     "is_storeless",
@@ -35,11 +39,21 @@ DECIDER = "store-decides"
 
 WITHOUT_STORE = "none"
 
+ROW = "row"
+"""The feature of a member that follows the row, with guests and announcements. Its value is new in each process."""
+
 TIMEOUT, TIMEOUT_MAX = 5.0, 600.0
 """The default and the longest T: seconds for which a row must stay unchanged before another lineage may take it."""
 
 MARGIN = 1000
 """How far a new lineage's first view number lies above the row's, which may have missed views."""
+
+
+class Guest(NamedTuple):
+    """The entry in the row of a process that is not a member yet; see `agreement/guests.py`."""
+
+    name: str
+    address: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,12 +66,16 @@ class Row:
         addresses: The addresses of that view's members; empty after the last one has left.
         decides: Whether every member acts only while it knows that the row names its lineage.
         timeout: T in seconds: the longest that a member acts after the row has changed.
-        nonce: Random, and new with each write.
+        nonce: Random, and new with each write but a guest's.
         highest: The highest view number of any lineage so far.
         process: Identifies the writer's process to later ones on its machine.
         is_foreign: Whether the row was written with another secret, so that its contents prove nothing. Not stored.
         is_orphan: Whether the writer's process is known to have ended. Not stored.
         is_damaged: Whether it is foreign because it cannot be read at all. Not stored.
+        is_announced: Whether `number` is that of a view which the voters may still be deciding.
+        guests: The nodes that have asked to be let in, the latest last.
+        checks_guests: Whether the members let in only those.
+        classes: Digests of the members' durable classes, by which nodes with another secret know their own service.
     """
 
     lineage: str
@@ -71,6 +89,10 @@ class Row:
     is_foreign: bool = False
     is_orphan: bool = False
     is_damaged: bool = False
+    is_announced: bool = False
+    guests: tuple[Guest, ...] = ()
+    checks_guests: bool = False
+    classes: frozenset[str] = frozenset()
 
 
 class Register(Protocol):
@@ -104,12 +126,14 @@ class RowUse:
         timeout: T in seconds, if it does.
         highest: See `Founding`.
         has_named_peers: See `Founding`.
+        classes: See `Founding`.
     """
 
     register: Register | None = None
     timeout: float | None = None
     highest: int = 0
     has_named_peers: bool = False
+    classes: frozenset[str] = frozenset()
 
 
 def first_number(highest: int) -> int:
@@ -125,6 +149,16 @@ def is_decided_by_store(view: View) -> bool:
 def has_store(member: Member) -> bool:
     """Return whether a member asks that the store decide, and reads the row itself."""
     return member.features.get(DECIDER, WITHOUT_STORE) != WITHOUT_STORE
+
+
+def follows_row(member: Member) -> bool:
+    """Return whether a member says that it follows the row. Earlier releases say nothing."""
+    return ROW in member.features
+
+
+def guest_of(member: Member) -> Guest:
+    """Return the entry by which a process shows that it can write to the row."""
+    return Guest(f"{member.id}/{member.features.get(ROW, '')}", member.address)
 
 
 def is_storeless(view: View) -> bool:

@@ -24,7 +24,7 @@ from ringcast.logger import get_logger, load
 from ..security.trust import Trust
 from .agreement.joining import Founding
 from .agreement.waiting_reason import WaitingReason
-from .cluster_row import RowUse
+from .cluster_row import ROW, RowUse
 from .driver import Driver
 from .lease_gate import Gate
 from .machine import machine_name
@@ -224,13 +224,16 @@ class Membership:
         assert self._thread is None, "a membership starts once"
         if row is not None:
             founding = replace(self._setup.founding, row_timeout=row.timeout, highest=row.highest)
-            founding = replace(founding, has_named_peers=row.has_named_peers)
+            founding = replace(founding, has_named_peers=row.has_named_peers, classes=row.classes)
             self._setup = replace(self._setup, founding=founding, register=row.register)
         if self._archive is not None:
             self._archive.claim()
             voter = self._archive.begin(self._record.incarnation)
             self._setup = replace(self._setup, record=voter)
             self._record = replace(self._record, incarnation=voter.incarnation)
+        features = self._record.features
+        if self._setup.register is not None and len(self._record.wire_labels) < LABELS_MAX:
+            self._record = replace(self._record, features={**features, ROW: f"{self._record.incarnation:x}"})
         self._thread = LoopThread(f"ringcast {self._record.id}", self._run, self._on_end)
         self._thread.start()
         try:

@@ -27,7 +27,7 @@ import random
 from collections.abc import Iterable
 from dataclasses import replace
 
-from ..cluster_row import Row, first_number, is_decided_by_store, is_storeless
+from ..cluster_row import Row, first_number, follows_row, has_store, is_decided_by_store, is_storeless
 from ..member import Event, Identity, Member, MemberJoined, MemberLeft, MemberLost, View, ViewChanged
 from ..messages.agreement import (
     Accept,
@@ -56,13 +56,15 @@ from ..messages.effects import (
     Record,
     SelfFence,
     Send,
+    Warn,
 )
 from ..profile import Profile
 from .arbiter import Arbiter, Taken
 from .death_proofs import DeathProofs, is_same_process
+from .guests import COPY, needs_proof
 from .joining import Founding, Joiner
 from .lineage import LineageState
-from .quorum import weight_of
+from .quorum import voters_of, weight_of
 from .stranded import is_new_host, is_stranded, stand_aside
 from .waiting_reason import WaitingReason
 
@@ -127,8 +129,12 @@ class Agreement:
         self._meet_at = now
         self._has_departed = False
         self._highest = self._founding.highest
-        timeout, may_found = self._founding.row_timeout, self._founding.is_allowed
-        self.arbiter = None if timeout is None else Arbiter(timeout, profile, rng, now, may_found=may_found)
+        timeout = self._founding.row_timeout
+        self.arbiter = None if timeout is None else Arbiter(timeout, profile, rng, self._founding, now)
+        self._held: dict[tuple[str, type], tuple[Accept | Apply, Claim, float]] = {}
+        """By sender and type: the messages that wait for the store's next answers, and until when."""
+        self._rowless = self._warned_of = ""
+        """The last other lineage that was found to do without the row, and the last that has a row of its own."""
         if record is not None and record.view is not None and record.view.member(me.id) is not None:
             self._state = LineageState(me, profile, rng, [record.view], self.death_proofs, self._charter, now)
             self._state.voting.restore(record, now)
@@ -254,8 +260,11 @@ class Agreement:
         taken = self.arbiter.answered(row, now, is_swapped=is_swapped)
         if self._has_departed:
             return self.arbiter.go_on_closing(now)
-        effects = self._take(taken, now) if taken is not None else self.arbiter.follow(self._standing, now)
-        return self._conclude(effects, now)
+        if isinstance(taken, Taken):
+            return self._conclude(self._take(taken, now), now)
+        effects = [] if taken is None else self._carry_on(taken, now)
+        effects += self.arbiter.follow(self._standing, now)
+        return self._conclude(effects + self._release_held(now), now)
 
     def row_failed(self, why: str, now: float) -> list[Effect]:
         """Handle an `AskStore` that got no answer."""
@@ -281,11 +290,13 @@ class Agreement:
             case Unfit(why):
                 return [Excluded(why, sender.id, sender.address)]
             case _ if self._state is not None and message.lineage == self._state.view.lineage:
-                if isinstance(message, Accept) and self.arbiter and not self.arbiter.permits(message.view, self._state):
-                    return self._conclude([], now)  # the proposer will ask again
+                if isinstance(message, Accept | Apply) and self._waits_for_row(message, self._state, now):
+                    return self._conclude(self._hold(message, sender, self._state, now), now)
                 return self._conclude(self._state.receive(message, sender, now), now)
             case Decided(lineage, views) if self._joiner is not None and lineage == self._joiner.lineage:
                 return self._conclude(self._on_decided(views, now), now)
+            case Decided(_, (*_, view), True) if self._state is not None:
+                return self._on_other_view(view, sender)
             case Spent(lineage, who) if self._joiner is not None and who == self.me.identity:
                 return self._start_new_run(
                     "this run was admitted and removed again before it received a view", now, lineage, ()
@@ -295,6 +306,51 @@ class Agreement:
                 return []
             case _:
                 return self._answer_foreign(message, sender, now)
+
+    # Messages that wait for the cluster's row
+
+    def _waits_for_row(self, message: Accept | Apply, state: LineageState, now: float) -> bool:
+        arbiter = self.arbiter
+        if isinstance(message, Accept):
+            return arbiter is not None and not arbiter.permits(message.view, state)
+        return needs_proof(message.member, state) and not (
+            arbiter and arbiter.has_proof(message.member, state.view, now)
+        )
+
+    def _hold(self, message: Accept | Apply, sender: Claim, state: LineageState, now: float) -> list[Effect]:
+        """Keep a message until its sender would repeat it, and answer an applicant meanwhile."""
+        if self.arbiter is not None:
+            if isinstance(message, Apply) and self.arbiter.is_on_copy(message.member, state.view, now):
+                return [Send(sender.address, Unfit(COPY)), *self._warn_of_copy(sender.id, sender)]
+            self._held[sender.id, type(message)] = message, sender, now + self._profile.retry
+        return [Send(sender.address, state.meet(now, is_reply=True))] if isinstance(message, Apply) else []
+
+    def _release_held(self, now: float) -> list[Effect]:
+        effects: list[Effect] = []
+        held, self._held, state = self._held, {}, self._state
+        for key, (message, sender, until) in held.items():
+            if state is None or state.ending is not None or message.lineage != state.view.lineage or now > until:
+                continue
+            if self._waits_for_row(message, state, now):
+                self._held[key] = message, sender, until
+            else:
+                effects += state.receive(message, sender, now)
+        return effects
+
+    def _on_other_view(self, view: View, sender: Claim) -> list[Effect]:
+        """Learn whether a lineage that serves beside the one with the row can have been founded without the row."""
+        if any(follows_row(voter) or has_store(voter) for voter in voters_of(view)):
+            return self._warn_of_copy(view.lineage, sender)
+        self._rowless = view.lineage
+        return []
+
+    def _warn_of_copy(self, subject: str, sender: Claim) -> list[Effect]:
+        is_new, self._warned_of = subject != self._warned_of, subject
+        what = (
+            "a node of this cluster's name and secret stays apart, because it does not see the same cluster's row: it "
+            "runs on a copy of the store, or one side does not reach the store"
+        )
+        return [Warn(what, sender.id, sender.address)] if is_new else []
 
     # Timers
 
@@ -349,6 +405,13 @@ class Agreement:
         effects += self._found(taken.lineage, taken.number, now)
         assert self._state is not None, "a founder is a member"
         return effects + self._state.anchor(taken.until)
+
+    def _carry_on(self, view: View, now: float) -> list[Effect]:
+        """Install the view that this node's swap has decided, unless its run has ended meanwhile."""
+        state = self._state
+        if state is None or (state.view.lineage, state.view.number + 1) != (view.lineage, view.number):
+            return []
+        return state.decide(view, now)
 
     def _found(self, lineage: str, number: int, now: float) -> list[Effect]:
         effects = self._enter((View(lineage, number, (self.me,), round(self._profile.lease * 1000)),), now)
@@ -469,6 +532,9 @@ class Agreement:
             or is_storeless(mine)
             or (-meet.size, meet.lineage) < (-weight_of(mine), mine.lineage)
         ):
+            if self.arbiter is not None and self.arbiter.has_row(lineage_state) and meet.lineage != self._rowless:
+                # A lineage that follows the same row yields to this one. Any other that follows a row has a copy.
+                return [Send(sender.address, Fetch(meet.lineage, max(meet.number - 1, 0)))]
             lineage_state.ending = "another lineage of this cluster serves"
             lineage_state.may_rejoin = False
             effects = self._conclude([], now)

@@ -9,6 +9,7 @@ is a read too. With any row:
 * *Stand by.* A node that sees a live row and reaches none of its addresses waits, and says why. So does one that must
   wait long for a row to go stale.
 * *Yield.* A member that sees a live row of another lineage ends its run, and joins that lineage or stands by.
+* *Knock.* A node without a lineage enters itself among the row's guests (`guests.py`), and leaves the nonce as it is.
 * *Count on.* A new lineage's view numbers lie above all that the row has had.
 
 While all members ask that the store decide:
@@ -19,6 +20,8 @@ While all members ask that the store decide:
   store answers.
 * *Open.* A voter accepts a view with a member that does not ask only after the row says that the store does not decide.
   Such a member has no anchor, so its lineage must not be taken over.
+
+While all members that have a store are of a release that knows them, the rules of `guard.py` hold too.
 
 Invariant: while the row says that the store decides, no member of another lineage whose members all ask is acting.
 
@@ -34,12 +37,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from ..address import is_loopback, split_address
-from ..cluster_row import Row, first_number, has_store, is_decided_by_store, timeout_of
+from ..cluster_row import Row, first_number, follows_row, guest_of, has_store, is_decided_by_store, timeout_of
 from ..member import Member, View
 from ..messages.agreement import Hello, Meet
 from ..messages.effects import AskStore, Depart, Dial, Effect, Send, StandBy, Warn
 from ..profile import Profile
-from .joining import Joiner
+from .guard import announces_next, is_ahead, is_guarded
+from .guests import Unproven, checks_guests, kept_guests, with_guest
+from .joining import Founding, Joiner
 from .lease import promise_seconds
 from .lineage import LineageState
 from .row_watch import RowWatch
@@ -51,6 +56,9 @@ REQUESTS = 5
 
 _HASTE = 0.05
 """Seconds between two requests when the second is urgent."""
+
+_CLASSES_MAX = 64
+"""The most digests of classes in a row."""
 
 _DIALS_MAX = 8
 """Addresses that a node dials after each read."""
@@ -78,7 +86,10 @@ class Taken:
 class _Request:
     sent: float
     new: Row | None
-    founds: bool
+    founds: bool = False
+    decides: View | None = None
+    """The view that the swap decides, in a lineage that carries on."""
+    is_knock: bool = False
 
 
 class Arbiter:
@@ -88,12 +99,14 @@ class Arbiter:
     setting `LineageState.ending`.
     """
 
-    def __init__(self, timeout: float, profile: Profile, rng: random.Random, now: float, *, may_found: bool) -> None:
+    def __init__(self, timeout: float, profile: Profile, rng: random.Random, founding: Founding, now: float) -> None:
         """Start with a read that is due at `now`. `timeout` is this node's T in seconds."""
         self.watch = RowWatch(timeout, profile.clock_drift)
         self.takeovers = 0
         self._timeout = timeout
-        self._is_founder = may_found
+        self._is_founder = founding.is_allowed
+        self._classes = founding.classes
+        self._unproven = Unproven(timeout)
         self._profile = profile
         self._rng = rng
         self._mark = f"{rng.getrandbits(64):016x}"
@@ -101,8 +114,8 @@ class Arbiter:
         self._started_at = now
         self._request: _Request | None = None
         self._ask_at = self._sent_at = now
-        self._opened = "", 0
-        """The lineage and number of the last view that had to wait for the row to be opened."""
+        self._awaited: View | None = None
+        """The last view that this voter could not accept before the row had announced it, or was opened for it."""
         self._left = ""
         """The lineage that this node has yielded from."""
         self._served_at = float("-inf")
@@ -120,24 +133,63 @@ class Arbiter:
         self._has_started |= isinstance(standing, LineageState)
         if self._request is not None:
             return []
-        founds = self._may_found(standing, now)
-        new = self._founding(standing.me, new_lineage(now)) if founds else self._beat(standing, now)
-        if new is not None and not self.watch.trouble and (founds or self._is_urgent(standing, new, now)):
-            self._ask_at = min(self._ask_at, self._sent_at + _HASTE)
+        request = self._next_request(standing, new_lineage, now)
+        if request.new is not None and self._is_urgent(standing, request, now):
+            self.hurry()
+        elif isinstance(standing, LineageState) and standing.is_lease_overdue(now) and is_guarded(standing.view):
+            self.hurry(self._profile.renewal)
         if now < self._ask_at:
             return []
-        return [self._ask(new, now, founds=founds), *self._look_around(standing, now)]
+        return [self._ask(request), *self._look_around(standing, now)]
+
+    def hurry(self, seconds: float = _HASTE) -> None:
+        """Make the next request due so long after the last one, unless that has failed."""
+        if not self.watch.trouble:
+            self._ask_at = min(self._ask_at, self._sent_at + seconds)
 
     def next_deadline(self) -> float:
         """Return when `step` must be called again at the latest."""
         return self._ask_at if self._request is None else float("inf")
 
-    def _ask(self, new: Row | None, now: float, *, founds: bool = False) -> AskStore:
-        if new is not None:
-            new = replace(new, nonce=f"{self._mark}{self._rng.getrandbits(64):016x}")
-        self._request, self._sent_at = _Request(now, new, founds), now
-        self._ask_at = now + self._timeout / REQUESTS * self._rng.uniform(0.9, 1.0)
-        return AskStore(new)
+    def _next_request(
+        self, standing: LineageState | Joiner, new_lineage: Callable[[float], str], now: float
+    ) -> _Request:
+        may_found = self._may_found(standing, now)
+        if may_found and isinstance(standing, LineageState) and self._may_carry_on(standing):
+            if standing.voting.is_voter:
+                view = standing.view_of_survivors(now)
+                return _Request(now, self._row_of(view), decides=view)
+            may_found = now >= self.watch.stale_at + self._profile.lease  # a voter goes first, if one is left
+        if may_found:
+            return _Request(now, self._founding(standing.me, new_lineage(now)), founds=True)
+        if isinstance(standing, Joiner):
+            return _Request(now, self._knock(standing, now), is_knock=True)
+        return _Request(now, self._beat(standing, now))
+
+    def _ask(self, request: _Request) -> AskStore:
+        if request.new is not None and not request.is_knock:
+            nonce = f"{self._mark}{self._rng.getrandbits(64):016x}"
+            request = replace(request, new=replace(request.new, nonce=nonce, process=""))
+        self._request, self._sent_at = request, request.sent
+        self._ask_at = request.sent + self._timeout / REQUESTS * self._rng.uniform(0.9, 1.0)
+        return AskStore(request.new)
+
+    def _may_carry_on(self, state: LineageState) -> bool:
+        """Return whether the row shows that no view after this member's has been decided."""
+        row, view = self.watch.row, state.view
+        is_last = row is not None and self._names(view) and row.number == view.number and bool(row.addresses)
+        return is_last and state.is_member and is_guarded(view)
+
+    def _knock(self, joiner: Joiner, now: float) -> Row | None:
+        """Return the row with this node among its guests, if that is of use."""
+        row, is_free = self.watch.row, self._is_free(joiner, now)
+        if not follows_row(joiner.me) or not self.watch.is_current(now):
+            return None
+        if is_free and joiner.lineage is None and not joiner.needs_votes:
+            return None
+        if row is None or row.is_foreign:
+            row = Row("", 0, (), False, 0.0, "", self.watch.highest) if is_free else None
+        return row and with_guest(row, joiner.me, is_free=is_free)
 
     def _may_found(self, standing: LineageState | Joiner, now: float) -> bool:
         """Return whether this node wants the row for a new lineage, and may take it."""
@@ -147,9 +199,11 @@ class Arbiter:
         takes_over = row is not None and row.decides and has_store(standing.me)
         if isinstance(standing, LineageState):
             return takes_over and standing.may_take_over(now)
+        if now < self._served_at + self._profile.discovery_window:
+            return False
         if takes_over and row is not None and standing.lineage in (None, row.lineage):
             return standing.is_candidate and now >= self._started_at + self._profile.discovery_window
-        return standing.is_due(now) and now >= self._served_at + self._profile.discovery_window
+        return standing.is_due(now)
 
     def _is_free(self, standing: LineageState | Joiner, now: float) -> bool:
         """Return whether no member of the row's lineage can count on the row."""
@@ -171,17 +225,24 @@ class Arbiter:
         number = first_number(self.watch.highest)
         return self._row_of(View(lineage, number, (me,)))
 
-    def _beat(self, standing: LineageState | Joiner, now: float) -> Row | None:
-        """Return the row that this node would write as a member with a lease."""
-        if not isinstance(standing, LineageState) or not standing.has_lease(now) or standing.ending is not None:
+    def _beat(self, state: LineageState, now: float) -> Row | None:
+        """Return the row that this node would write, as a member with a lease or as a voter that waits for the row."""
+        row, view, awaited = self.watch.row, state.view, self._awaited
+        if state.ending is not None:
             return None
-        row, view = self.watch.row, standing.view
         if row is None or not self._names(view):
-            return self._row_of(view) if self._is_free(standing, now) else None
+            return self._row_of(view) if state.has_lease(now) and self._is_free(state, now) else None
+        if is_ahead(row, view):
+            return None
+        if awaited is not None and (awaited.lineage, awaited.number) == (view.lineage, view.number + 1):
+            is_next = row.number == awaited.number
+            decides = is_decided_by_store(awaited) and (row.decides or not is_next)
+            if row.number < awaited.number or (announces_next(row, view) and row.decides != decides):
+                return replace(self._row_of(view), number=awaited.number, decides=decides, is_announced=True)
+        if not state.has_lease(now):
+            return None
         if row.number > view.number and row.addresses:
-            return row
-        if self._opened == (view.lineage, view.number + 1):
-            return replace(self._row_of(view), number=view.number + 1, decides=False)
+            return replace(row, guests=kept_guests(row, view))
         return self._row_of(view)
 
     def _row_of(self, view: View) -> Row:
@@ -189,13 +250,16 @@ class Arbiter:
         timeout = max(self._timeout, promise, *map(timeout_of, view.members))
         addresses = tuple(member.address for member in view.members)
         highest = max(self.watch.highest, view.number)
-        return Row(view.lineage, view.number, addresses, is_decided_by_store(view), timeout, "", highest)
+        new = Row(view.lineage, view.number, addresses, is_decided_by_store(view), timeout, "", highest)
+        row, classes = self.watch.row, self._classes
+        if row is not None and self._names(view):
+            new, classes = replace(new, guests=kept_guests(row, view)), classes | row.classes
+        return replace(new, checks_guests=checks_guests(view), classes=frozenset(sorted(classes)[:_CLASSES_MAX]))
 
-    def _is_urgent(self, standing: LineageState | Joiner, new: Row, now: float) -> bool:
-        """Return whether the row is behind this member's view, or the member's anchor is about to expire."""
-        assert isinstance(standing, LineageState), "only a member beats"
-        row = self.watch.row
-        if row is None or (row.lineage, row.number, row.decides) != (new.lineage, new.number, new.decides):
+    def _is_urgent(self, standing: LineageState | Joiner, request: _Request, now: float) -> bool:
+        """Return whether a swap is more than a beat, or the member's anchor is about to expire."""
+        row, new = self.watch.row, request.new
+        if isinstance(standing, Joiner) or row is None or new is None or _subject(row) != _subject(new):
             return True
         return is_decided_by_store(standing.view) and standing.anchored_until < now + self._timeout / 2
 
@@ -216,24 +280,30 @@ class Arbiter:
 
     # Answers
 
-    def answered(self, row: Row | None, now: float, *, is_swapped: bool) -> Taken | None:
-        """Record the answer to the request: the row as it is, or that the swap has succeeded. Call `follow` next."""
+    def answered(self, row: Row | None, now: float, *, is_swapped: bool) -> Taken | View | None:
+        """Record the answer to the request: the row as it is, or that the swap has succeeded. Call `follow` next.
+
+        Returns:
+            The lineage that the swap has founded, or the view that it has decided.
+        """
         request, self._request = self._request, None
         assert request is not None, "each answer has a request"
-        if not is_swapped:
-            self.watch.saw(row, request.sent, now)
+        if not is_swapped or request.is_knock:
+            self.watch.saw(request.new if is_swapped else row, request.sent, now)
             return None
         assert request.new is not None, "a read swaps nothing"
         is_takeover = not self.watch.is_empty()
         self.watch.wrote(request.new, request.sent, now)
         if not request.founds:
-            return None
+            self.takeovers += request.decides is not None
+            return request.decides
         self.takeovers += is_takeover
         return Taken(request.new.lineage, request.new.number, request.sent + self._timeout)
 
     def failed(self, why: str) -> None:
         """Record that the request has no answer. A swap may have happened, or may still happen."""
         self._request = None
+        self._unproven.clear()
         self.watch.failed(why)
 
     def follow(self, standing: LineageState | Joiner, now: float) -> list[Effect]:
@@ -244,24 +314,48 @@ class Arbiter:
         if isinstance(standing, Joiner):
             if standing.lineage not in (None, row.lineage) and row.decides and self.watch.is_live(now):
                 standing.abandon(now)
-            return [*self._dials(row, standing.me), *self._stand_by(standing, now), *self._warn(row, now)]
+            dials = self._dials(row, standing.me, now, with_guests=standing.needs_votes)
+            return [*dials, *self._stand_by(standing, now), *self._warn(row, now)]
         if self._names(standing.view):
-            if row.addresses and row.number >= standing.member_since:
-                return standing.anchor(self.watch.written_after + min(self._timeout, row.timeout))
-            return []
+            return self._follow_own(standing, row, now)
         if self._must_yield(standing, row, now):
             self._left = standing.view.lineage
             standing.ending, standing.may_rejoin = "the store names another lineage of this cluster", False
-        return [*self._dials(row, standing.me), *self._warn(row, now)]
+        return [*self._dials(row, standing.me, now), *self._warn(row, now)]
+
+    def _follow_own(self, state: LineageState, row: Row, now: float) -> list[Effect]:
+        """Act on a row of this node's lineage."""
+        view = state.view
+        if is_ahead(row, view):
+            is_out = state.me.address not in row.addresses or (state.has_lease(now) and self.watch.is_stale(now))
+            if is_out and state.is_member:
+                state.ending = "the store names a later view, which this node has not got"
+            return []
+        effects: list[Effect] = []
+        if is_guarded(view):
+            if announces_next(row, view):
+                state.announced(now)
+            else:
+                effects += state.spare(self._sent_at)
+        if row.addresses and row.number >= state.member_since:
+            effects += state.anchor(self.watch.written_after + min(self._timeout, row.timeout))
+        return effects
 
     def _must_yield(self, state: LineageState, row: Row, now: float) -> bool:
         if is_decided_by_store(state.view):
             return row.lineage != state.view.lineage  # even if that one has ended: what this one remembers is outdated
         # An older write proves nothing: this node may have come from that lineage, in a merge.
-        return self.watch.is_live(now) and self.watch.written_after >= state.entered_at and not row.is_foreign
+        return self.watch.is_live(now) and self.watch.written_after >= state.entered_at and self._binds(row)
 
-    def _dials(self, row: Row, me: Member) -> list[Effect]:
-        addresses = [] if row.is_foreign else [address for address in row.addresses if address != me.address]
+    def _binds(self, row: Row) -> bool:
+        """Return whether the row is of this node's service: it has the same secret, or a durable class in common."""
+        return not row.is_foreign or not self._classes.isdisjoint(row.classes)
+
+    def _dials(self, row: Row, me: Member, now: float, *, with_guests: bool = False) -> list[Effect]:
+        # Members of an earlier release would let in a node that has their addresses from a copy of the row.
+        members = row.addresses if row.checks_guests or self.watch.is_live(now) else ()
+        known = dict.fromkeys((*members, *(guest.address for guest in row.guests if with_guests)))
+        addresses = [] if row.is_foreign else [address for address in known if address != me.address]
         return [Dial(address) for address in self._rng.sample(addresses, min(len(addresses), _DIALS_MAX))]
 
     def _stand_by(self, joiner: Joiner, now: float) -> list[Effect]:
@@ -285,10 +379,31 @@ class Arbiter:
     def holds_back(self, me: Member, now: float) -> bool:
         """Return whether this node may found a lineage only by taking the row.
 
-        Services with different secrets may share a store and a cluster name. The one without the row does without it.
+        Services with different secrets and durable classes may share a store and a cluster name. The one without the
+        row does without it.
         """
         row = self.watch.row
-        return has_store(me) or row is None or not row.is_foreign or not self.watch.is_live(now)
+        return has_store(me) or row is None or self._binds(row) or not self.watch.is_live(now)
+
+    def has_proof(self, applicant: Member, view: View, now: float) -> bool:
+        """Return whether the row shows an applicant's entry, or is another cluster's, so that it could make none."""
+        row, name = self.watch.row, guest_of(applicant).name
+        if row is not None and row.is_foreign:
+            return self.watch.is_live(now)
+        return row is not None and self._names(view) and any(guest.name == name for guest in row.guests)
+
+    def is_on_copy(self, applicant: Member, view: View, now: float) -> bool:
+        """Look for the entry of an applicant without proof; return whether this member has done so in vain for T."""
+        if not self._names(view) or not self.watch.is_current(now):
+            self._unproven.clear()
+        if self._unproven.is_overdue(applicant, now):
+            return True
+        self.hurry()
+        return False
+
+    def has_row(self, state: LineageState) -> bool:
+        """Return whether the row named this node's lineage when it was last seen."""
+        return self._names(state.view)
 
     def heeds(self, meet: Meet, me: Member, now: float) -> bool:
         """Return whether a node without a lineage may apply to the one that `meet` describes."""
@@ -314,13 +429,16 @@ class Arbiter:
             state.ending, state.may_rejoin = "the other members reach the store, and this one does not", False
 
     def permits(self, proposed: View, state: LineageState) -> bool:
-        """Return whether a voter may accept the next view. If not, the next beat opens the row for it."""
+        """Return whether a voter may accept the next view. If not, its next swap prepares the row for it."""
         view, row = state.view, self.watch.row
-        if proposed.number != view.number + 1 or not is_decided_by_store(view) or is_decided_by_store(proposed):
+        if proposed.number != view.number + 1 or not is_decided_by_store(view):
             return True
-        if row is not None and self._names(view) and row.number >= proposed.number:
-            return True  # opened, or the view was decided meanwhile
-        self._opened = view.lineage, proposed.number
+        is_open = is_decided_by_store(proposed)
+        if not is_open and row is not None and self._names(view) and row.number >= proposed.number:
+            is_open = not (announces_next(row, view) and row.decides)  # opened, or the view was decided meanwhile
+        if is_open and (state.is_announced or not is_guarded(view)):
+            return True
+        self._awaited = proposed
         state.voting.is_view_wanted = True  # only a decided view closes the row again
         return False
 
@@ -338,7 +456,7 @@ class Arbiter:
         if row is None or row.lineage != self._closing or not row.addresses or self.watch.trouble:
             self._closing = ""
             return [Depart()]
-        return [self._ask(replace(row, addresses=()), now)]
+        return [self._ask(_Request(now, replace(row, addresses=())))]
 
     # For people
 
@@ -367,12 +485,17 @@ class Arbiter:
         )
 
 
+def _subject(row: Row) -> tuple[str, int, bool, bool]:
+    return row.lineage, row.number, row.decides, row.is_announced
+
+
 def _why_foreign(row: Row) -> str:
     if row.is_damaged:
         return "the cluster's row is damaged, and is replaced once it stays unchanged. Find out what else writes to it"
     return (
         "a cluster with this name and another secret uses the store, unless its row was edited. Give all replicas of a "
-        "service the same secret, and each service its own RINGCAST_CLUSTER"
+        "service the same secret, and each service its own RINGCAST_CLUSTER. To change the secret while the service "
+        "runs, use `ringcast secret rotate`"
     )
 
 

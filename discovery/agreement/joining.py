@@ -48,6 +48,8 @@ class Founding:
         highest: For a node that does not, a view number that its store has reserved as the last before its own; 0 if
             view numbers start at 1.
         has_named_peers: Whether it looks for members in the row although it has seeds or DNS, and has not asked to.
+        classes: Digests of the durable classes that it hosts. It does not serve beside a cluster that has the row, with
+            another secret, and one of these classes.
     """
 
     is_allowed: bool = True
@@ -56,6 +58,7 @@ class Founding:
     row_timeout: float | None = None
     highest: int = 0
     has_named_peers: bool = False
+    classes: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,6 +114,11 @@ class Joiner:
     def is_candidate(self) -> bool:
         """Whether this node may found a lineage. A leaving node may not: the lineage would be left empty."""
         return self._founding.is_allowed and not self.me.leaving
+
+    @property
+    def needs_votes(self) -> bool:
+        """Whether this node cannot found a lineage before it has met others."""
+        return self._founding.expect > 1
 
     @property
     def lineage(self) -> str | None:

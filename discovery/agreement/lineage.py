@@ -13,6 +13,7 @@ Invariants:
     * A node neither renews nor acts under a view that does not include it.
     * Where the store decides, a member acts only until its anchor expires (`arbiter.py`). A member without a store is
       anchored by the voters that have one: they renew its lease only if their own anchor outlasts that lease.
+    * Under a guarded view, the row can stand in for the lease (`guard.py`).
 """
 
 from __future__ import annotations
@@ -50,6 +51,7 @@ from ..messages.claims import Claim
 from ..messages.effects import Check, Effect, InstallView, LeaseUntil, Send, Warn
 from ..profile import Profile
 from .death_proofs import DeathProofs, is_same_process
+from .guard import is_guarded
 from .lease import LeaseRenewer, promise_seconds
 from .next_view import NextViewPlanner, fits_store
 from .proposal_turn import can_ever_decide
@@ -90,6 +92,9 @@ class LineageState:
         self.entered_at = now
         self.member_since = float("inf")
         """The number of the first view that this run has installed."""
+        self.is_announced = False
+        """Whether this node has seen the next view announced in the cluster's row."""
+        self._spared_until = float("-inf")
         self._profile = profile
         self._rng = rng
         self._charter = charter
@@ -139,8 +144,23 @@ class LineageState:
 
     @property
     def _until(self) -> float:
-        is_anchored = self.anchored_until >= self._lease.until or not is_decided_by_store(self.view)
-        return self._lease.until if is_anchored else self.anchored_until
+        granted = max(self._lease.until, self._spared_until)
+        return granted if self.anchored_until >= granted or not is_decided_by_store(self.view) else self.anchored_until
+
+    def is_lease_overdue(self, now: float) -> bool:
+        """Return whether less than half of the lease is left."""
+        return not self.has_lease(now + self._profile.lease / 2)
+
+    def view_of_survivors(self, now: float) -> View:
+        """Return a next view of this node, and of the members with a store that it still hears."""
+        gone = {*self._death_proofs.proven, *self._planner.released}
+        members = [
+            member
+            for member in self.view.members
+            if member.id == self.me.id
+            or (has_store(member) and member.identity not in gone and self._planner.is_heard(member, now))
+        ]
+        return replace(self.view, number=self.view.number + 1, members=tuple(members))
 
     def seconds_without_lease(self, now: float) -> float:
         """Return the seconds since this node last held a lease."""
@@ -181,6 +201,30 @@ class LineageState:
         """Let this run act until the given time, as far as the cluster's row is concerned."""
         before, self.anchored_until = self._until, max(self.anchored_until, until)
         return [LeaseUntil(self._until)] if self._until > before else []
+
+    def spare(self, sent: float) -> list[Effect]:
+        """Let this run act for a lease from `sent`, at which time the row had announced no next view."""
+        if not self.is_member or self.is_released or self.has_departed:
+            return []
+        before, self._spared_until = self._until, sent + self._profile.lease
+        return [LeaseUntil(self._until)] if self._until > before else []
+
+    def announced(self, now: float) -> None:
+        """Note that the row announces the next view. Only a decided view ends that, so one is wanted."""
+        if not self.is_announced:
+            self.is_announced = self.voting.is_view_wanted = True
+            self.voting.voter.announced(now)
+
+    def decide(self, view: View, now: float) -> list[Effect]:
+        """Install the next view, which this node has seen decided, and tell all that it concerns."""
+        before = self.view.members
+        installed = self._install(view, now)
+        news = Decided(view.lineage, self.log.recent())
+        told = {self._planner.address_of(member) for member in (*before, *view.members) if member.id != self.me.id}
+        # Send `Decided` first. A new member cannot grant `Renew` before it has the view, which would delay the lease.
+        effects: list[Effect] = [effect for effect in installed if not isinstance(effect, Send)]
+        effects += [Send(address, news) for address in sorted(told)]
+        return effects + [effect for effect in installed if isinstance(effect, Send)]
 
     def believe(self, claims: Iterable[Claim], now: float) -> list[Effect]:
         """Replace the known SWIM claims, and propose a view if one is due."""
@@ -296,16 +340,7 @@ class LineageState:
             return []
         effects = self.voting.on_answer(message, sender, now)
         decided = self.voting.decided
-        if decided is None:
-            return effects
-        before = self.view.members
-        installed = self._install(decided, now)
-        news = Decided(decided.lineage, self.log.recent())
-        told = {self._planner.address_of(member) for member in (*before, *decided.members) if member.id != self.me.id}
-        # Send `Decided` first. A new member cannot grant `Renew` before it has the view, which would delay the lease.
-        effects += [effect for effect in installed if not isinstance(effect, Send)]
-        effects += [Send(address, news) for address in sorted(told)]
-        return effects + [effect for effect in installed if isinstance(effect, Send)]
+        return effects if decided is None else effects + self.decide(decided, now)
 
     def _on_application(self, message: Apply, sender: Claim, now: float) -> list[Effect]:
         applicant = message.member
@@ -384,6 +419,8 @@ class LineageState:
 
     def _install(self, view: View, now: float) -> list[Effect]:
         was_member = self.is_member
+        self._doubt_lease(now)
+        self.is_announced = False
         self.log.append(view)
         self.voting.install(view, now)
         self._planner.install(now)
@@ -401,6 +438,11 @@ class LineageState:
             self.ending = "the other members removed this node from the view"
         return [*ended, *self.voting.persist()]
 
+    def _doubt_lease(self, now: float) -> None:
+        """Give up the lease if the next view may have been decided by the row, unknown to the voters that renew it."""
+        if now >= self.anchored_until and is_guarded(self.view):
+            self._lease.end(now)
+
     def _start_as_member(self, now: float) -> list[Effect]:
         self._lease.begin(self.view, now)
         self.member_since = min(self.member_since, self.view.number)
@@ -409,6 +451,7 @@ class LineageState:
 
     def _end_lease(self, now: float) -> list[Effect]:
         self._lease.end(now)
+        self._spared_until = float("-inf")
         return [LeaseUntil(self._lease.until)]
 
     # Timers
@@ -464,6 +507,8 @@ class LineageState:
         """Return whether this lineage has lost its quorum permanently, and so can never serve again."""
         if self.seconds_without_lease(now) < 2 * promise_seconds(self._profile):
             return False
+        if is_guarded(self.view) and has_store(self.me) and self.is_member and self.may_take_over(now):
+            return False  # the row can decide the next view
         return not can_ever_decide(self.view, self._death_proofs.proven, self._left)
 
     # Helpers

@@ -130,6 +130,10 @@ class NextViewPlanner:
         since = now - _UNKNOWN_LEASES * self._profile.lease
         return any(sender == node_id and at >= since for (sender, _), at in self._heard.items())
 
+    def is_heard(self, member: Member, now: float) -> bool:
+        """Return whether this very run has sent a message within a lease."""
+        return now < self._heard.get(member.identity, float("-inf")) + self._profile.lease
+
     def apply(self, member: Member, now: float) -> bool:
         """Store an application if it is admissible; return whether it was stored."""
         view = self._log.last
@@ -162,7 +166,7 @@ class NextViewPlanner:
 
     def is_suspect(self, member: Member, now: float) -> bool:
         """Return whether the member is silent and SWIM reports it gone or replaced, or has long failed to see it."""
-        if now < self._heard.get(member.identity, float("-inf")) + self._profile.lease:
+        if self.is_heard(member, now):
             return False
         claim = self._claims.get(member.id)
         if claim is None or claim.incarnation < member.incarnation:

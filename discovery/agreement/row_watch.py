@@ -92,7 +92,12 @@ class RowWatch:
 
     def is_stale(self, now: float) -> bool:
         """Return whether an unbroken series of reads has shown one row for T, so that no member counts on it."""
-        return self.is_current(now) and now >= self._same_since + self.patience * self._stretch
+        return self.is_current(now) and now >= self.stale_at
+
+    @property
+    def stale_at(self) -> float:
+        """When the row goes stale, unless it changes or the series of reads breaks."""
+        return self._same_since + self.patience * self._stretch
 
     @property
     def patience(self) -> float:

@@ -54,6 +54,10 @@ class ViewLog:
         later = [view for known, view in sorted(self._views.items()) if known > number]
         return tuple(later[:_SENT_MAX])
 
+    def all(self) -> Iterable[View]:
+        """Return the views that are kept."""
+        return self._views.values()
+
     def recent(self, count: int = 4) -> tuple[View, ...]:
         """Return the last `count` views, oldest first, for sending to a new member."""
         return tuple(view for _, view in sorted(self._views.items())[-count:])

@@ -87,6 +87,10 @@ class Voter:
         self._held = None
         self._carry_over(now)
 
+    def announced(self, now: float) -> None:
+        """Promise every member a lease from now on, because the row may just have given it one; see `guard.py`."""
+        self._carry_over(now)
+
     def _carry_over(self, now: float) -> None:
         self._promises = {member.identity: now + self._promise for member in self.view.members}
 

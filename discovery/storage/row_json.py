@@ -16,7 +16,7 @@ import json
 from collections.abc import Sequence
 from typing import Any
 
-from ..cluster_row import TIMEOUT_MAX, Row, first_number
+from ..cluster_row import TIMEOUT_MAX, Guest, Row, first_number
 from ..messages.fields import address_of, array_of, flag_of, number_of, text_of
 
 __all__ = ["counted_on", "decode_row", "encode_row"]
@@ -36,6 +36,13 @@ def encode_row(row: Row, key: bytes) -> bytes:
         "nonce": row.nonce,
         "process": row.process,
     }
+    later = {
+        "announced": row.is_announced,
+        "guests": row.guests,
+        "checks_guests": row.checks_guests,
+        "classes": sorted(row.classes),
+    }
+    fields |= {name: value for name, value in later.items() if value}
     return _dump({"highest": row.highest, "mac": _mac(fields, key), "row": fields})
 
 
@@ -58,6 +65,10 @@ def decode_row(data: bytes | None, keys: Sequence[bytes]) -> Row | None:
             _highest(stored),
             text_of(fields["process"]),
             is_foreign=not any(hmac.compare_digest(_mac(fields, key), stored["mac"]) for key in keys),
+            is_announced=flag_of(fields.get("announced", False)),
+            guests=tuple(map(_guest_of, array_of(fields.get("guests", [])))),
+            checks_guests=flag_of(fields.get("checks_guests", False)),
+            classes=frozenset(map(text_of, array_of(fields.get("classes", [])))),
         )
     except (ValueError, TypeError, KeyError):
         nonce = hashlib.sha256(data).hexdigest()
@@ -72,6 +83,11 @@ def counted_on(data: bytes | None) -> tuple[int, bytes]:
     """
     stored = {} if data is None else _load(data)
     return _highest(stored), _dump(stored | {"highest": first_number(_highest(stored))})
+
+
+def _guest_of(value: object) -> Guest:
+    name, address = array_of(value, 2)
+    return Guest(text_of(name), address_of(address))
 
 
 def _highest(stored: dict[str, Any]) -> int:

@@ -65,7 +65,7 @@ class RowRequests:
 
     async def _ask(self, new: Row | None) -> None:
         keys = [key for _, key in self._trust.gossip_keys]
-        data = None if new is None else encode_row(replace(new, process=self._process), keys[0])
+        data = None if new is None else encode_row(replace(new, process=new.process or self._process), keys[0])
         try:
             async with asyncio.timeout(self._patience):
                 is_swapped, found = await self._register.swap(self._seen, data)

@@ -10,6 +10,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 
 from ringcast.errors import ConfigError, StoreError
 from ringcast.logger import get_logger
@@ -57,19 +58,20 @@ async def open_row(options: Options, profile: Profile, node_store: NodeStore) ->
         StoreError: If the store decides, and cannot be opened.
     """
     timeout = _timeout(options.config, profile)
+    classes = frozenset(hashlib.sha256(name.encode()).hexdigest()[:12] for name in node_store.durable_names)
     if options.split_brain == "store":
         if not options.has_store:
             return RowUse()
         store = await node_store.opened()
         if hasattr(store, "cluster_register"):
-            return RowUse(getattr(store, "cluster_register")(options.cluster), timeout)  # noqa: B009
-        return RowUse(RowRegister(store, options.cluster, asyncio.get_running_loop()), timeout)
+            return RowUse(getattr(store, "cluster_register")(options.cluster), timeout, classes=classes)  # noqa: B009
+        return RowUse(RowRegister(store, options.cluster, asyncio.get_running_loop()), timeout, classes=classes)
     if (make := getattr(node_store.if_open, "cluster_register", None)) is None:
         return RowUse()
     register = make(options.cluster)
     user = options.describe(options.trust)
     if register.is_on_server and user.looks != NOBODY and not user.is_shared:
-        return RowUse(register, timeout, has_named_peers=user.looks == BY_NAME)
+        return RowUse(register, timeout, has_named_peers=user.looks == BY_NAME, classes=classes)
     from ...discovery.storage.row_requests import count_on  # imported late, like the rest of the membership
 
     try:

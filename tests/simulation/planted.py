@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from ringcast.discovery.agreement import quorum
+from ringcast.discovery.agreement.arbiter import Arbiter
 from ringcast.discovery.agreement.next_view import Application, NextViewPlanner
 from ringcast.discovery.agreement.proposal_turn import Proposal
 from ringcast.discovery.agreement.proposer import Proposer
@@ -160,6 +161,15 @@ def orphan_not_finished(patch: Patch) -> None:
         return bool(self.voter.frozen)
 
     patch.setattr(Voting, "needs_view", property(needs_view))
+
+
+def found_a_lineage(patch: Patch) -> None:
+    """Make each takeover found a lineage, as one beside an earlier release does. This is no bug."""
+
+    def may_carry_on(self: Arbiter, state: object) -> bool:
+        return False
+
+    patch.setattr(Arbiter, "_may_carry_on", may_carry_on)
 
 
 PLANTED: dict[str, Callable[[Patch], None]] = {

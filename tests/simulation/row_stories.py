@@ -2,7 +2,8 @@
 
 The store is slow, loses requests and answers, applies swaps after their sender has given up, and is out of reach for
 some machines. Nodes ask that the store decide, with or without a store of their own; or go by the majority, with the
-row, or without it as earlier releases do.
+row, or without it as the first releases do. Some run the rules of the first release with a row, and some use a copy of
+the store.
 """
 
 from __future__ import annotations
@@ -13,12 +14,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 
+from ringcast.discovery.agreement.agreement import Agreement
 from ringcast.discovery.agreement.joining import Founding
-from ringcast.discovery.cluster_row import DECIDER, WITHOUT_STORE, Row, is_decided_by_store
+from ringcast.discovery.cluster_row import DECIDER, ROW, WITHOUT_STORE, Row, follows_row, is_decided_by_store
 from ringcast.discovery.member import CALLER, HOST, ROLE, Identity, View
-from ringcast.discovery.messages.effects import AskStore, Dial, Effect, StandBy
+from ringcast.discovery.messages.effects import AskStore, Dial, Effect, Excluded, StandBy
 from tests.simulation.checkers import Checker, Violation
 from tests.simulation.core_stories import Outcome, Story, Stuck, recover
+from tests.simulation.released_rules import as_released, released_agreement
 from tests.simulation.world import Machine, Process, World
 
 T = 2.5
@@ -37,6 +40,8 @@ class Mode(enum.Enum):
     WITHOUT_STORE = enum.auto()
     MAJORITY = enum.auto()
     OLD = enum.auto()
+    RELEASED = enum.auto()
+    """As `STORE`, with the rules of 973eae86."""
 
 
 class OneLineage(Checker):
@@ -45,6 +50,7 @@ class OneLineage(Checker):
     * Members whose views all ask that the store decide never act in two lineages at once.
     * After a lineage was taken over, none of its members acts, whatever their settings.
     * If all nodes ask, a lineage that acts has higher view numbers than all that have acted before.
+    * No view has members of both the store and its copy. The other invariants are about the store alone.
     """
 
     def __init__(self) -> None:
@@ -52,8 +58,15 @@ class OneLineage(Checker):
         self.is_uniform = True
         self.has_changed_voters = False
         """Whether a node has returned with its votes and another setting. A quorum of those asks nobody."""
+        self.on_copy: set[str] = set()
+        """The machines whose store is a copy."""
         self._taken_over: set[str] = set()
         self._highest = "", 0
+
+    def on_view(self, name: str, who: Identity, view: View) -> None:
+        super().on_view(name, who, view)
+        if len({member.id.partition(".")[0] in self.on_copy for member in view.members}) > 1:
+            raise Violation(f"two stores: view {view.number} has members on the store and on its copy")
 
     def on_takeover(self, lineage: str, now: float) -> None:
         self._taken_over.add(lineage)
@@ -62,11 +75,11 @@ class OneLineage(Checker):
 
     def on_lease(self, name: str, who: Identity, view: View | None, now: float, until: float) -> None:
         super().on_lease(name, who, view, now, until)
-        if view is None or until <= now:
+        if view is None or until <= now or name in self.on_copy:
             return
         self._check_taken(name, view, now, until)
         for other, held in self._leases.items():
-            is_other = held.view.lineage != view.lineage and held.until > now
+            is_other = held.view.lineage != view.lineage and held.until > now and other not in self.on_copy
             if is_other and is_decided_by_store(view) and is_decided_by_store(held.view):
                 raise Violation(f"two lineages: {name} acts, and {other} for {held.until - now:.4f} s more")
         lineage, number = self._highest
@@ -94,6 +107,11 @@ class RowWorld(World):
         super().__init__(seed, trusts_refusal=trusts_refusal)
         self.checker = self.lineages = OneLineage()
         self.row: Row | None = None
+        self.copy: Row | None = None
+        """The row in the store's copy."""
+        self.is_subscribed = False
+        """Whether the copy receives each change of the row."""
+        self.refused: dict[str, str] = {}
         self.modes: dict[str, Mode] = {}
         self.timeouts: dict[str, float] = {}
         self.without_store: set[str] = set()
@@ -112,16 +130,29 @@ class RowWorld(World):
     def features_of(self, name: str) -> dict[str, str]:
         match self.mode_of(name):
             case Mode.STORE:
+                return {DECIDER: str(self.timeouts.get(name, T)), ROLE: HOST, ROW: str(self.now)}
+            case Mode.RELEASED:
                 return {DECIDER: str(self.timeouts.get(name, T)), ROLE: HOST}
+            case Mode.MAJORITY:
+                return {ROLE: HOST, ROW: str(self.now)}
             case Mode.WITHOUT_STORE:
                 return {DECIDER: WITHOUT_STORE, ROLE: CALLER}
             case _:
                 return {ROLE: HOST}
 
+    def rules_of(self, name: str) -> type[Agreement]:
+        return (self.mode_of(name) is Mode.RELEASED and released_agreement()) or Agreement
+
+    def use_copy(self, name: str) -> None:
+        """Give a machine that has not started yet a copy of the store, which all such machines share."""
+        if not self.lineages.on_copy:
+            self.copy = self.row
+        self.lineages.on_copy.add(name)
+
     def start(self, name: str, founding: Founding | None = None) -> Process:
         mode = self.mode_of(name)
-        self.lineages.is_uniform &= mode in (Mode.STORE, Mode.WITHOUT_STORE)
-        timeout = self.timeouts.get(name, T) if mode in (Mode.STORE, Mode.MAJORITY) else None
+        self.lineages.is_uniform &= mode in (Mode.STORE, Mode.WITHOUT_STORE, Mode.RELEASED)
+        timeout = self.timeouts.get(name, T) if mode in (Mode.STORE, Mode.MAJORITY, Mode.RELEASED) else None
         return super().start(name, replace(founding or self.founding, row_timeout=timeout))
 
     def heal(self) -> None:
@@ -141,6 +172,8 @@ class RowWorld(World):
                     self._later(partial(self._serve, machine, process, request), self._store_latency())
             case StandBy():
                 self.standing_by.append(machine.name)
+            case Excluded(why):
+                self.refused[machine.name] = why
             case Dial():
                 pass  # the nodes of this world find all that they can reach
             case _:
@@ -155,17 +188,24 @@ class RowWorld(World):
         return self.rng.uniform(0, 3 * T) if is_late else self.store_delay * self.rng.uniform(0.2, 1.0)
 
     def _serve(self, machine: Machine, process: Process, request: _Request) -> None:
-        before, new = self.row, request.new
+        is_on_copy = machine.name in self.lineages.on_copy
+        before, new = self.copy if is_on_copy else self.row, request.new
         is_swapped = new is not None and before == request.expected
-        if new is not None and is_swapped:
+        if is_swapped and (is_on_copy or self.is_subscribed):
+            self.copy = new
+        if new is not None and is_swapped and not is_on_copy:
             self.row = new
             self.note("swap", machine.name, new.lineage, new.number)
             if before is not None and before.decides and before.lineage != new.lineage:
                 self.takeovers += bool(before.addresses)
                 self.lineages.on_takeover(before.lineage, self.now)
+            elif before is not None and before.decides and new.number > before.number:
+                self.takeovers += follows_row(process.core.me) and not new.is_announced and _is_own_view(process, new)
         self.on_served(machine.name)
         if self._gets_through(machine):
-            answer = partial(self._answer, machine, process, request, self.row, is_swapped=is_swapped)
+            answer = partial(
+                self._answer, machine, process, request, new if is_swapped else before, is_swapped=is_swapped
+            )
             self._later(partial(self._do, machine, process, answer), self._store_latency())
 
     def _answer(
@@ -173,6 +213,7 @@ class RowWorld(World):
     ) -> None:
         if request.is_open and machine.process is process:
             request.is_open, self._seen[process.run] = False, row
+            row = row if type(process.core) is Agreement else as_released(row)
             self.perform(machine, process, process.core.row_answered(row, self.local(machine), is_swapped=is_swapped))
             self._wake(machine)
 
@@ -187,12 +228,26 @@ class RowWorld(World):
         return {m.name for m in self.up() if m.process is not None and m.process.core.is_serving(self.local(m))}
 
 
+_MIXES = (
+    *[[Mode.STORE]] * 3,
+    [Mode.STORE, Mode.STORE, Mode.WITHOUT_STORE],
+    [Mode.STORE, Mode.STORE, Mode.RELEASED],
+    [*Mode, *[Mode.STORE] * 3],
+)
+
+
+def _is_own_view(process: Process, row: Row) -> bool:
+    """Return whether a swap decides the view that it names, rather than report one."""
+    state = process.core.lineage_state
+    return state is not None and state.view.number + 1 == row.number
+
+
 def run_row_story(seed: int) -> Outcome:
     """Run one seed's scenario, and raise if an invariant is violated, or the nodes do not end up in one lineage."""
     rng = random.Random(seed)
     world = RowWorld(rng.getrandbits(64), trusts_refusal=rng.random() < 0.85)
-    modes = rng.choice(([Mode.STORE],) * 3 + ([Mode.STORE, Mode.STORE, Mode.WITHOUT_STORE], [*Mode, *[Mode.STORE] * 3]))
-    size, disks = rng.choice((1, 2, 2, 2, 3, 3, 4, 5)), rng.choice((0.0, 0.0, 0.0, 0.5))
+    modes = rng.choice(_MIXES)
+    size, disks = rng.choice((1, 2, 2, 2, 3, 3, 4, 4, 5)), rng.choice((0.0, 0.0, 0.0, 0.5))
     faults = [f"{size} machines"]
     story = RowStory(world, rng, faults, modes)
     for number in range(size):
@@ -208,6 +263,9 @@ def run_row_story(seed: int) -> Outcome:
     elif world.run(RECOVERY_SECONDS, lambda: not world.trouble()) >= RECOVERY_SECONDS:
         raise Stuck("; ".join(world.trouble()))
     return Outcome(world, faults)
+
+
+_MORE = "half", "half", "copy", *[""] * 7
 
 
 class RowStory:
@@ -231,7 +289,7 @@ class RowStory:
     def inject(self) -> None:
         """Inject the next fault."""
         rng, world = self._rng, self._world
-        kind = rng.choice(("apart", "apart", "no store", "no store", "store back", "slow", "add", "replace", *[""] * 7))
+        kind = rng.choice(("apart", "apart", "no store", "no store", "store back", "slow", "add", "replace", *_MORE))
         if not kind:
             self._story.inject()
             return
@@ -248,6 +306,15 @@ class RowStory:
                 world.without_store = set()
             case "slow":
                 world.store_delay, world.store_loss = rng.choice((0.002, 0.2, 0.7)), rng.choice((0.0, 0.1, 0.4))
+            case "half":  # both sides may reach the store, for long enough that one goes on
+                world.cut(side)
+                world.without_store = rng.choice((side, set[str]()))
+                world.run(rng.uniform(T, 2.5 * T))
+            case "copy":
+                if self._modes == [Mode.STORE]:
+                    world.use_copy(f"c{len(names)}")
+                    world.is_subscribed = rng.random() < 0.5
+                    self.add(f"c{len(names)}")
             case "add":
                 self.add(f"a{len(names)}")
             case _:
@@ -262,6 +329,9 @@ class RowStory:
     def end(self) -> None:
         """Heal all faults, and see to it that a node with a store stays."""
         world = self._world
+        for name in sorted(world.lineages.on_copy):
+            world.kill(name)
+            world.machines[name].has_left = True
         self._story.end()
         staying = [m.name for m in world.up() if m.process is not None and not m.process.is_leaving]
         if all(world.mode_of(name) is Mode.WITHOUT_STORE for name in staying):

@@ -29,6 +29,7 @@ from ringcast.runtime.stores import MemoryStore
 from ringcast.runtime.stores.registers import RowRegister
 from ringcast.security.secret import Key, Secret
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
+from tests.simulation.planted import found_a_lineage
 
 KEYS = range(8)
 started: list[object] = []
@@ -104,18 +105,29 @@ async def test_the_survivors_serve_within_ten_seconds(size: int, lost: int) -> N
     async with cluster(size, **STORE) as c:
         survivor = c.node(-1)
         await balances(survivor)
+        await visits(survivor)
         before = await epochs(survivor)
+        stay = [c.owner(c.ref(Room, key)) in c.nodes[lost:] for key in KEYS]
         for node in c.nodes[:lost]:
             await c.power_off(node)
         assert await c.settled(within=10) > 3
         assert await balances(survivor) == [2] * len(KEYS)
-        assert min(await epochs(survivor)) > max(before)
+        assert await visits(survivor) == [1 + stays for stays in stay]
+        after = await epochs(survivor)
+        assert all(
+            new == old if stays else new > max(before) for old, new, stays in zip(before, after, stay, strict=True)
+        )
         await c.until(lambda: takeovers(c) == 1, 1, "the takeover is counted")
 
 
+@pytest.mark.parametrize("carries_on", [True, False])
 @pytest.mark.parametrize("size", [2, 4])
 @simulated
-async def test_spawned_actors_and_pools_return_after_a_takeover_with_their_refs(size: int) -> None:
+async def test_spawned_actors_and_pools_return_after_a_takeover_with_their_refs(
+    size: int, carries_on: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if not carries_on:
+        found_a_lineage(monkeypatch)
     async with cluster(size, **STORE) as c:
         node = c.node(0)
         stopped, *rooms = [await node.spawn(props(Room), name) for name in ("stopped", "lobby", None, None, None)]
@@ -123,8 +135,8 @@ async def test_spawned_actors_and_pools_return_after_a_takeover_with_their_refs(
         await node.stop(stopped)
         for lost in c.nodes[size // 2 :]:
             await c.power_off(lost)
-        await c.until(lambda: node.view.number > 1000, 10, "a takeover")
-        if size > 2:  # the founder does not have every record
+        await c.until(lambda: takeovers(c) == 1, 10, "a takeover")
+        if size > 2 and not carries_on:  # the founder does not have every record
             await c.settled()
             await asyncio.sleep(3)
         assert [await room.visit() for room in rooms] == [1] * len(rooms)
@@ -251,8 +263,8 @@ async def test_a_minority_with_the_store_takes_over_from_a_majority_without() ->
     async with cluster(3, **STORE) as c:
         await c.cut_store(0, 1)
         await c.partition([0, 1], [2])
-        await c.until(lambda: not any(node.has_lease for node in c.nodes), 6, "all stop")
-        await c.until(lambda: c.node(2).has_lease, 5, "the third goes on")
+        await c.until(lambda: not (c.node(0).has_lease or c.node(1).has_lease), 6, "the two stop")
+        await c.until(lambda: len(c.node(2).members) == 1, 5, "the third goes on")
         assert await balances(c.node(2)) == [1] * len(KEYS)
         await c.heal_store()
         await never(c, lambda: c.node(0).has_lease or c.node(1).has_lease, 10)
@@ -347,7 +359,7 @@ async def test_a_majority_goes_on_without_the_store_and_yields_to_a_lineage_that
 async def test_services_with_one_cluster_name_and_two_secrets_share_a_store(monkeypatch: pytest.MonkeyPatch) -> None:
     async with cluster(0) as c:
         options = on_server(c, monkeypatch)
-        first, second = await c.add(**options), await c.add(secret=OTHER_SECRET, **options)
+        first, second = await c.add(**options), await c.add(secret=OTHER_SECRET, hosts=[], **options)
         await never(c, lambda: not (first.has_lease and second.has_lease), 15)
         assert logged(c, "a cluster with this name and another secret uses the store")
         await c.leave(second)
@@ -356,6 +368,23 @@ async def test_services_with_one_cluster_name_and_two_secrets_share_a_store(monk
             await using(third.ref(Room, 0), timeout=1).visit()
         await c.leave(first)
         await c.until(lambda: third.has_lease, 2, "it takes the row")
+
+
+@simulated
+async def test_a_replica_with_a_new_secret_stands_by_until_the_old_ones_have_left(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with cluster(0) as c:
+        options = on_server(c, monkeypatch)
+        old = await c.add(**options)
+        await balances(old)
+        new = [await c.add(secret=OTHER_SECRET, **options) for _ in range(2)]
+        await never(c, lambda: any(node.has_lease for node in new), 15)
+        with pytest.raises(CallError, match="ringcast secret rotate"):
+            await using(new[0].ref(Account, 0), timeout=1).add()
+        await c.leave(old)
+        await c.settled(within=5)
+        assert await balances(new[1]) == [2] * len(KEYS)
 
 
 @simulated
@@ -383,8 +412,8 @@ async def test_a_caller_without_a_store_serves_only_beside_a_member_that_reaches
         await never(c, lambda: not caller.has_lease, 5)
         await c.cut_store(0)
         await c.partition([0, caller], [1])
-        await c.until(lambda: not any(node.has_lease for node in c.nodes), 6, "all stop")
-        await c.until(lambda: c.node(1).has_lease, 5, "the other host takes over")
+        await c.until(lambda: not (c.node(0).has_lease or caller.has_lease), 6, "the two stop")
+        await c.until(lambda: len(c.node(1).members) == 1, 5, "the other host takes over")
         await c.power_off(0)
         await c.heal()
         await c.settled(within=15)

@@ -83,6 +83,7 @@ def paused_before_the_answer() -> None:
     world = settled(Mode.STORE)
     add(world, "new")
     world.cut(["new"])
+    world.run(T / 2)
 
     def pause(name: str) -> None:
         if name == "0":
@@ -130,9 +131,9 @@ def older_release_joins_without_the_store() -> None:
 
 
 def caller_beside_a_host_without_the_store() -> None:
-    world = settled(Mode.STORE, Mode.STORE, Mode.WITHOUT_STORE)
+    world = settled(Mode.STORE, Mode.RELEASED, Mode.WITHOUT_STORE)
     isolate(world, "0", "2")
-    until(world, lambda: world.serving() == {"1"})
+    until(world, lambda: world.takeovers > 0 and world.serving() == {"1"})
     assert "a member that reaches the store" in waits_for(world, "2")
     recover(world)
 
@@ -187,9 +188,8 @@ def anchor_at_the_answer_to_a_read(patch: Patch) -> None:
     saw: Any = RowWatch.saw
 
     def saw_late(self: RowWatch, row: Row | None, sent: float, now: float) -> None:
-        before = self.written_after
-        saw(self, row, sent, now)
-        self.written_after = before if self.written_after == before else now
+        if saw(self, row, sent, now):
+            self.written_after = now
 
     patch.setattr(RowWatch, "saw", saw_late)
 
@@ -238,11 +238,11 @@ def test_a_schedule_passes(schedule: Callable[[], None]) -> None:
 @pytest.mark.parametrize("plant", PLANTED)
 def test_a_planted_bug_is_found_by_its_schedule(plant: Callable[[Patch], None], monkeypatch: Patch) -> None:
     plant(monkeypatch)
-    with pytest.raises(Violation, match=r"two lineages|epochs fall"):
+    with pytest.raises(Violation, match=r"two lineages|epochs fall|holds a lease under view"):
         PLANTED[plant]()
 
 
-@pytest.mark.parametrize("seed", [*range(6), 2471, 2678])
+@pytest.mark.parametrize("seed", [*range(6), 267, 311, 2471, 2678])
 def test_every_story_ends_in_one_lineage_that_serves(seed: int) -> None:
     run_row_story(seed)
 
@@ -316,7 +316,7 @@ def test_the_end_of_a_lone_process_frees_the_row_unless_the_store_decides(mode: 
 
 
 def test_a_node_that_leaves_while_it_takes_the_row_founds_nothing() -> None:
-    world = settled(Mode.STORE, Mode.STORE)
+    world = settled(Mode.RELEASED, Mode.STORE)
     lineage = row_of(world).lineage
     world.silence("0")
     world.store_delay = 0.2
@@ -405,7 +405,7 @@ def test_a_member_that_alone_lacks_the_store_steps_aside() -> None:
 def test_a_member_that_is_first_to_lose_the_store_and_last_to_regain_it_stays() -> None:
     world = settled(Mode.STORE, Mode.STORE)
     number = row_of(world).number
-    for without, seconds in (({"0"}, 0.5 * T), ({"0", "1"}, 2 * T), ({"0"}, 0.6 * T)):
+    for without, seconds in (({"0"}, 0.5 * T), ({"0", "1"}, 2.1 * T), ({"0"}, 0.6 * T)):
         world.without_store = without
         world.run(seconds)
     recover(world)
@@ -414,7 +414,7 @@ def test_a_member_that_is_first_to_lose_the_store_and_last_to_regain_it_stays() 
 
 def test_a_survivor_says_what_it_waits_for() -> None:
     for mode, said in ((Mode.STORE, "to stay unchanged for 2.5 s"), (Mode.MAJORITY, "ringcast dissolve")):
-        world = settled(mode, mode)
+        world = settled(Mode.RELEASED if mode is Mode.STORE else mode, mode)
         world.silence("0")
         world.run(T)
         assert said in waits_for(world, "1")
@@ -470,7 +470,7 @@ def test_a_damaged_row_is_not_blamed_on_another_secret() -> None:
 
 
 def test_an_applicant_turns_to_the_lineage_that_has_taken_over() -> None:
-    world = settled(Mode.STORE, Mode.STORE, Mode.STORE)
+    world = settled(Mode.STORE, Mode.RELEASED, Mode.STORE)
     isolate(world, "0")
     world.silence("1")
     world.add("new")

@@ -171,6 +171,10 @@ class World:
         """Return the features of the process that starts on a machine."""
         return {}
 
+    def rules_of(self, name: str) -> type[Agreement]:
+        """Return the agreement of the process that starts on a machine."""
+        return Agreement
+
     def start(self, name: str, founding: Founding | None = None) -> Process:
         machine = self.machines[name]
         assert machine.process is None
@@ -186,7 +190,7 @@ class World:
         me = Member(
             node_id, machine.address, {}, incarnation, has_record=machine.has_disk, features=self.features_of(name)
         )
-        core = Agreement(
+        core = self.rules_of(name)(
             me,
             self.profile,
             random.Random(self.rng.random()),

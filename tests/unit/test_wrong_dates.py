@@ -16,6 +16,7 @@ from ringcast.runtime.simulation.simulation import SECRET
 from ringcast.security.credential import issue
 from ringcast.security.secret import Secret
 from ringcast.testing import Cluster, cluster, simulated
+from tests.simulation.planted import found_a_lineage
 
 DAY = 86_400
 ticks: list[str] = []
@@ -292,8 +293,10 @@ async def test_a_client_that_came_while_the_date_was_behind_is_dismissed_in_time
 @pytest.mark.parametrize(("step", "seconds", "starts"), [(-DAY, 15, 0), (DAY, 0, 1)])
 @simulated
 async def test_a_step_after_a_takeover_does_not_change_who_survived_it(
-    step: float, seconds: float, starts: int
+    step: float, seconds: float, starts: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    found_a_lineage(monkeypatch)
+
     async def spawn(node: Node) -> None:
         await node.spawn(props(Spawned), "one")
 

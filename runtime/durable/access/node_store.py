@@ -203,6 +203,11 @@ class NodeStore:
         return [] if self.store_id is None else _durable(self._hosted)
 
     @property
+    def durable_names(self) -> list[str]:
+        """The names of the application's durable classes that this node hosts."""
+        return [actor.name for actor in _durable(self._hosted)]
+
+    @property
     def if_open(self) -> Store | None:
         """The configured store, once it is open. None for one that a function makes when it is first needed."""
         return self._made if self._is_named and self.store_id is not None else None

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from ringcast.discovery.cluster_row import MARGIN, Row
+from ringcast.discovery.cluster_row import MARGIN, Guest, Row
 from ringcast.discovery.storage.row_json import counted_on, decode_row, encode_row
 
 KEY, OTHER = b"k" * 32, b"o" * 32
@@ -22,6 +22,15 @@ STORED = (
 
 def test_the_stored_form_stays() -> None:
     assert encode_row(ROW, KEY) == STORED
+
+
+def test_the_later_fields_are_stored_and_signed() -> None:
+    guests = (Guest("node/1a", "10.0.0.7:7400"),)
+    row = replace(ROW, is_announced=True, guests=guests, checks_guests=True, classes=frozenset({"a", "b"}))
+    assert decode_row(encode_row(row, KEY), [KEY]) == row
+    forged = decode_row(encode_row(row, KEY).replace(b"10.0.0.7", b"10.0.0.8"), [KEY])
+    assert forged is not None
+    assert (forged.is_foreign, forged.classes) == (True, row.classes)
 
 
 def test_any_accepted_key_opens_a_row_and_no_other() -> None:

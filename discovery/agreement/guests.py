@@ -1,0 +1,88 @@
+"""The proof that an applicant uses the same live store as the members. No I/O.
+
+A dump, a branch, a restore and a logical subscriber all keep a store's id, and the last even shows the members' beats.
+So the proof goes the other way: the applicant writes itself into the cluster's row as a *guest*, and a member takes its
+application only after reading that entry. An applicant whose entry does not appear for T is refused. Entries count
+only for the lineage that the row names, and end with it, because a copy of the row has the original's guests.
+
+No proof is asked where none can be had: of a node that does not follow the row, in a view whose voters do not, and
+while another cluster has the row. A process that has been a member has given its proof. A voter that returns with its
+record gives none, because its vote may be needed before anybody can write the row.
+
+References:
+    docs/internals/agreement.md, "The cluster's row".
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from ..cluster_row import DECIDER, ROW, WITHOUT_STORE, Guest, Row, follows_row, guest_of
+from ..member import Member, View
+from .lineage import LineageState
+from .next_view import fits_store
+from .quorum import voters_of
+
+__all__ = ["COPY", "Unproven", "checks_guests", "kept_guests", "needs_proof", "with_guest"]
+
+GUESTS_MAX = 16
+"""The most guests in a row. A beat keeps half as many, so guests can spoil only so many swaps between two beats."""
+
+COPY = (
+    "what it writes to its store does not arrive in theirs, although both have one id: its store is a copy, a branch "
+    "or a restore of theirs. Give a copy that is to run beside the original its own RINGCAST_CLUSTER or "
+    "RINGCAST_SECRET. To move the service to the copy, stop all its nodes first"
+)
+"""The reason for refusing an applicant without proof."""
+
+
+def needs_proof(applicant: Member, state: LineageState) -> bool:
+    """Return whether an applicant must show up among the row's guests. Another store's id is refused without that."""
+    view, held = state.view, state.view.member(applicant.id)
+    if not follows_row(applicant) or not any(map(follows_row, voters_of(view))):
+        return False
+    if not fits_store(applicant, view.members) or (held is not None and held.has_record):
+        return False
+    former = (known.member(applicant.id) for known in state.log.all())
+    return not any(member is not None and member.features.get(ROW) == applicant.features[ROW] for member in former)
+
+
+def checks_guests(view: View) -> bool:
+    """Return whether no voter of a view would admit an applicant without proof, as earlier releases do."""
+    return all(follows_row(voter) or voter.features.get(DECIDER) == WITHOUT_STORE for voter in voters_of(view))
+
+
+def with_guest(row: Row, me: Member, *, is_free: bool) -> Row | None:
+    """Return the row with this node's entry, or None if it has that or is full. Nobody clears a row that `is_free`."""
+    guest = guest_of(me)
+    if guest in row.guests or (len(row.guests) >= GUESTS_MAX and not is_free):
+        return None
+    return replace(row, guests=(*row.guests, guest)[-GUESTS_MAX:])
+
+
+def kept_guests(row: Row, view: View) -> tuple[Guest, ...]:
+    """Return the guests that a member's next row still has."""
+    admitted = {guest_of(member).name for member in view.members}
+    return tuple(guest for guest in row.guests if guest.name not in admitted)[-GUESTS_MAX // 2 :]
+
+
+class Unproven:
+    """The applicants whose entries a member has looked for in vain."""
+
+    def __init__(self, timeout: float) -> None:
+        """Start with none. `timeout` is T in seconds."""
+        self._timeout = timeout
+        self._seen: dict[str, tuple[float, float]] = {}
+        """By guest's name: its first and its latest application."""
+
+    def is_overdue(self, applicant: Member, now: float) -> bool:
+        """Record an application without proof; return whether such applications have come for T."""
+        self._seen = {name: seen for name, seen in self._seen.items() if now < seen[1] + self._timeout}
+        name = guest_of(applicant).name
+        first, _ = self._seen.get(name, (now, now))
+        self._seen[name] = first, now
+        return now >= first + self._timeout
+
+    def clear(self) -> None:
+        """Begin anew, because this member could not have seen an entry."""
+        self._seen.clear()

@@ -1,0 +1,42 @@
+"""The agreement of release 973eae86, taken from the git history, as a core for the simulated world.
+
+Its modules share today's messages, views and effects, whose stored and sent forms have not changed. Of the row it sees
+and writes only the fields that it knew.
+"""
+
+from __future__ import annotations
+
+import importlib
+import subprocess
+import sys
+import tempfile
+import types
+from dataclasses import replace
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from ringcast.discovery.cluster_row import Row
+
+COMMIT = "973eae86"
+_PACKAGE = f"ringcast.discovery.agreement_of_{COMMIT}"
+_CHECKOUT = Path(__file__).parents[2]
+
+
+@cache
+def released_agreement() -> Any:
+    """Return the release's class `Agreement`, or None in a checkout without history."""
+    command = ["git", "archive", f"{COMMIT}:discovery/agreement"]
+    archive = subprocess.run(command, check=False, capture_output=True, cwd=_CHECKOUT)
+    if archive.returncode:
+        return None
+    with tempfile.TemporaryDirectory() as folder:
+        subprocess.run(["tar", "x", "-C", folder], input=archive.stdout, check=True)
+        package = sys.modules[_PACKAGE] = types.ModuleType(_PACKAGE)
+        package.__path__ = [folder]
+        return importlib.import_module(f"{_PACKAGE}.agreement").Agreement
+
+
+def as_released(row: Row | None) -> Row | None:
+    """Return a row without the fields that the release does not know."""
+    return row and replace(row, is_announced=False, guests=(), checks_guests=False, classes=frozenset())
