@@ -69,6 +69,14 @@ _STAND_BY_WINDOWS = 2
 _START_MAX = 7.0
 """The longest T for which a start waits for a row to go stale. A platform ends a process that takes long to start."""
 
+_LONG = 60.0
+"""Seconds after which a node has stood by for longer than a release explains."""
+
+_NO_ROUTE = (
+    ". It has stood by for over a minute, and can answer no call meanwhile. Replicas without any route to each other "
+    "are not supported: run one replica there, or send traffic only to nodes that are ready"
+)
+
 _ALONE = 0.6
 """The share of T for which others must serve while this member cannot. Anchors differ by at most two requests."""
 
@@ -111,7 +119,7 @@ class Arbiter:
         self._rng = rng
         self._mark = f"{rng.getrandbits(64):016x}"
         """The beginning of this process's nonces."""
-        self._started_at = now
+        self._started_at = self._member_at = now
         self._request: _Request | None = None
         self._ask_at = self._sent_at = now
         self._awaited: View | None = None
@@ -130,7 +138,8 @@ class Arbiter:
 
     def step(self, standing: LineageState | Joiner, new_lineage: Callable[[float], str], now: float) -> list[Effect]:
         """Make the next request if it is due. `new_lineage` makes up a name for a lineage that is founded now."""
-        self._has_started |= isinstance(standing, LineageState)
+        if isinstance(standing, LineageState):
+            self._has_started, self._member_at = True, now
         if self._request is not None:
             return []
         request = self._next_request(standing, new_lineage, now)
@@ -480,9 +489,9 @@ class Arbiter:
             return (
                 f"the cluster's row in the store to stay unchanged for {watch.patience:g} s, in case its members live"
             )
-        return (
-            f"the cluster's row in the store: {_why_foreign(row)}" if row.is_foreign else _unreached(row, standing.me)
-        )
+        if row.is_foreign:
+            return f"the cluster's row in the store: {_why_foreign(row)}"
+        return _unreached(row, standing.me) + _NO_ROUTE * (now >= self._member_at + _LONG)
 
 
 def _subject(row: Row) -> tuple[str, int, bool, bool]:

@@ -12,6 +12,9 @@ After `patience`, the length of one lease, waiting messages fail with NOT_SENT a
 MAYBE_EXECUTED. New work then fails immediately until the lease returns. Before its first lease a node waits without a
 limit.
 
+Where the store decides, a gap usually stops every node, and ends within seconds. There is no other node to call, so the
+watch is *patient*: it reports the loss at the same time, but each call waits until its own time is over.
+
 Fencing the node discards the waiters; see `fence_activations`.
 
 References:
@@ -21,6 +24,7 @@ References:
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from typing import Protocol
 
@@ -49,28 +53,35 @@ class Waiting(Protocol):
 class LeaseWatch:
     """Monitors one node's lease, on the actors' loop."""
 
-    def __init__(self, node_id: str, gate: Gate, patience: float) -> None:
+    def __init__(self, node_id: str, gate: Gate, patience: float, permit_timeout: float = math.inf) -> None:
         """Create a watch that starts with the first lease. The node sets `loop`.
 
         Args:
             node_id: The node's id, for errors and logs.
             gate: Holds the lease's expiry time.
             patience: Seconds that work may wait without a lease.
+            permit_timeout: Seconds that `permit` waits while the watch is patient.
         """
         self.loop: asyncio.AbstractEventLoop
         self.gate = gate
         self.is_lost = False
         """Whether the lease is considered lost, so that work fails instead of waiting."""
+        self.is_overdue = False
+        """Whether the lease has been missing for `patience`, and that was reported."""
+        self.is_patient: Callable[[], bool] = lambda: False
+        """Returns whether work goes on waiting for a lease that is overdue."""
         self.first = asyncio.Event()
         """Set when the node gets its first lease."""
         self.on_changed: Callable[[bool], None] = lambda is_serving: None
         """Called with False when the lease is lost, and with True when it returns."""
+        self.on_leased: Callable[[], None] = lambda: None
+        """Called whenever the gate has opened."""
         self.waits_for: Callable[[], str] = lambda: ""
         """Returns what the node waits for if the store has a say in that, and otherwise an empty string."""
         self.refused: list[Waiting] = []
         """Components whose `give_up` is called when the lease is lost, and `resume` when it returns, without `hold`."""
         self._node_id = node_id
-        self._patience = patience
+        self._patience, self._permit_timeout = patience, permit_timeout
         self._waiting: dict[Waiting, None] = {}
         self._closed_at: float | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -100,27 +111,39 @@ class LeaseWatch:
         """Wait until the node holds its lease.
 
         Raises:
-            Unreachable: If the lease is lost.
+            Unreachable: If the lease is lost, or stays overdue.
         """
         while not self.gate.is_open:
-            pause = _FutureWaiter(self)
+            pause = _FutureWaiter(self, monotonic() + self._permit_timeout)
             if not self.hold(pause):
                 pause.give_up()
             await pause.over
+
+    async def outwaits(self) -> bool:
+        """Wait out a gap in the lease if there is one and the watch is patient; return whether it did."""
+        if self.gate.is_open or not self.is_patient():
+            return False
+        try:
+            await self.permit()
+        except Unreachable:
+            return False
+        return True
 
     def leased(self) -> None:
         """Resume the waiters when the node gains or regains its lease."""
         if self._has_ended or not self.gate.is_open:
             return
         was_lost, self.is_lost = self.is_lost, False
+        was_overdue, self.is_overdue = self.is_overdue, False
         self._closed_at = None
         self.first.set()
         waiting, self._waiting = self._waiting, {}
         for waiter in waiting | dict.fromkeys(self.refused if was_lost else ()):
             waiter.resume()
-        if was_lost:
+        if was_overdue:
             self._log.info("this node has its lease again, and serves")
             self.on_changed(True)
+        self.on_leased()
         self._check_after(self.lease_left)
 
     def fenced(self) -> None:
@@ -152,6 +175,13 @@ class LeaseWatch:
             method=method,
             node=self._node_id,
         )
+
+    def timed_out(self, actor: str, method: str, certainty: Certainty) -> Unreachable:
+        """Return the error for a call whose time has run out while the lease was overdue."""
+        if certainty is NOT_SENT:
+            return self.refusal(actor, method)
+        what = f"{actor}.{method} did not answer within its time limit: {self._why}"
+        return Unreachable(what, certainty=certainty, actor=actor, method=method, node=self._node_id)
 
     def suppressed(self, certainty: Certainty = MAYBE_EXECUTED) -> Unreachable:
         """Count a suppressed effect, and return the error that the caller gets instead."""
@@ -191,11 +221,8 @@ class LeaseWatch:
                 self.leased()
         elif self._closed_at is None:
             self._closed()
-        elif self.is_lost:
-            self._give_up()
-            self._check_after(REFUSE_INTERVAL)
         else:
-            self._lost()
+            self._miss()
 
     def _closed(self) -> None:
         """Start the `patience` timeout when the gate is first found closed."""
@@ -203,9 +230,21 @@ class LeaseWatch:
             self._closed_at = monotonic()
             self._check_after(self._patience)
 
-    def _lost(self) -> None:
-        """Declare the lease lost and fail all waiters."""
-        self.is_lost = True
+    def _miss(self) -> None:
+        """Fail the waiters of an overdue lease, or those whose time is over; and report it the first time."""
+        was_overdue, self.is_overdue = self.is_overdue, True
+        self.is_lost = self.is_lost or not self.is_patient()
+        if self.is_lost:
+            self._give_up()
+        for one in [one for one in self._waiting if isinstance(one, _FutureWaiter) and one.is_late]:
+            del self._waiting[one]
+            one.give_up()
+        self._check_after(REFUSE_INTERVAL)
+        if not was_overdue:
+            self._log_loss()
+            self.on_changed(False)
+
+    def _log_loss(self) -> None:
         if waits_for := self.waits_for():
             self._log.warning("this node serves nothing, and goes on by itself", waits_for=waits_for)
         else:
@@ -214,9 +253,6 @@ class LeaseWatch:
                 "goes on by itself when it does; see whether the other nodes run, and the network between them",
                 after=self._patience,
             )
-        self._give_up()
-        self.on_changed(False)
-        self._check_after(REFUSE_INTERVAL)
 
     def _give_up(self) -> None:
         waiting, self._waiting = self._waiting, {}
@@ -227,10 +263,15 @@ class LeaseWatch:
 class _FutureWaiter:
     """Adapts `Waiting` to a future, for `LeaseWatch.permit`."""
 
-    def __init__(self, lease_watch: LeaseWatch) -> None:
-        """Create the future."""
+    def __init__(self, lease_watch: LeaseWatch, until: float) -> None:
+        """Create the future. A patient watch keeps it until the monotonic time `until`."""
         self.over: asyncio.Future[None] = lease_watch.loop.create_future()
-        self._lease_watch = lease_watch
+        self._lease_watch, self._until = lease_watch, until
+
+    @property
+    def is_late(self) -> bool:
+        """Whether its time is over, or nobody awaits it any more."""
+        return self.over.done() or monotonic() >= self._until
 
     def resume(self) -> None:
         """Resolve the future."""

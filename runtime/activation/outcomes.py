@@ -37,6 +37,8 @@ def where(cell: Cell, what: str) -> str:
 
 def timed_out(cell: Cell, message: Message, certainty: Certainty, place: str) -> CallError:
     """Return the error for a call whose time ran out at `place`."""
+    if cell.host.lease_watch.is_overdue:
+        return cell.host.lease_watch.timed_out(cell.name, message.name, certainty)
     advice = "give it more with using(ref, timeout=…), or look at what the actor does"
     what = f"{cell.name}.{message.name} did not answer within its time limit; {advice}"
     return cell.error(CallTimeout, message, what, certainty, place)

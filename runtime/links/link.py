@@ -93,6 +93,8 @@ class Link(Outbound):
         """Counts the bytes of the peer's messages that are queued on this node."""
         self.is_held = False
         """Whether backpressure keeps new messages to the peer in their routes."""
+        self.is_silent = False
+        """Whether the peer is suspected and has not answered since, so that new messages stay in their routes."""
         self.trickle = Trickle()
         """Limits the few messages that are still sent under backpressure."""
         self._holders: set[str] = set()

@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 from collections import deque
 from collections.abc import Callable, Sequence
+from itertools import takewhile
 from typing import TYPE_CHECKING, Any, cast
 
 import msgpack
@@ -254,6 +255,7 @@ class Outbound:
         if self._out:
             if boot_time() >= self.gate.until and self.connection is not None:
                 if self.lease_watch.hold(self):
+                    self._write_until_effect(self.connection)
                     return  # `resume` or `give_up` follows
                 self._drop_effects()
             self._writes_at_once = False
@@ -266,6 +268,15 @@ class Outbound:
                 connection.write(out, len(out) > controls)
 
     # ---- without a lease -------------------------------------------------------------------------
+
+    def _write_until_effect(self, connection: Connection) -> None:
+        """Write the frames ahead of the first effect of a turn, so that callers learn what becomes of their calls."""
+        if self.lease_watch.is_patient() and (out := list(takewhile(lambda one: effect_in(one) is None, self._out))):
+            del self._out[: len(out)]
+            self._controls = 0
+            if self.receipts is not None:
+                self.receipts.written(out)
+            connection.write(out)
 
     def may_write(self) -> bool:
         """Return whether large messages may be written now. If not, `Connection.send_pieces` is called later."""

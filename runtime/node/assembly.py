@@ -12,6 +12,7 @@ from ringcast.errors import ConfigError
 
 from ...actors.actor import Actor, ActorType
 from ...actors.ref import ActorRef
+from ...discovery.cluster_row import is_decided_by_store
 from ...discovery.lease_gate import Gate
 from ...discovery.member import CALLER, ENDS, HOST, INDEXES, PARENTS, ROLE, WITH_CALLERS, provider_feature
 from ...discovery.partitions.groups import SHARED, WITH_STORE, Groups
@@ -96,7 +97,7 @@ class Parts:
         self.node_id = options.trust.node_id
         self.profile = profile = config.membership_profile(is_local=self.options.is_local)
         self.gate = gate = Gate()
-        self.lease_watch = lease_watch = LeaseWatch(self.node_id, gate, profile.lease)
+        self.lease_watch = lease_watch = LeaseWatch(self.node_id, gate, profile.lease, config.ask_timeout)
         self.groups = groups = Groups(self.options.quorum)
         allows_pickle = config.allows_pickle(is_encrypted=self.trust.is_encrypted)
         kinds = Kinds(self.node_id, router, allows_pickle, groups)
@@ -149,8 +150,13 @@ class Parts:
             guard.review = Review(host, self.gateway.review_calls, partial(review_peer_calls, host, guard))
         self.services = services(self.tasks, self.gateway, shared)
         self.features = self._features()
+        lease_watch.is_patient = self._waits_out_gaps
         lease_watch.refused += [ownership, routes, self.peers]
         self._wrap_turns(options.carry, options.middleware)
+
+    def _waits_out_gaps(self) -> bool:
+        view = self.host.kinds.view
+        return view is not None and is_decided_by_store(view) and not self.host.is_leaving
 
     def _features(self) -> dict[str, str]:
         """Return what this node tells the others that it can do."""

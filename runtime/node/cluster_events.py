@@ -9,7 +9,17 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from ...discovery.member import Event, LeaseLost, LeaseRegained, Member, MemberJoined, MemberLeft, MemberLost, View
+from ...discovery.member import (
+    Event,
+    LeaseLost,
+    LeaseRegained,
+    Member,
+    MemberJoined,
+    MemberLeft,
+    MemberLost,
+    MemberSuspected,
+    View,
+)
 from ...discovery.partitions.groups import digest_of
 from ...discovery.partitions.ring import precompute_node
 from ...security.audit import audit
@@ -17,6 +27,7 @@ from ...security.channels import WATCHDOG
 from ..activation.fencing import fence_activations
 from ..flow.slices import Job, run_slice, run_to_end
 from ..reports.stalls import StallServer
+from ..transport import verbs
 from ..transport.pending_handshakes import admission_of
 from .assembly import Parts
 
@@ -95,7 +106,26 @@ class ClusterEvents:
     def _publish(self, event: Event) -> None:
         if isinstance(event, MemberJoined | MemberLeft | MemberLost):
             audit(_AUDITED[type(event)], node=self._parts.node_id, who=event.member.id, address=event.member.address)
+        if isinstance(event, MemberSuspected):
+            self._doubt(event.member)
         self._on_event(event)
+
+    def _doubt(self, member: Member) -> None:
+        """Keep new calls from a member that may have vanished, where calls wait out a takeover."""
+        parts = self._parts
+        link = parts.peers.links.get(member.id)
+        if (
+            link is not None
+            and link.is_up
+            and not link.is_silent
+            and parts.host.ended is None
+            and parts.lease_watch.is_patient()
+        ):
+
+            async def ask() -> None:
+                await parts.router.routes.hold_until(link, parts.system.call(member.id, verbs.LOAD()))
+
+            parts.host.background(ask())
 
     def _install(self, view: View) -> None:
         if self._parts.host.ended is not None:

@@ -11,6 +11,7 @@ import threading
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from ringcast.clock import monotonic
 from ringcast.logger import get_logger
 
 from ..run import run_on_new_loop
@@ -22,6 +23,12 @@ from .node import Node
 
 QUIET_SECONDS = 2.0
 """How long the end of a program waits for tasks before it says so."""
+
+STRANDED_TIMEOUTS = 2
+"""How many times `NodeConfig.ask_timeout` tasks wait on a node without a lease, before the executor ends."""
+
+CHECK_SECONDS = 1.0
+"""Seconds between two looks at the lease."""
 
 
 class Executor(TaskExecutor):
@@ -66,6 +73,7 @@ class Executor(TaskExecutor):
         self.node = Node(**options)
         tasks = self.node.tasks(**for_tasks)
         self._process = os.getpid()
+        self._has_started, self._served_at = False, monotonic()
         started: concurrent.futures.Future[Dispatcher] = concurrent.futures.Future()
         self._must_leave: concurrent.futures.Future[None] = concurrent.futures.Future()
         self._thread = threading.Thread(target=self._run, args=(started,), name="ringcast-executor", daemon=True)
@@ -75,6 +83,7 @@ class Executor(TaskExecutor):
         except BaseException:
             self._leave()
             raise
+        self._has_started = True
         atexit.register(self._at_exit)
         self.__enter__()  # joblib also finds one that is used without a block, as in a notebook
 
@@ -119,9 +128,31 @@ class Executor(TaskExecutor):
 
     async def _serve(self, started: concurrent.futures.Future[Dispatcher]) -> None:
         joining = asyncio.create_task(self._join(started))
-        await asyncio.wait([asyncio.wrap_future(self._must_leave)])
+        must_leave = asyncio.wrap_future(self._must_leave)
+        while not must_leave.done():
+            await asyncio.wait([must_leave], timeout=CHECK_SECONDS)
+            await self._end_if_stranded()
         await self.node.leave()
         await joining
+
+    async def _end_if_stranded(self) -> None:
+        """Fail the tasks and leave, once they have waited long on a node without a lease."""
+        node = self.node
+        if (
+            not node._run.is_running
+            or node._parts.gate.is_open
+            or not self._has_started
+            or not (self._futures or self._maps)
+        ):
+            self._served_at = monotonic()
+        elif (waited := monotonic() - self._served_at) >= STRANDED_TIMEOUTS * node._parts.config.ask_timeout:
+            why = (
+                f"the cluster of this executor is gone: node {node.id} has had no lease for {waited:.0f} s, so it "
+                f"ends. Start the other nodes and the program again, or raise NodeConfig.ask_timeout to wait longer"
+            )
+            get_logger("ringcast").error(why, tasks=len(self._futures), maps=len(self._maps))
+            node._parts.tasks.abandon(why)
+            await node.leave()
 
     async def _join(self, started: concurrent.futures.Future[Dispatcher]) -> None:
         try:

@@ -506,24 +506,26 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         return self.view.members
 
     async def wait_for_members(self, n: int, timeout: float | None = None) -> None:  # noqa: ASYNC109
-        """Wait until the cluster has at least `n` members, counting this node.
+        """Wait until the cluster has at least `n` members, counting this node, and this node holds its lease.
 
         Args:
             n: The number of members to wait for.
             timeout: The longest wait in seconds, or None for no limit.
 
         Raises:
-            TimeoutError: If the cluster still has fewer members after `timeout` seconds.
+            TimeoutError: If the cluster still has fewer members, or this node no lease, after `timeout` seconds.
             NodeStopped: If this node has not started, or leaves while waiting.
         """
         try:
             async with asyncio.timeout(timeout):
-                while len(self.members) < n:
+                while len(self.members) < n or not self._parts.gate.is_open:
                     self._require_running("wait_for_members")
                     self._run.changed.clear()
                     await self._run.changed.wait()
         except TimeoutError:
             seen = ", ".join(f"{member.id} ({member.address})" for member in self.members)
+            if len(self.members) >= n:
+                seen += f"; but node {self.id} has no lease, so some of them may be gone"
             raise TimeoutError(
                 f"cluster {self._options.cluster!r} has {len(self.members)} of {n} members after {timeout} s: {seen}; "
                 f"`ringcast members` shows what the others see"

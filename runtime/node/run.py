@@ -81,7 +81,7 @@ class Run:
 
     Attributes:
         process: The id of the process that made the run.
-        changed: Set at each view, and when the node has left.
+        changed: Set at each view, when the lease begins, and when the node has left.
         has_ended: Whether the run has started, and all of it has stopped again.
         has_membership: False once the membership has failed.
         on_lost: Called when the run has ended although the application did not ask for it. None calls nobody.
@@ -126,6 +126,7 @@ class Run:
         )
         self._host = parts.host
         parts.store.failures.on_loss = self._store_lost
+        parts.lease_watch.on_leased = self.changed.set
         self.watchdog = Watchdog(self.id, self._config.slow_turn, self._config.stuck_after, self.give_up)
         self.cluster_events = ClusterEvents(
             parts,

@@ -27,6 +27,7 @@ GATEWAY = "gateway"
 """The peer name of a client's only link, whichever node it is connected to."""
 
 if TYPE_CHECKING:
+    from ..activation.lease import LeaseWatch
     from ..links.route import Route
 
 SWEEP = 0.025
@@ -54,6 +55,7 @@ class Deadlines:
         on_slow_calls: Callable[[Collection[Call], float], None],
         on_slow_tell: Callable[[Route, float], None],
         ask_timeout: float,
+        lease_watch: LeaseWatch,
     ) -> None:
         """Create an idle sweeper.
 
@@ -64,11 +66,13 @@ class Deadlines:
             on_slow_calls: Called with the calls that have used much or all of their timeout, and the time.
             on_slow_tell: Called with a route in which a tell has waited long, and that tell's deadline.
             ask_timeout: The default timeout in seconds.
+            lease_watch: Explains a timeout while the node has no lease.
         """
         self.loop: asyncio.AbstractEventLoop
         self.are_watched = False
         self._node_id = node_id
         self._calls = calls
+        self._lease_watch = lease_watch
         self._ask_where = ask_where
         self._on_slow_calls = on_slow_calls
         self._on_slow_tell = on_slow_tell
@@ -201,7 +205,9 @@ class Deadlines:
             if call.link is None:
                 self._calls.pop(number, None)
 
-    def _timed_out(self, call: Call, place: str) -> CallTimeout:
+    def _timed_out(self, call: Call, place: str) -> CallError:
+        if self._lease_watch.is_overdue:
+            return self._lease_watch.timed_out(call.route.name, call.message.name, MAYBE_EXECUTED)
         return CallTimeout(
             f"{call.route.name}.{call.message.name} did not answer within its time limit; give it more with "
             f"using(ref, timeout=…), or see with `ringcast doctor` whether its node is healthy",
@@ -216,10 +222,12 @@ class Deadlines:
 def not_taken(route: Route, message: Message, node_id: str) -> CallError:
     """Return the error for a message that expired before it was sent or accepted."""
     link = route.link
-    if link is not None and not link.is_up:
+    if link is not None and (link.is_silent or not link.is_up):
         node = link.peer if link.peer not in (NO_NODE, GATEWAY) else None
         why = f"node {node}, which owns the actor, is not connected ({link.trouble})"
-        if node is None:
+        if link.is_up:
+            why = f"node {node}, which owns the actor, does not answer"
+        elif node is None:
             why = link.trouble if link.peer == NO_NODE else f"no node of this client is connected ({link.trouble})"
         return Unreachable(
             f"{route.name}.{message.name} was not sent: {why}; the message waited for its whole time "

@@ -102,7 +102,7 @@ class Router:
         """The open streams that occupy an actor, by the task or turn that reads them and the actor."""
         self.stopped: str | None = f"node {node_id} has not started; use `async with node:`"
         self.deadlines: Deadlines = Deadlines(
-            node_id, self.calls, self._ask_where, routes.slow, routes.crowded, self.ask_timeout
+            node_id, self.calls, self._ask_where, routes.slow, routes.crowded, self.ask_timeout, lease_watch
         )
 
     def bind(self, loop: asyncio.AbstractEventLoop) -> None:

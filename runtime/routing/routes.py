@@ -11,10 +11,11 @@ goes to the new owner when the view changes.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 import threading
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import replace
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Protocol
@@ -398,6 +399,8 @@ class Routes:
             while waiting and not (route.held or link.is_congested):
                 self._send_one(route, waiting.popleft())
             return
+        if link is not None and link.is_silent:
+            return
         if route.kept:
             assert link is not None
             if link.is_held:
@@ -513,7 +516,7 @@ class Routes:
         link = route.link
         if link is None:
             return
-        if route.ask_load is not None or link.is_held or not link.is_up:
+        if route.ask_load is not None or link.is_held or link.is_silent or not link.is_up:
             route.credit, route.kept = 0, credit
         else:
             route.credit, route.kept = credit, 0
@@ -527,6 +530,17 @@ class Routes:
         for route in link.open_routes:
             route.credit, route.kept = 0, route.credit + route.kept
         link.open_routes.clear()
+
+    async def hold_until(self, link: Link, answer: Awaitable[object]) -> None:
+        """Queue new messages to a peer that may be gone, until it answers. If it is gone, they reach the next owner."""
+        link.is_silent = True
+        self.hold(link)
+        try:
+            with contextlib.suppress(CallError):
+                await answer
+        finally:
+            link.is_silent = False
+        self.release(link)
 
     def release(self, link: Link) -> None:
         """Send what a link now takes of its queued messages: it is connected, or its backpressure has eased."""

@@ -92,6 +92,10 @@ class TaskService:
         if not self._trust.is_limited:
             self._started().roster.make_up(slots)
 
+    def abandon(self, why: str) -> None:
+        """Fail all tasks that this node has submitted, before it leaves a cluster that is gone."""
+        self._started().submitter.abandon(why)
+
     def dask_cluster(self, certificate: str, key: str, slots: int | None) -> AbstractAsyncContextManager[str]:
         """See `ringcast.dask.cluster`. All of Dask's connections use this self-signed certificate (PEM)."""
         engine = self._started()

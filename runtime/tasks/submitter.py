@@ -167,6 +167,13 @@ class Submitter:
             for span in self.chunks.popitem()[1].spans:
                 span.fail(NodeStopped(f"task {span.job.name} was abandoned: {why}", method=span.job.name))
 
+    def abandon(self, why: str) -> None:
+        """Fail all tasks, and keep the chunks for reports that may yet come."""
+        self.close(why)
+        for span in [span for chunk in self.chunks.values() for span in chunk.spans]:
+            span.fail(NodeStopped(f"task {span.job.name} was abandoned: {why}", method=span.job.name))
+            self.cancel(span.sink)
+
     # ---- waiting tasks ---------------------------------------------------------------------------
 
     def _demand(self, job: Job) -> Demand:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from hashlib import sha256
 from typing import Any
 
 import pytest
 
 from ringcast import (
+    NOT_SENT,
     Actor,
     CallError,
     ChildSpec,
@@ -200,6 +201,96 @@ async def test_nobody_serves_while_the_store_is_away_and_actors_keep_their_memor
         await c.settled(within=3)
         assert isinstance(await anext(events), LeaseRegained)
         assert await visits(c.node(0)) == [2] * len(KEYS)
+
+
+@pytest.mark.parametrize("seconds", [8, 20])
+@simulated
+async def test_calls_with_time_left_wait_out_a_gap(seconds: float) -> None:
+    async with cluster(2, **STORE) as c:
+        await c.degrade_store(refuses=1)
+        await asyncio.sleep(5.1)
+        calls = list[asyncio.Future[int]]()
+        for _ in range(int(seconds) - 5):
+            calls += [asyncio.ensure_future(c.node(0).ref(Account, key).add()) for key in KEYS]
+            await asyncio.sleep(1)
+        assert not any(node.has_lease for node in c.nodes)
+        await c.heal_store()
+        assert sum(await asyncio.gather(*calls)) == len(KEYS) * sum(range(int(seconds) - 4))
+
+
+@simulated
+async def test_a_call_whose_time_runs_out_in_a_gap_is_unreachable_and_has_not_run() -> None:
+    async with cluster(2, **STORE) as c:
+        await visits(c.node(0))
+        await c.degrade_store(refuses=1)
+        await asyncio.sleep(8)
+        for key in KEYS:
+            began = c.now
+            with pytest.raises(Unreachable, match="waits for its store") as raised:
+                await using(c.node(0).ref(Room, key), timeout=3).visit()
+            assert (raised.value.certainty, round(c.now - began)) == (NOT_SENT, 3)
+        await c.heal_store()
+        assert await visits(c.node(0)) == [2] * len(KEYS)
+
+
+class Worker(Actor, name="replicas.Worker"):
+    async def work(self, seconds: float, neighbour: int) -> float:
+        """Return the longest pause of a loop that needs the lease."""
+        loop, longest = asyncio.get_running_loop(), 0.0
+        for _ in range(int(seconds * 10)):
+            began = loop.time()
+            await asyncio.sleep(0.1)
+            await self.context.ref(Room, neighbour).epoch()
+            longest = max(longest, loop.time() - began)
+        return longest
+
+    async def count(self, items: int) -> AsyncIterator[int]:
+        for item in range(items):
+            await asyncio.sleep(0.5)
+            yield item
+
+
+@pytest.mark.parametrize(("size", "lost"), [(2, [0]), (2, [1]), (8, [0, 1, 2, 3])])
+@simulated
+async def test_the_survivors_keep_their_calls_and_streams(size: int, lost: list[int]) -> None:
+    async def read(node: Node) -> list[int]:
+        return [item async for item in node.ref(Worker, streaming).count(30)]
+
+    async with cluster(size, **STORE) as c:
+        stay = [node for number, node in enumerate(c.nodes) if number not in lost]
+        streaming, *own = [key for key in range(12) if c.owner(c.ref(Worker, key)) in stay]
+        room = next(key for key in range(99) if c.owner(c.ref(Room, key)) in stay)
+        work = asyncio.gather(*(stay[0].ref(Worker, key).work(15, room) for key in own))
+        items = asyncio.ensure_future(stay[0].run(read))
+        await asyncio.sleep(1)
+        for number in lost:
+            await c.power_off(number)
+        await asyncio.sleep(3)
+        assert await asyncio.gather(*(stay[0].ref(Room, key).visit() for key in KEYS)) == [1] * len(KEYS)
+        assert max(await work) <= 3
+        assert await items == list(range(30))
+
+
+@simulated
+async def test_wait_for_members_waits_for_the_lease_too() -> None:
+    async with cluster(2) as c:
+        await c.pause(1)
+        await asyncio.sleep(5)
+        with pytest.raises(TimeoutError, match="has no lease"):
+            await c.node(0).run(lambda node: node.wait_for_members(2, 1))
+        waiting = asyncio.ensure_future(c.node(0).run(lambda node: node.wait_for_members(2, 10)))
+        await c.resume(1)
+        await waiting
+
+
+@simulated
+async def test_a_node_that_has_stood_by_for_long_says_so() -> None:
+    async with cluster(1, **STORE) as c:
+        apart(c, "node-1")
+        node = await c.add()
+        await asyncio.sleep(60)
+        with pytest.raises(CallError, match="without any route to each other are not supported"):
+            await using(node.ref(Room, 0), timeout=1).visit()
 
 
 @pytest.mark.parametrize("lost", [1, 2])

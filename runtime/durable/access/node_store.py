@@ -15,11 +15,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextvars import Context
 from dataclasses import replace
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Protocol, cast
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
 from ringcast.clock import monotonic
 from ringcast.delays import delays
-from ringcast.errors import NOT_SENT, ConfigError, StoreError
+from ringcast.errors import NOT_SENT, ConfigError, StaleActivation, StoreError
 from ringcast.logger import get_logger
 
 from ....actors.actor import ActorType, actor_type, imported_type, imported_types
@@ -60,6 +60,8 @@ if TYPE_CHECKING:
     from ...transport.verbs import Request
     from .store_use import Use
     from .store_user import StoreUser
+
+T = TypeVar("T")
 
 PAGE = 500
 """Rows per query when listing keys."""
@@ -395,12 +397,30 @@ class NodeStore:
         """Write a row and wait until it is committed; see `commit`."""
         assert self._made is not None, "a claim has opened the store"
         try:
-            await commit(self._made, write, self._patience, first)
+            try:
+                await commit(self._made, write, self._patience, first)
+            except StoreError as error:
+                if not await self._outwaits(error):
+                    raise
+                await self.across_gaps(functools.partial(commit, self._made, write, self._patience))
         except StoreError as error:
             self.failures.add(error)
             self._counts["state_fenced"] += 1
             raise
         self._counts["state_saves"] += 1
+
+    async def across_gaps(self, request: Callable[[], Awaitable[T]]) -> T:
+        """Make a request, and repeat it after each gap in the lease in which it has failed without effect."""
+        while True:
+            try:
+                return await request()
+            except StoreError as error:
+                if not await self._outwaits(error):
+                    raise
+
+    async def _outwaits(self, error: StoreError) -> bool:
+        had_no_effect = error.certainty is NOT_SENT and not isinstance(error, StaleActivation)
+        return had_no_effect and await self._host.lease_watch.outwaits()
 
     def saved(self) -> None:
         """Count a committed write that was started with `begin`."""
@@ -409,7 +429,7 @@ class NodeStore:
     async def reply(self, row: str, key: str) -> bytes | None:
         """See `Store.reply`."""
         assert self._made is not None, "a claim has opened the store"
-        found = await self._made.reply(row, key, self._host.dates.earliest())
+        found = await self.across_gaps(functools.partial(self._made.reply, row, key, self._host.dates.earliest()))
         self._counts["state_replays"] += found is not None
         return found
 

@@ -94,7 +94,7 @@ class RowClaim:
         failures = store.failures.count
         try:
             with self._cell.host.span("load", self._cell):
-                claimed = await self._claim() if await store.claims.enter(self._cell) else None
+                claimed = await store.across_gaps(self._claim) if await store.claims.enter(self._cell) else None
         except StoreError:
             store.claims.leave(self._cell, is_outage=store.failures.count != failures)
             raise

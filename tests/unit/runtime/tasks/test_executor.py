@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import itertools
+import signal
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -12,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import CodecError, ConfigError, Executor, NodeConfig
+from ringcast import CodecError, ConfigError, Executor, NodeConfig, NodeStopped
 from tests.unit.runtime.places import new_cluster
 from tests.unit.runtime.tasks import work
 
@@ -127,3 +130,21 @@ def test_shutdown_raises_if_an_unread_map_is_cut_short(pool: Executor, monkeypat
     with pytest.raises(RuntimeError, match="after 3 items: KeyError"):
         executor.shutdown()
     executor.shutdown()
+
+
+@pytest.mark.slow
+def test_an_executor_whose_cluster_is_gone_says_so_and_ends(tmp_path: Path) -> None:
+    name, config = new_cluster(), NodeConfig(task_slots=0, ask_timeout=1.5, drain_timeout=0.1)
+    with Executor(cluster=name, discovery=[], config=config) as executor:
+        options = "--cluster", name, "--discovery", f"seeds:{executor.node.address}"
+        with subprocess.Popen([sys.executable, "-m", "ringcast", "up", *options], cwd=tmp_path) as worker:
+            try:
+                running = executor.submit(time.sleep, 60)
+                while not running.running():
+                    time.sleep(0.01)
+                worker.send_signal(signal.SIGSTOP)
+                for future in (running, executor.submit(abs, 1)):
+                    with pytest.raises(NodeStopped, match="the cluster of this executor is gone"):
+                        future.result(60)
+            finally:
+                worker.kill()
