@@ -12,11 +12,14 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
+from .address import join_address, split_address
 from .member import Member, View
 
 __all__ = [
     "DECIDER",
     "MARGIN",
+    "OTHER_HOSTS",
+    "REACHES",
     "ROW",
     "TIMEOUT",
     "TIMEOUT_MAX",
@@ -25,6 +28,7 @@ __all__ = [
     "Register",
     "Row",
     "RowUse",
+    "alternatives_of",
     "first_number",
     "follows_row",
     "guest_of",
@@ -42,6 +46,9 @@ WITHOUT_STORE = "none"
 ROW = "row"
 """The feature of a member that follows the row, with guests and announcements. Its value is new in each process."""
 
+OTHER_HOSTS, REACHES = "other hosts", "reaches"
+"""The features with a member's further addresses, and the one that a guest has reached; see `sources/networks.py`."""
+
 TIMEOUT, TIMEOUT_MAX = 5.0, 600.0
 """The default and the longest T: seconds for which a row must stay unchanged before another lineage may take it."""
 
@@ -54,6 +61,8 @@ class Guest(NamedTuple):
 
     name: str
     address: str
+    reaches: str = ""
+    """The value of its feature `REACHES`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +84,7 @@ class Row:
         is_announced: Whether `number` is that of a view which the voters may still be deciding.
         guests: The nodes that have asked to be let in, the latest last.
         checks_guests: Whether the members let in only those.
+        alternatives: Further addresses of the members, on other networks.
         classes: Digests of the members' durable classes, by which nodes with another secret know their own service.
     """
 
@@ -92,6 +102,7 @@ class Row:
     is_announced: bool = False
     guests: tuple[Guest, ...] = ()
     checks_guests: bool = False
+    alternatives: tuple[str, ...] = ()
     classes: frozenset[str] = frozenset()
 
 
@@ -136,6 +147,14 @@ class RowUse:
     classes: frozenset[str] = frozenset()
 
 
+def alternatives_of(view: View) -> tuple[str, ...]:
+    """Return the further addresses of a view's most senior member, to whose network the others adapt."""
+    first = view.members[0]
+    hosts = first.features.get(OTHER_HOSTS, "").split()
+    addresses = (join_address(host, split_address(first.address)[1]) for host in hosts)
+    return tuple(address for address in addresses if address != first.address)
+
+
 def first_number(highest: int) -> int:
     """Return the first view number of a new lineage, given the highest so far, or 0 if there was none."""
     return highest + MARGIN if highest else 1
@@ -158,7 +177,7 @@ def follows_row(member: Member) -> bool:
 
 def guest_of(member: Member) -> Guest:
     """Return the entry by which a process shows that it can write to the row."""
-    return Guest(f"{member.id}/{member.features.get(ROW, '')}", member.address)
+    return Guest(f"{member.id}/{member.features.get(ROW, '')}", member.address, member.features.get(REACHES, ""))
 
 
 def is_storeless(view: View) -> bool:

@@ -22,7 +22,7 @@ from ..security.channels import ALPN, MEMBERSHIP
 from ..security.trust import Trust
 from .address import is_loopback, is_wildcard, join_address, split_address
 from .agreement.waiting_reason import LogThrottle, WaitingReason
-from .cluster_row import Row
+from .cluster_row import REACHES, Row
 from .lease_gate import boot_time
 from .member import Member, View
 from .messages.claims import Claim
@@ -51,6 +51,7 @@ from .participant import Participant
 from .partitions.handoff import Open
 from .partitions.table import Share
 from .profile import Profile
+from .sources.networks import reached_only_at, reported_host, shared_host
 from .sources.own_address import OwnAddress
 from .sources.source import Announcement, Source
 from .sources.sources import Sources
@@ -79,6 +80,9 @@ _WATCH_EVERY = 0.02
 
 _WRITE_AGAIN = 1.0
 """Seconds until a failed write of the voter record is retried, unless a vote triggers a write sooner."""
+
+_PROBE_INTERVAL = 3.0
+"""Seconds between two tries of the members' other addresses."""
 
 _SNAPSHOT_INTERVAL = 0.2
 """Minimum seconds between snapshots of the counters, which other threads read."""
@@ -142,6 +146,7 @@ class Driver:
         self._dial_at = 0.0
         is_detected = is_wildcard(bound.host) and not setup.doubts_address
         self._own_address = OwnAddress(split_address(me.address)[0]) if is_detected else None
+        self._probe_at = 0.0
         self._next_watch: asyncio.TimerHandle | None = None
         self._is_leaving_for_expiry = False
         """Whether this node is marked as leaving only because its certificate expired."""
@@ -300,18 +305,41 @@ class Driver:
         """Advertise another address if the detected one has gone, or does not lead peers here."""
         if self._own_address is None or self._participant is None:
             return
-        (host, port), view = split_address(self._me.address), self._participant.view
+        host, view = split_address(self._me.address)[0], self._participant.view
         members = {member.id for member in view.members} if view is not None else set[str]()
         try:
             better = self._own_address.better(present_host(self._bound, host), members, now)
         except OSError:  # no file descriptor is left
             return
-        if better is not None:
-            self._perform(self._participant.move(address := join_address(better, port), now))
+        self._move(better, now)
+
+    def _move(self, host: str | None, now: float) -> None:
+        assert self._participant is not None
+        address = self._me.address if host is None else join_address(host, split_address(self._me.address)[1])
+        if host is not None and address != self._me.address:
+            self._perform(self._participant.move(address, now))
             if self._participant.me.address == address:
                 self._log.warning("this node advertises another address now", address=address, before=self._me.address)
-                self._me, self._own_address = self._participant.me, OwnAddress(better)
+                self._me, self._own_address = self._participant.me, OwnAddress(host)
                 self._sources.announce(self._announcement)
+
+    def _choose_network(self, row: Row, now: float) -> None:
+        """Follow the rules of `networks`, on a machine that has several addresses."""
+        assert self._participant is not None
+        assert self._own_address is not None, "only a node that has detected its address has a choice"
+        hosts = self._setup.hosts
+        if self._participant.view is not None:
+            self._move(None if self._own_address.is_proven else reported_host(row, hosts), now)
+            return
+        self._move(host if (host := shared_host(row)) in hosts else None, now)
+        if row.alternatives and now >= self._probe_at:
+            self._probe_at = now + _PROBE_INTERVAL
+            self._spawn(self._probe(row))
+
+    async def _probe(self, row: Row) -> None:
+        host = await reached_only_at(row, (*self._setup.hosts, split_address(self._me.address)[0]))
+        if host is not None and self.view is None:
+            self.change(lambda member: replace(member, features={**member.features, REACHES: host}))
 
     def _check_certificate(self) -> None:
         """Mark this node as leaving while its certificate is expired.
@@ -486,6 +514,8 @@ class Driver:
             self._recorder.write(self._participant.record, ())
 
     def _on_row(self, row: Row | None, is_swapped: bool) -> None:
+        if self._setup.hosts and self._participant is not None and row is not None and not row.is_foreign:
+            self._choose_network(row, boot_time())
         self._do(lambda participant, now: participant.row_answered(row, now, is_swapped=is_swapped))
 
     def _on_no_row(self, why: str) -> None:

@@ -22,9 +22,10 @@ from ringcast.errors import ConfigError, HandshakeRefused
 from ringcast.logger import get_logger, load
 
 from ..security.trust import Trust
+from .address import is_wildcard, split_address
 from .agreement.joining import Founding
 from .agreement.waiting_reason import WaitingReason
-from .cluster_row import ROW, RowUse
+from .cluster_row import OTHER_HOSTS, ROW, RowUse
 from .driver import Driver
 from .lease_gate import Gate
 from .machine import machine_name
@@ -42,9 +43,13 @@ from .storage.archive import Archive
 from .threads import LoopThread
 from .transport.admission import Admission
 from .transport.seal import START_RANDOM_BYTES, Seal, start_of
-from .transport.sockets import advertised_address, bind
+from .transport.sockets import advertised_address, bind, private_hosts
 
 __all__ = ["Membership"]
+
+
+_HOSTS_MAX = 6
+"""The most addresses that a member offers. That many of IPv6 fit into a feature."""
 
 
 def _ignore(*_: object) -> None:
@@ -386,10 +391,14 @@ class Membership:
 
     async def _run(self, loop: asyncio.AbstractEventLoop) -> None:
         loop.set_exception_handler(self._on_loop_error)
-        bound = bind(self._listen)
+        register = self._setup.register
+        may_choose = register is not None and register.is_on_server and self._advertise is None
+        bound = bind(self._listen, may_add_ipv6=True) if may_choose else bind(self._listen)
         try:
             address = advertised_address(bound, self._advertise)
             self._record = replace(self._record, address=address)
+            if may_choose and is_wildcard(bound.host):
+                self._offer_hosts(private_hosts())
             driver = self._driver = Driver(
                 bound,
                 self._record,
@@ -409,6 +418,13 @@ class Membership:
                 await driver.close()
         finally:
             bound.close()
+
+    def _offer_hosts(self, hosts: Sequence[str]) -> None:
+        """Let the node choose among the machine's addresses, if it has others than the one that it advertises."""
+        record = self._record
+        if set(hosts) - {split_address(record.address)[0]} and len(record.wire_labels) + 2 <= LABELS_MAX:
+            self._setup = replace(self._setup, hosts=tuple(hosts))
+            self._record = replace(record, features={**record.features, OTHER_HOSTS: " ".join(hosts[:_HOSTS_MAX])})
 
     def _on_view(self, view: View) -> None:
         self._tell_view(view)

@@ -37,7 +37,16 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from ..address import is_loopback, split_address
-from ..cluster_row import Row, first_number, follows_row, guest_of, has_store, is_decided_by_store, timeout_of
+from ..cluster_row import (
+    Row,
+    alternatives_of,
+    first_number,
+    follows_row,
+    guest_of,
+    has_store,
+    is_decided_by_store,
+    timeout_of,
+)
 from ..member import Member, View
 from ..messages.agreement import Hello, Meet
 from ..messages.effects import AskStore, Depart, Dial, Effect, Send, StandBy, Warn
@@ -260,6 +269,7 @@ class Arbiter:
         addresses = tuple(member.address for member in view.members)
         highest = max(self.watch.highest, view.number)
         new = Row(view.lineage, view.number, addresses, is_decided_by_store(view), timeout, "", highest)
+        new = replace(new, alternatives=alternatives_of(view))
         row, classes = self.watch.row, self._classes
         if row is not None and self._names(view):
             new, classes = replace(new, guests=kept_guests(row, view)), classes | row.classes

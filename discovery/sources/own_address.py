@@ -47,6 +47,11 @@ class OwnAddress:
             if host not in peer.hosts:
                 peer.hosts.append(host)
 
+    @property
+    def is_proven(self) -> bool:
+        """Whether a node on another machine has connected at the host."""
+        return any(self._host in peer.hosts for peer in self._peers.values())
+
     def better(self, present: str | None, members: Container[str], now: float) -> str | None:
         """Return the host to advertise instead, if there is one.
 
@@ -63,7 +68,7 @@ class OwnAddress:
             for node_id, peer in self._peers.items()
             if node_id in members or now < peer.seen_at + _STRANGER_SECONDS
         }
-        if any(self._host in peer.hosts for peer in self._peers.values()):
+        if self.is_proven:
             return None
         return next((peer.hosts[-1] for peer in self._peers.values() if now >= peer.since + _PATIENCE), None)
 

@@ -40,6 +40,7 @@ def encode_row(row: Row, key: bytes) -> bytes:
         "announced": row.is_announced,
         "guests": row.guests,
         "checks_guests": row.checks_guests,
+        "alternatives": row.alternatives,
         "classes": sorted(row.classes),
     }
     fields |= {name: value for name, value in later.items() if value}
@@ -68,6 +69,7 @@ def decode_row(data: bytes | None, keys: Sequence[bytes]) -> Row | None:
             is_announced=flag_of(fields.get("announced", False)),
             guests=tuple(map(_guest_of, array_of(fields.get("guests", [])))),
             checks_guests=flag_of(fields.get("checks_guests", False)),
+            alternatives=tuple(map(address_of, array_of(fields.get("alternatives", [])))),
             classes=frozenset(map(text_of, array_of(fields.get("classes", [])))),
         )
     except (ValueError, TypeError, KeyError):
@@ -86,8 +88,8 @@ def counted_on(data: bytes | None) -> tuple[int, bytes]:
 
 
 def _guest_of(value: object) -> Guest:
-    name, address = array_of(value, 2)
-    return Guest(text_of(name), address_of(address))
+    name, address, reaches, *_ = array_of(value)
+    return Guest(text_of(name), address_of(address), text_of(reaches))
 
 
 def _highest(stored: dict[str, Any]) -> int:

@@ -46,7 +46,7 @@ class Datagrams:
         on_send_failed: Callable[[], None],
     ) -> None:
         """Start reading from `sock`, which the caller must close. `spawn` starts tasks and owns them."""
-        self._sock = sock
+        self._sock, self._is_ipv6 = sock, sock.family == socket.AF_INET6
         self._spawn = spawn
         self._on_datagram = on_datagram
         self._on_send_failed = on_send_failed
@@ -66,6 +66,8 @@ class Datagrams:
         literal = self._literal(host)
         if literal is None:
             return
+        if self._is_ipv6 and ":" not in literal:
+            literal = f"::ffff:{literal}"
         try:
             self._sock.sendto(data, (literal, port))
             self.sent += 1
@@ -86,7 +88,8 @@ class Datagrams:
 
     async def _resolve(self, host: str) -> None:
         try:
-            found = await self._loop.getaddrinfo(host, None, family=self._sock.family)
+            flags = socket.AI_V4MAPPED if self._is_ipv6 else 0
+            found = await self._loop.getaddrinfo(host, None, family=self._sock.family, flags=flags)
         except (OSError, UnicodeError):
             return
         self._keep(host, str(found[0][4][0]))

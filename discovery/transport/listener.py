@@ -85,7 +85,7 @@ class Port:
                 loop.remove_reader(self._listener)
                 self._pause = loop.call_later(_ACCEPT_PAUSE, self.open)
                 return
-            self._take(connection, address[0])
+            self._take(connection, address[0].removeprefix("::ffff:"))
 
     def _take(self, connection: socket.socket, host: str) -> None:
         loop = asyncio.get_running_loop()
@@ -109,7 +109,7 @@ class Port:
             own: str = connection.getsockname()[0]
         except OSError:  # the peer has already disconnected
             return False
-        return host == own
+        return host == own.removeprefix("::ffff:")
 
     def _read_preamble(self, connection: socket.socket) -> None:
         caller = self._pending[connection]

@@ -20,7 +20,9 @@ __all__ = [
     "bind",
     "connected",
     "fail_fast",
+    "host_toward",
     "present_host",
+    "private_hosts",
     "tolerate_busy_peer",
     "tolerate_outages",
 ]
@@ -80,8 +82,10 @@ class Bound:
         self.udp.close()
 
 
-def bind(listen: str) -> Bound:
+def bind(listen: str, *, may_add_ipv6: bool = False) -> Bound:
     """Bind TCP and UDP to the first free port of `listen`. May block on DNS.
+
+    With `may_add_ipv6`, ``0.0.0.0`` includes IPv6 on a machine that has a private IPv6 address.
 
     Raises:
         ConfigError: If `listen` is malformed, its host is not local, or all its ports are in use.
@@ -92,12 +96,14 @@ def bind(listen: str) -> Bound:
     except OSError as error:
         raise ConfigError(f"listen={listen!r}: the host cannot be resolved ({error})") from error
     family, host = found[0][0], str(found[0][4][0])
+    is_dual = may_add_ipv6 and host == "0.0.0.0" and any(":" in one for one in private_hosts())
     # The kernel picks a free TCP port, which may be in use for UDP, so try several times.
     ports = [0] * _FREE_PORT_TRIES if where.first_port == 0 else where.ports
     reason = ""
     for port in ports:
         try:
-            return replace(_bind_both(family, host, port), has_first_port=port == where.first_port != 0)
+            bound = _bind_both(socket.AF_INET6, "::", port) if is_dual else _bind_both(family, host, port)
+            return replace(bound, host=host, has_first_port=port == where.first_port != 0)
         except OSError as error:
             if error.errno not in (errno.EADDRINUSE, errno.EACCES):
                 raise ConfigError(f"listen={listen!r}: cannot listen there ({error})") from error
@@ -153,7 +159,7 @@ def advertised_address(bound: Bound, advertise: str | None) -> str:
 
 def present_host(bound: Bound, host: str) -> str | None:
     """Return `host` if this machine still has that address, or else the one to advertise now; None if it has none."""
-    with socket.socket(bound.udp.family, socket.SOCK_DGRAM) as probe:
+    with socket.socket(_family_of(host), socket.SOCK_DGRAM) as probe:
         try:
             probe.bind((host, 0))
         except OSError as error:
@@ -164,15 +170,32 @@ def present_host(bound: Bound, host: str) -> str | None:
     return host
 
 
-def _outgoing_host(bound: Bound) -> str:
-    """Return the local address of the default route. Connecting a UDP socket finds it without sending anything."""
-    outside = "2001:db8::1" if bound.udp.family is socket.AF_INET6 else "192.0.2.1"
-    with socket.socket(bound.udp.family, socket.SOCK_DGRAM) as probe, contextlib.suppress(OSError):
-        probe.connect((outside, 9))
+def host_toward(host: str) -> str | None:
+    """Return the local address of the route to an IP address. A UDP socket finds it without sending anything."""
+    with contextlib.suppress(OSError, ValueError), socket.socket(_family_of(host), socket.SOCK_DGRAM) as probe:
+        probe.connect((str(ip_address(host)), 9))
         return str(probe.getsockname()[0])
+    return None
+
+
+def private_hosts() -> list[str]:
+    """Return this machine's addresses on private networks, of both families."""
+    hosts = (*_interface_hosts(socket.AF_INET), *_interface_hosts(socket.AF_INET6))
+    return [host for host in hosts if not ip_address(host).is_global]
+
+
+def _family_of(host: str) -> socket.AddressFamily:
+    return socket.AF_INET6 if ":" in host else socket.AF_INET
+
+
+def _outgoing_host(bound: Bound) -> str:
+    """Return the local address of the default route."""
+    if (found := host_toward("2001:db8::1" if ":" in bound.host else "192.0.2.1")) is not None:
+        return found
     # No default route: the network is isolated.
-    for host in _interface_hosts(bound.udp.family):
-        return host
+    for family in dict.fromkeys((_family_of(bound.host), bound.udp.family)):
+        for host in _interface_hosts(family):
+            return host
     raise ConfigError(
         f"listening on {bound.host}, but this machine has no address beyond the loopback; "
         "give advertise='host' with the address by which other nodes reach this one"
@@ -181,7 +204,7 @@ def _outgoing_host(bound: Bound) -> str:
 
 def _interface_hosts(family: socket.AddressFamily) -> list[str]:
     """Return this machine's addresses that others on its networks can dial."""
-    import ifaddr  # a dependency of zeroconf; only needed without a default route
+    import ifaddr  # a dependency of zeroconf; imported late, because few nodes need it
 
     hosts = [
         ip_address(str(found.ip[0] if found.is_IPv6 else found.ip))

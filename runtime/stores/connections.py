@@ -118,14 +118,22 @@ class ConnectionPool:
         for connection, _ in idle:
             self._forget(connection)
 
+    def stop_connecting(self) -> None:
+        """Give up the connection attempts, which would take a place in a pooler from others."""
+        for beginning in self._connect_tasks:
+            beginning.cancel()
+
+    def stay_small(self, seconds: float) -> None:
+        """Open no second connection for so long."""
+        self._pause_until = asyncio.get_running_loop().time() + seconds
+
     async def close(self) -> None:
         """Close all connections, including those in use."""
         self._most = 0
         self.expire()
         if self._sweep is not None:
             self._sweep.cancel()
-        for beginning in self._connect_tasks:
-            beginning.cancel()
+        self.stop_connecting()
         for connection in list(self._made):
             self._forget(connection)
         self._refuse(ConnectionError("the store was closed"))

@@ -169,15 +169,21 @@ class PostgreSQLStore:
 
     def cluster_register(self, cluster: str) -> PostgreSQLRegister:
         """See `registers`."""
-        return PostgreSQLRegister(self._server.address, cluster, self._lend)
+        return PostgreSQLRegister(self._server.address, cluster, self._lend, is_pooled=self._server.is_pooled)
 
     async def _lend(self, statement: str, parts: list[Any]) -> Any:
         """Run a register's statement once, on the store's loop and connections, and return its row."""
         if self._loop is None or self._loop.is_closed():
             raise StoreError(f"{self.name} is not open", certainty=NOT_SENT)
-        running = self._execute(lambda connection: connection.fetchrow(statement, *parts))
+
+        async def run() -> Any:
+            row = await self._execute(lambda connection: connection.fetchrow(statement, *parts))
+            if self._server.is_pooled and self._connections is not None:  # other nodes are short of connections too
+                self._connections.stay_small(TIMEOUT / 2)
+            return row
+
         try:
-            return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(running, self._loop))
+            return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(run(), self._loop))
         except _OutcomeUnknown as lost:
             raise StoreError(str(lost), certainty=NOT_SENT) from lost
 

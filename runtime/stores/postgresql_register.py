@@ -4,14 +4,18 @@ Each request is one statement, which suits poolers. It compares the value and no
 loses the last writes would give their versions out again.
 
 A register has a connection of its own. If the server has none to spare for it at the start, it uses the store's.
+A pooler in session mode does not refuse a connection, but lets it wait. So there the register uses the store's for a
+while whenever a request has been given up for want of its own.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 from ringcast.logger import get_logger
 
@@ -41,6 +45,9 @@ _CLOSE_TIMEOUT = 0.5
 _SILENCE_MAX = 2.0
 """Seconds for which a node that falls silent inside a transaction keeps the row from all others."""
 
+_BORROW_SECONDS = 60.0
+"""Seconds for which a register that a pooler has let wait uses the store's connections."""
+
 _TOO_MANY_CONNECTIONS = "53300"
 
 _ERRORS: tuple[type[Exception], ...] = (*FAILURES, ConfigError)
@@ -52,11 +59,18 @@ class PostgreSQLRegister:
     is_on_server = True
 
     def __init__(
-        self, address: PostgreSQLAddress, cluster: str, lend: Callable[[str, list[Any]], Awaitable[Any]]
+        self,
+        address: PostgreSQLAddress,
+        cluster: str,
+        lend: Callable[[str, list[Any]], Awaitable[Any]],
+        *,
+        is_pooled: bool = False,
     ) -> None:
         """Prepare to connect. `lend` runs a statement on a connection of the store, and returns its row."""
         self._lend = lend
-        self._has_connected = self._borrows = False
+        self._is_pooled = is_pooled
+        self._has_connected = self._has_warned = False
+        self._borrows_until = 0.0
         self._name = address.name
         self._row = register_row(cluster)
         self._server = PostgreSQLServer(address)
@@ -65,25 +79,30 @@ class PostgreSQLRegister:
     async def swap(self, expected: bytes | None, new: bytes | None) -> tuple[bool, bytes | None]:
         """See `Register`. Nothing is tried again: the caller must learn that the server was away."""
         statement, *parts = (_READ,) if new is None else (_CREATE, new) if expected is None else (_SWAP, new, expected)
-        if self._borrows:
-            is_swapped, found = await self._lend(statement, [self._row, *parts])
-            return is_swapped, found
+        if monotonic() < self._borrows_until:
+            return await self._borrow(statement, parts)
         try:
             connection = self._connections.take_idle() or await self._acquire()
             self._has_connected = True
             return await self._fetch(connection, statement, parts)
         except _ERRORS as error:
             if getattr(error, "sqlstate", None) == _TOO_MANY_CONNECTIONS and not self._has_connected:
-                self._borrows = True
-                get_logger("ringcast").warning(
-                    "the server has no connection to spare for the cluster's row, so it shares those of the store",
-                    store=self._name,
-                    advice="allow one more for each node, or a blocked event loop counts as a store that is away",
-                )
+                self._borrows_until = math.inf
                 return await self.swap(expected, new)
             if getattr(error, "sqlstate", None) in ("26000", "42P05"):  # a pooler has lost a prepared statement
                 self._server.disable_cache()
             raise StoreError(f"{self._name}: {str(error) or type(error).__name__}", certainty=NOT_SENT) from error
+
+    async def _borrow(self, statement: object, parts: list[Any]) -> tuple[bool, bytes | None]:
+        is_swapped, found = await self._lend(str(statement), [self._row, *parts])
+        if not self._has_warned:
+            self._has_warned = True
+            get_logger("ringcast").warning(
+                "the server has no connection to spare for the cluster's row, so it shares those of the store",
+                store=self._name,
+                advice="allow one more for each node, or a blocked event loop counts as a store that is away",
+            )
+        return is_swapped, found
 
     async def _fetch(self, connection: Any, statement: object, parts: list[Any]) -> tuple[bool, bytes | None]:
         try:
@@ -109,6 +128,10 @@ class PostgreSQLRegister:
             await asyncio.wait([attempt])  # Python 3.14's `shield` would report a late failure to the event loop
         except asyncio.CancelledError:
             attempt.add_done_callback(self._pass_on)
+            if self._is_pooled:
+                self._borrows_until = monotonic() + _BORROW_SECONDS
+                attempt.cancel()
+                self._connections.stop_connecting()
             raise
         return attempt.result()
 

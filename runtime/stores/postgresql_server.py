@@ -186,6 +186,8 @@ class PostgreSQLServer:
         self.address = address
         self.needs_writes = True
         """Whether a server that takes no writes is refused."""
+        self.is_pooled = False
+        """Whether the last connection has led to a pooler."""
         self._first = 0
         """Index of the host to try first."""
         self._takes_settings = True
@@ -217,6 +219,7 @@ class PostgreSQLServer:
                 refusals.append(error)
             else:
                 self._first = connection.place = number
+                self.is_pooled = not connection.is_direct
                 return connection
         if len(refusals) == 1:
             raise refusals[0]

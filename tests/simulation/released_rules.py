@@ -39,4 +39,6 @@ def released_agreement() -> Any:
 
 def as_released(row: Row | None) -> Row | None:
     """Return a row without the fields that the release does not know."""
-    return row and replace(row, is_announced=False, guests=(), checks_guests=False, classes=frozenset())
+    return row and replace(
+        row, is_announced=False, guests=(), checks_guests=False, alternatives=(), classes=frozenset()
+    )

@@ -136,11 +136,11 @@ def test_shutdown_raises_if_an_unread_map_is_cut_short(pool: Executor, monkeypat
 def test_an_executor_whose_cluster_is_gone_says_so_and_ends(tmp_path: Path) -> None:
     name, config = new_cluster(), NodeConfig(task_slots=0, ask_timeout=1.5, drain_timeout=0.1)
     with Executor(cluster=name, discovery=[], config=config) as executor:
-        options = "--cluster", name, "--discovery", f"seeds:{executor.node.address}"
+        options = "--cluster", name, "--seed", executor.node.address
         with subprocess.Popen([sys.executable, "-m", "ringcast", "up", *options], cwd=tmp_path) as worker:
             try:
                 running = executor.submit(time.sleep, 60)
-                while not running.running():
+                while not running.running() and worker.poll() is None:
                     time.sleep(0.01)
                 worker.send_signal(signal.SIGSTOP)
                 for future in (running, executor.submit(abs, 1)):

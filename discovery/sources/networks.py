@@ -1,0 +1,60 @@
+"""Finds the network between replicas that have several, with the help of the cluster's row.
+
+A node first advertises the address of its default route, which on Fly.io or in Docker Swarm no other replica reaches.
+So members list their other private addresses in the row, and three rules lead all to one network:
+
+* A node that reaches no member at its advertised address tries the others, and reports one that accepts as a guest.
+* A member that is so reported changes to that address, unless another machine has reached it at the present one.
+* A node that has not joined yet takes the address from which it would reach the row's members.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from ..address import split_address
+from ..cluster_row import Row
+from ..transport.sockets import connected, host_toward
+
+__all__ = ["reached_only_at", "reported_host", "shared_host"]
+
+_PROBE_TIMEOUT = 1.0
+
+_PROBES_MAX = 16
+"""The most advertised addresses, and the most others, that are tried."""
+
+
+def shared_host(row: Row) -> str | None:
+    """Return the one address of this machine from which it reaches all of the row's members, if there is one."""
+    hosts = {host_toward(host) for host in {split_address(address)[0] for address in row.addresses}}
+    return hosts.pop() if len(hosts) == 1 else None
+
+
+def reported_host(row: Row, own: Sequence[str]) -> str | None:
+    """Return the one of this machine's addresses at which the latest guest has reached it, if any."""
+    return next((guest.reaches for guest in reversed(row.guests) if guest.reaches in own), None)
+
+
+async def reached_only_at(row: Row, own: Sequence[str]) -> str | None:
+    """Return the host of a member's other address that accepts a connection, unless an advertised one does.
+
+    Addresses that this machine has too are left out, because containers on different hosts often share one.
+    """
+    advertised, others = (
+        [address for address in addresses if split_address(address)[0] not in own][:_PROBES_MAX]
+        for addresses in (row.addresses, row.alternatives)
+    )
+    tried = [*advertised, *others]
+    answers = await asyncio.gather(*map(_accepts, tried))
+    first = next((address for address, accepts in zip(tried, answers, strict=True) if accepts), None)
+    return None if first is None or first in advertised else split_address(first)[0]
+
+
+async def _accepts(address: str) -> bool:
+    try:
+        async with asyncio.timeout(_PROBE_TIMEOUT):
+            (await connected(address)).close()
+    except OSError:
+        return False
+    return True
