@@ -10,6 +10,8 @@ import math
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from ringcast.errors import CallError
+
 from ..flow.overload import EARLY, Line
 from ..flow.refusals import early
 from .envelope import Envelope
@@ -68,13 +70,19 @@ class Backlog(Line):
         if self.starts(envelope.message.name, envelope.deadline - now, cell.waiting - 1, self._latest - now, now):
             self._handler = envelope.message.name
             return False
-        uncharge(queue.popleft())
-        cell.room()
-        if (sink := envelope.sink) is not None:
-            sink.fail(envelope.number, early(crowded_out(cell, envelope.message, len(queue)), envelope.deadline - now))
-        else:
-            cell.host.dead_letter(cell, envelope, "the actor is overloaded, and the message was about to expire")
+        drop_head(cell, now, crowded_out(cell, envelope.message, len(queue) - 1))
         return True
+
+
+def drop_head(cell: Cell, now: float, error: CallError) -> None:
+    """Take the next message out of a mailbox, and fail its caller with `error`."""
+    assert cell.queue, "a message is about to start"
+    uncharge(envelope := cell.queue.popleft())
+    cell.room()
+    if (sink := envelope.sink) is not None:
+        sink.fail(envelope.number, early(error, envelope.deadline - now))
+    else:
+        cell.host.dead_letter(cell, envelope, "the actor is overloaded, and the message was about to expire")
 
 
 def _deadlines(cell: Cell) -> Iterator[float]:

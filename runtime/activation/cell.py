@@ -164,6 +164,7 @@ class Cell(Mailbox):
             or not self.life.is_serving
             or (self.side is not None and self.side.blocking)
             or runners.depth >= INLINE_DEPTH
+            or (host.crowd.line is not None and not envelope.chain)
             or boot_time() >= host.gate.until
             or (self.actor is None and not self._can_create_inline())
         ):
@@ -425,12 +426,16 @@ class Cell(Mailbox):
         runners, life = self.host.runners, self.life
         context = runners.tasks[self.task].context
         gate = self.host.gate
-        slice_end = monotonic() + runners.share()
+        crowd = self.host.crowd
+        slice_end = 0.0 if crowd.holds(self) else monotonic() + runners.share()
         while mailbox and life.is_serving and len(context) <= 1:  # dirty: a new runner
             self.current = None
             now = monotonic()
             if now > slice_end:
-                await asyncio.sleep(0)
+                if crowd.line is None or mailbox[0].chain:
+                    await asyncio.sleep(0)
+                if crowd.holds(self):
+                    await crowd.wait(self)
                 now = monotonic()
                 slice_end = now + runners.share()
                 self.backlog = reviewed(self, now)
@@ -609,6 +614,7 @@ class Cell(Mailbox):
 
     def _note_miss(self) -> None:
         """Record that a call has missed its deadline here. That is a sign of overload only if others wait."""
+        self.host.crowd.missed(self)
         if self.queue:
             now = monotonic()
             self.backlog = self.backlog or Backlog(now)

@@ -40,6 +40,7 @@ from ..flow.slices import CHECK, SHORT, TASK, UPDATE, Job, consume, run_to_end
 from .background import Background
 from .call_cycles import enter
 from .cell import INLINE_WINDOW, Cell
+from .crowd import Crowd
 from .date_watch import DateWatch
 from .delivery import Delivery
 from .ending import is_final
@@ -103,6 +104,7 @@ class Host(Background):
         self.move_seconds = math.inf
         """Seconds that a turn may keep running after its actor was assigned to another node."""
         self.runners = Runners()
+        self.crowd = Crowd(self.runners)
         self.invoke: Invoke = call_handler
         """Returns the coroutine of a turn: its handler, inside the node's carried variables and middleware."""
         self.turns_away: Callable[[Cell, Envelope], bool] | None = None
@@ -268,6 +270,7 @@ class Host(Background):
             (enter(cell, envelope) if envelope.chain else self.is_leaving and self._refuse_insistent(cell, envelope))
             or apply_key(cell, envelope, once, self.codec)
             or (cell.backlog is not None and cell.backlog.turns_away(cell, envelope, monotonic()))
+            or (self.crowd.line is not None and self.crowd.turns_away(cell, envelope))
             or (self.turns_away is not None and self.turns_away(cell, envelope))
             or (cell.children is not None and self.lifecycle.answer_lookup(cell, envelope))
         ):

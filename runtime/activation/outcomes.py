@@ -62,6 +62,15 @@ def turned_away(cell: Cell, message: Message, waiting: int, seconds: float) -> C
     return cell.error(MailboxFull, message, what, place=f"refused at node {cell.host.node_id}")
 
 
+def node_is_crowded(cell: Cell, message: Message, waiting: int) -> CallError:
+    """Return the error for an ask that is refused because too many actors wait for the event loop."""
+    what = (
+        f"{cell.name}.{message.name} was not begun: node {cell.host.node_id} is overloaded, and {waiting} of its "
+        f"actors wait for its event loop; send less, add nodes, or move long computations to tasks"
+    )
+    return cell.error(MailboxFull, message, what, place=f"refused at node {cell.host.node_id}")
+
+
 def not_loaded(cell: Cell, waiting: int, envelope: Envelope) -> CallError:
     """Return the error for an ask whose durable actor would be loaded too late."""
     what = (

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from ...discovery.address import split_address
 from ...discovery.member import (
     Event,
     LeaseLost,
@@ -26,6 +27,7 @@ from ...security.audit import audit
 from ...security.channels import WATCHDOG
 from ..activation.fencing import fence_activations
 from ..flow.slices import Job, run_slice, run_to_end
+from ..links.link import Link
 from ..reports.stalls import StallServer
 from ..transport import verbs
 from ..transport.pending_handshakes import admission_of
@@ -110,22 +112,17 @@ class ClusterEvents:
             self._doubt(event.member)
         self._on_event(event)
 
-    def _doubt(self, member: Member) -> None:
-        """Keep new calls from a member that may have vanished, where calls wait out a takeover."""
-        parts = self._parts
-        link = parts.peers.links.get(member.id)
-        if (
-            link is not None
-            and link.is_up
-            and not link.is_silent
-            and parts.host.ended is None
-            and parts.lease_watch.is_patient()
-        ):
+    def _doubt(self, suspect: Member) -> None:
+        """Keep new calls from the members on a machine that may have vanished, where calls wait out a takeover."""
+        parts, where = self._parts, split_address(suspect.address)[0]
+        if parts.host.ended is None and parts.lease_watch.is_patient():
+            for member in parts.host.kinds.members.values():
+                if split_address(member.address)[0] == where and (link := parts.peers.links.get(member.id)):
+                    parts.host.background(self._hold_until_answer(link))
 
-            async def ask() -> None:
-                await parts.router.routes.hold_until(link, parts.system.call(member.id, verbs.LOAD()))
-
-            parts.host.background(ask())
+    async def _hold_until_answer(self, link: Link) -> None:
+        if link.is_up and not link.is_silent:
+            await self._parts.router.routes.hold_until(link, self._parts.system.call(link.peer, verbs.LOAD()))
 
     def _install(self, view: View) -> None:
         if self._parts.host.ended is not None:

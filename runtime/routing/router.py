@@ -188,7 +188,7 @@ class Router:
         value = NOT_NOW
         has_time = now < host.inline_until or host.open_window(now)
         # A durable turn also starts after the window: if queued, it would occupy a task until it is saved.
-        if message.may_begin and once is None and (has_time or (message.is_transaction and self.loop.is_running())):
+        if message.may_begin and once is None and (has_time or self._saves_inline(envelope, now)):
             value = cell.run_now(envelope, now)
         if value is not NOT_NOW and value is not SUSPENDED and boot_time() < self.gate.until:
             if type(value) not in SCALARS:
@@ -202,6 +202,10 @@ class Router:
         elif value is not SUSPENDED:
             self.sink.reply(number, value)  # it waits for the lease
         return call
+
+    def _saves_inline(self, envelope: Envelope, now: float) -> bool:
+        may_begin = envelope.message.is_transaction and self.loop.is_running()
+        return may_begin and not self.local.crowd.is_long(envelope, now)
 
     def _ask_remote(
         self,

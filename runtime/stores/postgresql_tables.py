@@ -61,7 +61,7 @@ _MISSING_RIGHTS = """SELECT string_agg(needed.need || ' ON ' || needed.name, ', 
         ('ringcast_reply', 'DELETE'), ('ringcast_store', 'SELECT')) AS needed (name, need)
     WHERE NOT has_table_privilege(to_regclass(needed.name), needed.need)"""
 _SETTINGS = """SELECT current_setting('fsync', true) AS fsync, current_setting('full_page_writes', true) AS pages,
-    current_setting('server_encoding') AS encoding,
+    current_setting('server_encoding') AS encoding, current_setting('neon.timeline_id', true) AS neon,
     coalesce(current_setting('synchronous_standby_names', true), '') AS standbys,
     (SELECT count(*) FROM pg_stat_replication AS one WHERE one.state IS DISTINCT FROM 'backup' AND NOT EXISTS (
         SELECT FROM pg_replication_slots AS slot WHERE slot.active_pid = one.pid AND slot.slot_type = 'logical'
@@ -182,9 +182,10 @@ async def warnings(connection: Any) -> list[str]:
             f"the database's encoding is {row['encoding']}: keys of actors and dicts with other characters are "
             "refused. Use a database that was created with ENCODING 'UTF8'"
         )
-    if row["fsync"] == "off":
+    keeps_files = row["neon"] is None  # Neon turns both settings off, because other servers keep its log and pages
+    if keeps_files and row["fsync"] == "off":
         found.append("fsync is off: a crash of the server's machine may lose acknowledged state. Set fsync = on")
-    if row["pages"] == "off":
+    if keeps_files and row["pages"] == "off":
         found.append(
             "full_page_writes is off: a crash of the server's machine may damage state, unless its file system writes "
             "whole pages. Set full_page_writes = on"

@@ -23,11 +23,13 @@ from rich.table import Table
 from benchmarks.harness.machine import machine
 from ringcast import run
 
+from .crowded import crowded
 from .figures import Figure
 from .kills import kills, silences
 from .moves import joins, restarts
 from .overload import overload
 from .partitions import partitions
+from .poolers import poolers
 from .replicas import replicas
 from .restarts import starts_and_stops
 from .saves import passivated, saves
@@ -74,6 +76,8 @@ SCENARIOS = {
     "n": Scenario("replicas and a database", replicas, 60, 14),
     "o": Scenario("overload", overload, 60, 15),
     "p": Scenario("nodes start and stop on each store", starts_and_stops, 200, 5),
+    "q": Scenario("poolers and proxies", poolers, 60, 12),
+    "r": Scenario("many busy actors", crowded, 60, 30),
 }
 
 

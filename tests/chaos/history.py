@@ -6,6 +6,7 @@ import math
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
+from itertools import pairwise
 
 from .replica import KEYS, PLAIN
 
@@ -20,6 +21,7 @@ class Turn:
     key: str
     activation: str
     epoch: int
+    pid: int = 0
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -61,6 +63,16 @@ class History:
         """Return the plain keys that have had a new activation after a time."""
         before = {turn.activation for turn in self.turns if turn.at < since}
         return sorted({turn.key for turn in self.turns if turn.key in PLAIN and turn.activation not in before})
+
+    def hosted_by(self, pids: Collection[int], at: float) -> list[str]:
+        """Return the keys whose last turn before a time has run in one of these processes."""
+        last = {turn.key: turn.pid for turn in sorted(self.turns) if turn.at < at}
+        return [key for key, pid in last.items() if pid in pids]
+
+    def longest_pause(self, keys: Collection[str], since: float, until: float) -> float:
+        """Return the longest time of a period in which one of the keys has had no turn."""
+        times = [sorted(turn.at for turn in self.turns if turn.key == key and since < turn.at < until) for key in keys]
+        return max((end - start for ats in times for start, end in pairwise((since, *ats, until))), default=0.0)
 
     def violations(self) -> list[str]:
         """Describe each key that has acted twice, each epoch that has fallen, and each save that was lost."""

@@ -22,6 +22,8 @@ __all__ = [
     "silent",
     "unplug",
     "why_not",
+    "with_gateway",
+    "with_ipv6",
     "without_multicast",
     "without_udp",
 ]
@@ -69,6 +71,24 @@ def without_multicast(host: Host) -> None:
     """Drop multicast for good: `heal` leaves this rule. IPv6 needs it to find neighbours, so there only mDNS goes."""
     rules = "type filter hook input priority 0;\nip daddr 224.0.0.0/4 drop\nip6 daddr ff02::fb drop\n"
     _nft(host, f"table inet platform {{\nchain input {{\n{rules}}}\n}}\n")
+
+
+def with_gateway(host: Host, address: str) -> None:
+    """Give the host a second interface with the default route, on which it reaches nobody."""
+    for words in (
+        "link add eth1 type veth peer name gateway",
+        f"address add {address}/24 dev eth1",
+        "link set gateway up",
+        "link set eth1 up",
+        f"route add default via {address.rpartition('.')[0]}.254",
+    ):
+        subprocess.run(["ip", "-n", host.namespace, *words.split()], check=True)
+
+
+def with_ipv6(host: Host) -> None:
+    """Give the host a private IPv6 address on the LAN."""
+    address = f"fdaa::{host.address.rpartition('.')[2]}/64"
+    subprocess.run(["ip", "-n", host.namespace, "address", "add", address, "dev", "eth0", "nodad"], check=True)
 
 
 def heal(host: Host) -> None:

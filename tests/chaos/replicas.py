@@ -14,13 +14,16 @@ from functools import partial
 from benchmarks.servers import NoServer
 
 from .figures import Figure
-from .network import cut_off, heal, silent, why_not
-from .service import Service, service
+from .network import cut_off, heal, silent, why_not, with_gateway, with_ipv6
+from .service import Replica, Service, service
 
 __all__ = ["CASES", "Case", "replicas", "tried"]
 
 TAKEOVER, RETURN = 10.0, 3.0
 """Seconds within which all keys are served after a loss of replicas, and after the store's return."""
+
+PAUSE = 3.0
+"""Seconds for which a survivor's actors may pause."""
 
 
 def _within(what: str, took: float, limit: float) -> Figure:
@@ -46,6 +49,75 @@ async def vanish(lost: int, count: int, made: Service, _: float) -> list[Figure]
         heal(one.host)
     await made.settled([*gone, *rest])
     return [_within(f"{lost} of {count} replicas vanish: served again after", took, TAKEOVER)]
+
+
+async def spare(workers: int, made: Service, _: float) -> list[Figure]:
+    """The senior one of two replicas loses its power. With four workers it has most of the voters."""
+    gone = await made.running(1, workers=workers)
+    rest = await made.running(1, gone, workers=workers)
+    await asyncio.sleep(2)
+    silent(gone[0].host)
+    began, history, pids = time.monotonic(), made.history, [one.pid for one in rest]
+    await asyncio.gather(*(one.kill() for one in gone))
+    own = history.hosted_by(pids, began)
+    await made.settled(rest)
+    pause = history.longest_pause(own, began, time.monotonic())
+    late = [call for call in history.calls if call.pid in pids and call.sent >= began + PAUSE and call.error]
+    cut = [call for call in history.calls if call.pid in pids and call.key in own and call.error]
+    return [
+        _within(f"one of two replicas of {workers} vanishes: the survivor's {len(own)} actors pause for", pause, PAUSE),
+        _within("  all keys are served after", history.served_after(began, pids), TAKEOVER),
+        _none("  its plain actors that lost their memory", [key for key in history.restarted(began) if key in own]),
+        _none("  failed calls to its actors, or begun 3 s later", [f"{one.key}: {one.error}" for one in cut + late]),
+    ]
+
+
+async def pause_store(made: Service, _: float) -> list[Figure]:
+    """The store's packets are dropped for 8 s, and later for 20 s."""
+    running, figures = await made.running(2), list[Figure]()
+    for seconds in (8, 20):
+        began = time.monotonic()
+        silent(made.database.host)
+        await asyncio.sleep(seconds)
+        heal(made.database.host)
+        await made.served(time.monotonic() + 1, running)
+        failed = [one for one in made.history.failures(began) if "has not said for" not in one]
+        figures.append(_none(f"the store pauses for {seconds} s: failed calls, but for saves in doubt", failed))
+    return figures
+
+
+async def small_plan(made: Service, _: float, *, is_redis: bool) -> list[Figure]:
+    """Three replicas of four workers have few connections, and each is replaced once its successor is ready."""
+    database, changes = made.database, dict[str, str]()
+    if is_redis:
+        await database.use_redis(30)
+    else:
+        await database.limit_connections(40)
+    changes["RINGCAST_STORE"] = database.address + "?max_connections=2"
+    workers, running = 2 if is_redis else 4, list[Replica]()
+    for number in range(6):
+        running += await made.running(1, running, changes, workers=workers)
+        if number >= 3:
+            await asyncio.gather(*(running.pop(0).stop() for _ in range(workers)))
+    await made.settled(running)
+    plan = "Redis with 30 clients" if is_redis else "PostgreSQL with 40 connections"
+    return [_no_failure(f"a rolling release of 3 replicas of {workers} on {plan}", made)]
+
+
+async def networks(made: Service, _: float, *, is_ipv6: bool) -> list[Figure]:
+    """The default route leads to no other replica, as on Fly.io; in Docker Swarm, all have one address there."""
+    for number, host in enumerate(made.free):
+        with_gateway(host, f"172.19.{number}.2" if is_ipv6 else "172.18.0.3")
+        if is_ipv6:
+            with_ipv6(host)
+            cut_off(host, made.free)
+    running = await made.running(1)
+    began = time.monotonic()
+    running += await made.running(1, running)
+    took = time.monotonic() - began
+    running += await made.running(1, running, workers=2)
+    what = "a private network of IPv6 only" if is_ipv6 else "several interfaces"
+    return [_no_failure(what, made), Figure("  the second replica serves after its start", f"{took:.1f} s")]
 
 
 async def replace(made: Service, _: float) -> list[Figure]:
@@ -159,6 +231,13 @@ CASES = {
     "one of two": Case(partial(vanish, 1, 2), 2),
     "three of five": Case(partial(vanish, 3, 5), 5),
     "all but one": Case(partial(vanish, 3, 4), 4),
+    "spare": Case(partial(spare, 1), 2),
+    "spare with workers": Case(partial(spare, 4), 2),
+    "paused store": Case(pause_store, 2),
+    "few connections": Case(partial(small_plan, is_redis=False), 6),
+    "few clients": Case(partial(small_plan, is_redis=True), 6),
+    "IPv6": Case(partial(networks, is_ipv6=True), 3),
+    "interfaces": Case(partial(networks, is_ipv6=False), 3),
     "all killed": Case(replace, 4),
     "rolling release": Case(roll, 4),
     "blue/green": Case(partial(blue_green, has_route=True), 4),

@@ -18,6 +18,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager, suppress
+from itertools import product
 from pathlib import Path
 from typing import TypeVar
 
@@ -25,7 +26,7 @@ from benchmarks.servers import Server, postgresql_server
 from ringcast.security.secret import Secret, new_key
 from tests.namespaces import Host, lan
 from tests.postgresql_pair import Pair, postgresql_pair, said
-from tests.servers import START, wait_until_ready
+from tests.servers import START, redis_server, wait_until_ready
 
 from .history import Call, History, Turn
 from .network import closed_port, without_multicast
@@ -57,6 +58,18 @@ class Database:
     async def open(self, *, has_standby: bool) -> None:
         """Make the database and start its server, and a synchronous standby if wanted."""
         await self._there(lambda: self._open(has_standby))
+
+    async def limit_connections(self, most: int) -> None:
+        """Restart the server with so many connections at most."""
+        await self.stop()
+        self._server.command += ["-c", f"max_connections={most}"]
+        await self.start()
+
+    async def use_redis(self, clients: int) -> None:
+        """Give the replicas a Redis on this host instead, which takes so many clients."""
+        settings = {"bind": "0.0.0.0", "protected-mode": "no", "maxclients": str(clients)}
+        server = await self._there(lambda: self._undo.enter_context(redis_server(settings=settings)))
+        self.address = server.address.replace("127.0.0.1", self.host.address)
 
     async def stop(self) -> None:
         """Shut the server down."""
@@ -161,7 +174,7 @@ class Replica:
             kind, at, *words = json.loads(line)
             self.said.add(kind)
             if kind == "turn":
-                history.turns.append(Turn(at, *words))
+                history.turns.append(Turn(at, words[0], words[1], words[2], self.pid))
             elif kind == "call":
                 key, sent, count, error = words
                 history.calls.append(Call(at, key, sent, count, error, self.pid))
@@ -187,8 +200,8 @@ class Service:
         self._folder = folder
         self._secret = Secret((new_key(time.time()),)).render()
 
-    async def start(self, count: int = 1, changes: Mapping[str, str] = {}) -> list[Replica]:
-        """Start replicas with the four variables of docs/operations/containers.md, and return without waiting."""
+    async def start(self, count: int = 1, changes: Mapping[str, str] = {}, *, workers: int = 1) -> list[Replica]:
+        """Start replicas with the four variables of docs/operations/containers.md, and return their workers at once."""
         environment = {name: value for name, value in os.environ.items() if not name.startswith("RINGCAST_")} | {
             "RINGCAST_STORE": self.database.address,
             "RINGCAST_SECRET": self._secret,
@@ -198,9 +211,8 @@ class Service:
             "PYTHONDONTWRITEBYTECODE": "",  # an image has its bytecode, and compiling would count as start time
         }
         program = [sys.executable, "-m", "tests.chaos.replica"]
-        for _ in range(count):
-            host = self.free.pop(0)
-            log = self._folder / f"{host.address}.log"
+        for number, host in product(range(workers), [self.free.pop(0) for _ in range(count)]):
+            log = self._folder / f"{host.address}-{number}.log"
             with log.open("wb") as errors:
                 process = await asyncio.create_subprocess_exec(
                     *("nice", "-n", str(NICENESS), *host.command(*program)),
@@ -211,13 +223,13 @@ class Service:
                     env={**environment, "XDG_DATA_HOME": str(self._folder / host.address), **changes},
                 )
             self.replicas.append(Replica(process, host, log, self.history))
-        return self.replicas[-count:]
+        return self.replicas[-count * workers :]
 
     async def running(
-        self, count: int, beside: Sequence[Replica] = (), changes: Mapping[str, str] = {}
+        self, count: int, beside: Sequence[Replica] = (), changes: Mapping[str, str] = {}, *, workers: int = 1
     ) -> list[Replica]:
         """Start replicas, and return them once they serve in one cluster with the others."""
-        new = await self.start(count, changes)
+        new = await self.start(count, changes, workers=workers)
         await self.settled([*beside, *new])
         return new
 

@@ -542,3 +542,13 @@ async def test_the_time_until_a_takeover_can_be_set() -> None:
 def test_settings_that_cannot_work_are_refused(options: dict[str, Any], said: str) -> None:
     with pytest.raises(ConfigError, match=said):
         Node(**options)
+
+
+@simulated
+async def test_a_node_starts_at_once_although_its_takeover_takes_long() -> None:
+    async with cluster(1, config=NodeConfig(takeover_after=30), **STORE) as c:
+        await c.power_off(0)
+        began = c.now
+        node = await c.add()
+        assert (c.now - began < 10, node.has_lease) == (True, False)
+        await c.settled(within=35)

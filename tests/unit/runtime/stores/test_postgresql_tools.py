@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import subprocess
 from collections.abc import AsyncIterator
@@ -14,10 +15,16 @@ import pytest
 import pytest_asyncio
 
 from ringcast import ConfigError, DurableActor, Node, StoreError
+from ringcast.runtime.cli.rotation import changed
 from ringcast.runtime.node import run
 from ringcast.runtime.stores import connections
+from ringcast.runtime.stores.postgresql_address import PostgreSQLAddress
+from ringcast.runtime.stores.postgresql_server import FAILURES, PostgreSQLServer
+from ringcast.security.secret import Secret, new_key
 from ringcast.stores import Claim, RemovingStore, Write, store_at
-from tests.servers import Server
+from tests.chaos.poolers import failed_calls, refusing_proxy
+from tests.postgresql_pair import pgbouncer, said
+from tests.servers import Server, postgresql_server, wait_until_ready
 from tests.unit.runtime.stores.conftest import empty
 
 ROWS = "SELECT id, ver, payload FROM {}ringcast_state WHERE payload IS NOT NULL ORDER BY id"
@@ -139,3 +146,80 @@ async def test_a_node_that_can_save_no_more_is_not_ready_and_ends_after_a_rollba
         assert not node.ready
         async for _ in node.events():
             pass
+
+
+@pytest.mark.slow
+@pytest.mark.smoke
+async def test_a_node_starts_behind_a_proxy_that_refuses_settings(postgresql: Server, admin: Any) -> None:
+    async with refusing_proxy(postgresql) as address:
+        assert await failed_calls(address, 1, 0.5) == []
+
+
+@pytest.mark.slow
+async def test_nodes_share_a_session_pooler_with_one_connection_for_each(postgresql: Server, admin: Any) -> None:
+    with pgbouncer(postgresql, "session") as pooler:
+        assert await failed_calls(pooler.address, 4, 8) == []
+
+
+@pytest.mark.slow
+async def test_a_client_that_falls_silent_in_a_transaction_loses_its_locks(postgresql: Server, admin: Any) -> None:
+    await fill(postgresql.address)
+    connection = await PostgreSQLServer(PostgreSQLAddress(postgresql.address)).connect()
+    try:
+        with contextlib.suppress(*FAILURES):
+            async with connection.read_committed(0.2):
+                await connection.execute("UPDATE ringcast_state SET owner = 'ghost'")
+                await admin.execute("UPDATE ringcast_state SET owner = 'next'", timeout=30)
+        assert await admin.fetchval("SELECT array_agg(DISTINCT owner) FROM ringcast_state") == ["next"]
+    finally:
+        connection.terminate()
+
+
+@pytest.mark.slow
+async def test_a_logical_subscriber_gets_every_row_and_its_node_is_refused() -> None:
+    def replica(server: Server) -> Node:
+        return Node(store=server.address, secret=secret, split_brain="store", discovery=[])
+
+    secret = os.urandom(32)
+    with postgresql_server() as source, postgresql_server() as target:
+        source.stop()
+        source.command += ["-c", "wal_level=logical"]
+        source.start()
+        programs = Path(source.command[0]).parent
+        wait_until_ready(programs, source.port)
+        await fill(source.address)
+        schema = f"{programs}/pg_dump -s {source.address} | {programs}/psql {target.address}"
+        await asyncio.to_thread(subprocess.run, schema, shell=True, check=True, capture_output=True)
+        said(source, "CREATE PUBLICATION everything FOR ALL TABLES")
+        said(target, f"CREATE SUBSCRIPTION follows CONNECTION '{source.address}' PUBLICATION everything")
+        rows = ROWS.format("").replace("ORDER", "AND ver > 0 ORDER")
+        async with replica(source) as production:
+            await asyncio.gather(*(production.ref(Account, key).add() for key in range(10)))
+            waiting = "SELECT count(*) FROM pg_subscription_rel WHERE srsubstate <> 'r'"
+            while said(target, waiting) != "0" or said(target, rows) != said(source, rows):  # noqa: ASYNC110
+                await asyncio.sleep(0.2)
+            with pytest.raises(ConfigError, match="its store is a copy"):
+                await replica(target).start()
+            assert len(production.members) == 1
+
+
+@pytest.mark.slow
+async def test_three_releases_change_the_secret_without_a_failed_call(postgresql: Server, admin: Any) -> None:
+    def replica() -> Node:
+        return Node(store=postgresql.address, secret=secret.render().encode(), split_brain="store", discovery=[])
+
+    secret = first = Secret((new_key(1_700_000_000),))
+    old = replica()
+    await old.start()
+    try:
+        for step in range(1, 4):
+            secret = changed(secret, 1_700_000_000 + step)
+            async with contextlib.AsyncExitStack() as stack:
+                stack.push_async_callback(old.leave)
+                await (old := replica()).start()
+                await old.wait_for_members(2, 60)
+                await asyncio.gather(*(old.ref(Account, key).add() for key in range(10)))
+        assert first.signing not in secret.keys
+        assert old.view.number < 1000, "no replica has had to found a cluster"
+    finally:
+        await old.leave()
