@@ -47,7 +47,7 @@ ROW = "row"
 """The feature of a member that follows the row, with guests and announcements. Its value is new in each process."""
 
 OTHER_HOSTS, REACHES = "other hosts", "reaches"
-"""The features with a member's further addresses, and the one that a guest has reached; see `sources/networks.py`."""
+"""The features with a member's further addresses, and the one that a guest has reached; see `transport/networks.py`."""
 
 TIMEOUT, TIMEOUT_MAX = 5.0, 600.0
 """The default and the longest T: seconds for which a row must stay unchanged before another lineage may take it."""

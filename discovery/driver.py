@@ -51,7 +51,6 @@ from .participant import Participant
 from .partitions.handoff import Open
 from .partitions.table import Share
 from .profile import Profile
-from .sources.networks import reached_only_at, reported_host, shared_host
 from .sources.own_address import OwnAddress
 from .sources.source import Announcement, Source
 from .sources.sources import Sources
@@ -63,6 +62,7 @@ from .transport.knock import Knocks, knock, knocker, token_in
 from .transport.link import Ending, Link
 from .transport.links import Links
 from .transport.listener import Port
+from .transport.networks import reached_only_at, reported_host, shared_host
 from .transport.seal import Seal, Unopened
 from .transport.sockets import Bound, present_host
 from .transport.stranger_log import StrangerLog

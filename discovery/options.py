@@ -55,7 +55,7 @@ class Setup:
         trusts_refusal: Whether refused connections count as proof of a member's death.
         doubts_address: Whether the advertised address was configured, and so may lead to another node.
         register: The place of the cluster's row, if `founding` says that the node uses it.
-        hosts: The machine's private addresses, if the node may choose among them; see `sources/networks.py`.
+        hosts: The machine's private addresses, if the node may choose among them; see `transport/networks.py`.
     """
 
     gate: Gate

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 
 from ..address import split_address
 from ..cluster_row import Row
-from ..transport.sockets import connected, host_toward
+from .sockets import connected, host_toward
 
 __all__ = ["reached_only_at", "reported_host", "shared_host"]
 
