@@ -246,8 +246,6 @@ class Arbiter:
     def _beat(self, state: LineageState, now: float) -> Row | None:
         """Return the row that this node would write, as a member with a lease or as a voter that waits for the row."""
         row, view, awaited = self.watch.row, state.view, self._awaited
-        if state.ending is not None:
-            return None
         if row is None or not self._names(view):
             return self._row_of(view) if state.has_lease(now) and self._is_free(state, now) else None
         if is_ahead(row, view):

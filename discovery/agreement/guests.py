@@ -29,11 +29,10 @@ GUESTS_MAX = 16
 """The most guests in a row. A beat keeps half as many, so guests can spoil only so many swaps between two beats."""
 
 COPY = (
-    "what it writes to its store does not arrive in theirs, although both have one id: its store is a copy, a branch "
-    "or a restore of theirs. Give a copy that is to run beside the original its own RINGCAST_CLUSTER or "
-    "RINGCAST_SECRET. To move the service to the copy, stop all its nodes first"
+    "its store is a copy, a branch or a restore of theirs: what it writes does not arrive there. To run beside them, "
+    "give it its own RINGCAST_CLUSTER or RINGCAST_SECRET. To move the service to the copy, stop all its nodes first"
 )
-"""The reason for refusing an applicant without proof."""
+"""The reason for refusing an applicant without proof. It must fit into a message: see `TEXT_MAX`."""
 
 
 def needs_proof(applicant: Member, state: LineageState) -> bool:

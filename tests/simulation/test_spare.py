@@ -17,11 +17,12 @@ from ringcast.discovery.agreement.voter import Voter
 from ringcast.discovery.cluster_row import Guest, Row
 from ringcast.discovery.member import Identity
 from ringcast.discovery.messages.agreement import Decided
+from ringcast.discovery.messages.fields import text_of
 from tests.simulation.checkers import Violation
 from tests.simulation.released_rules import released_agreement
 from tests.simulation.row_stories import Mode, RowWorld, T
 from tests.simulation.schedules import numbers, recover, until
-from tests.simulation.test_row import Patch, add, always, isolate, row_of, settled
+from tests.simulation.test_row import Patch, add, always, isolate, row_of, settled, waits_for
 
 
 def runs(world: RowWorld, *names: str) -> list[Identity]:
@@ -107,7 +108,7 @@ def copy_of_the_store(is_subscribed: bool = False) -> None:
     world.is_subscribed = is_subscribed
     add(world, "staging")
     until(world, lambda: "staging" in world.refused)
-    assert "its store is a copy" in world.refused["staging"]
+    assert "its store is a copy" in text_of(world.refused["staging"])
     assert world.run(2 * T, lambda: world.serving() != {"0", "1"}) == 2 * T
     assert "copy of the store" in world.warnings[0].what
 
@@ -270,6 +271,19 @@ def test_beside_the_earlier_release_a_survivor_founds_a_lineage(modes: tuple[Mod
     world.silence("0")
     until(world, lambda: not world.trouble())
     assert row_of(world).lineage != lineage
+
+
+def test_beside_another_cluster_s_row_no_proof_is_asked_and_a_node_that_needs_the_row_says_so() -> None:
+    world = settled(Mode.MAJORITY)
+    mine = row_of(world)
+    add(world, "new", Mode.MAJORITY)
+    add(world, "apart")
+    world.cut(["apart"])
+    for _ in range(20):
+        world.row = replace(mine, lineage="other", nonce=str(world.now), is_foreign=True)
+        world.run(T / 10)
+    assert world.serving() == {"0", "new"}
+    assert "another secret" in waits_for(world, "apart")
 
 
 def test_a_member_that_was_fenced_needs_no_new_proof() -> None:
