@@ -27,7 +27,7 @@ __all__ = ["KEYS", "PLAIN"]
 PLAIN = tuple(f"plain {number}" for number in range(8))
 KEYS = (*PLAIN, *(f"durable {number}" for number in range(4)))
 
-PAUSE = 0.25
+PAUSE = float(os.environ.get("REPLICA_PAUSE", "0.25"))
 """Seconds between a reply and the replica's next call to that key."""
 
 FLOOD = 200

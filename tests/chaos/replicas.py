@@ -62,13 +62,13 @@ async def spare(workers: int, made: Service, _: float) -> list[Figure]:
     own = history.hosted_by(pids, began)
     await made.settled(rest)
     pause = history.longest_pause(own, began, time.monotonic())
-    late = [call for call in history.calls if call.pid in pids and call.sent >= began + PAUSE and call.error]
-    cut = [call for call in history.calls if call.pid in pids and call.key in own and call.error]
+    failed = [call for call in history.calls if call.pid in pids and call.error and call.replied >= began]
+    wrong = [f"{call.key}: {call.error}" for call in failed if call.key in own or call.sent >= began + PAUSE]
     return [
         _within(f"one of two replicas of {workers} vanishes: the survivor's {len(own)} actors pause for", pause, PAUSE),
         _within("  all keys are served after", history.served_after(began, pids), TAKEOVER),
         _none("  its plain actors that lost their memory", [key for key in history.restarted(began) if key in own]),
-        _none("  failed calls to its actors, or begun 3 s later", [f"{one.key}: {one.error}" for one in cut + late]),
+        _none("  failed calls to its actors, or begun 3 s later", wrong),
     ]
 
 
@@ -88,7 +88,7 @@ async def pause_store(made: Service, _: float) -> list[Figure]:
 
 async def small_plan(made: Service, _: float, *, is_redis: bool) -> list[Figure]:
     """Three replicas of four workers have few connections, and each is replaced once its successor is ready."""
-    database, changes = made.database, dict[str, str]()
+    database, changes = made.database, {"REPLICA_PAUSE": "2"}  # so many processes fill two cores
     if is_redis:
         await database.use_redis(30)
     else:
