@@ -140,7 +140,8 @@ class Codec(Decoder):
         self._pack_leaf = self._packer()
         self._flattener = Flattener(self._take_apart, self._flat_name)
         self._with_scripts: dict[bool, Codec] = {}
-        self._copier = Copier(self._take_apart, self._repacked, ref_type)
+        self._copier = Copier(self._take_apart, self._repacked, self.explain, ref_type)
+        self.copy = self._copier.copy
         self._pack = self._packer()
         self._packers: list[Callable[[object], bytes]] = []  # for the payloads of extensions, by depth
         self._depth = 0
@@ -281,6 +282,8 @@ class Codec(Decoder):
             kind: Any = type(value)  # pyright: ignore[reportUnknownVariableType]
             if kind not in _SCALARS:
                 is_scalar = False
+                if kind in self._flattener.without_lists:
+                    continue
                 if (known := self._take_apart.get(kind)) and known[0] in RECORD_CODES:
                     flat = self._flat(self._flattener.of_record, value)
                 else:
@@ -375,19 +378,6 @@ class Codec(Decoder):
             argument=type(value).__qualname__,
         )
         return WithOwnLocks(value)
-
-    def copy(self, value: object) -> object:
-        """Copy `value` for another actor on this node. Immutable values may be shared.
-
-        Raises:
-            CodecError: If the value could not be sent to another node either; the path starts with ``value``.
-        """
-        try:
-            return self._copier.copy(value)
-        except RecursionError:
-            raise CodecError(f"value cannot travel: {TOO_DEEP}", "value") from None
-        except CodecError:
-            raise self.explain(value, "value") from None
 
     def _repacked(self, value: Any) -> object:
         head, apart = (self.pack_compact if value.__class__ is list else self.pack_parts)(value, (value,))

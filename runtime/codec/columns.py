@@ -29,6 +29,7 @@ import msgpack
 from ringcast.errors import CodecError
 
 from .extensions import PARTS, PUT_TOGETHER, Code, TakeApart
+from .hints import classes_in
 from .record_kind import RecordKind
 from .records import kind_of, kind_sent_as
 from .unknown_fields import carried, unknown_fields
@@ -101,12 +102,17 @@ class _Class(NamedTuple):
 
 
 class Flattener:
-    """Makes the columns of one codec's values."""
+    """Makes the columns of one codec's values.
+
+    Attributes:
+        without_lists: Record classes for which `of_record` finds nothing, as far as their hints tell.
+    """
 
     def __init__(self, encoders: Mapping[type, TakeApart], name_of: Callable[[object], str | None]) -> None:
         """`name_of` gives the name under which a record is sent without more ado, and None for any other value."""
         self._encoders, self._name_of = encoders, name_of
         self._classes: dict[type, _Class | None] = {}
+        self.without_lists: set[type] = set()
 
     def of_list(self, items: list[object]) -> Columns | None:
         """Return the flat form of a list of records of one class."""
@@ -116,7 +122,10 @@ class Flattener:
 
     def of_record(self, record: object) -> Columns | None:
         """Return the flat form of a record that has such a list in a field."""
-        if (known := self._class(record)) is None or not known.has_dict:
+        is_new = (cls := type(record)) not in self._classes
+        known = self._class(record)
+        if known is None or not known.has_dict or (is_new and not _may_hold_records(cls)):
+            self.without_lists.add(cls)
             return None
         for field in vars(record).values():
             if field.__class__ is list and len(field) >= SHORTEST and self._class(field[0]) is not None:
@@ -172,6 +181,10 @@ class Flattener:
             return None
         columns = [self._column(one, levels - 1) for one in (zip(*rows, strict=True) if len(names) > 1 else [rows])]
         return [RECORDS, code, name, names, columns, given, " " * (len(rows) * _padding(code, name, names))]
+
+
+def _may_hold_records(cls: type) -> bool:
+    return any(one is Any or kind_of(one) is not None for one in classes_in([cls]) - {cls})
 
 
 # ---- unpacking -----------------------------------------------------------------------------------

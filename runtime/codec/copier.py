@@ -20,6 +20,7 @@ from ringcast.errors import CodecError
 
 from .constants import is_parsed_zone
 from .dataclass_kind import is_frozen_record, keeps_all_in_dict, layout_of
+from .explain import TOO_DEEP
 from .extensions import Code, TakeApart
 from .pydantic_kind import is_plain_model, model_maker
 from .record_kind import slot_names
@@ -56,21 +57,36 @@ class Copier:
         immutable: The classes whose instances are shared. Enums join them when they are first seen.
     """
 
-    def __init__(self, encoders: Mapping[type, TakeApart], repacked: Callable[[Any], object], ref_type: type) -> None:
+    def __init__(
+        self,
+        encoders: Mapping[type, TakeApart],
+        repacked: Callable[[Any], object],
+        explain: Callable[[object, str], CodecError],
+        ref_type: type,
+    ) -> None:
         """Copy by `repacked` where a walk will not do. `encoders` grows by each class that the codec has sent."""
         self.immutable = set[type](IMMUTABLE)
-        self._encoders, self._repacked, self._ref_type = encoders, repacked, ref_type
+        self._encoders, self._repacked, self._explain, self._ref_type = encoders, repacked, explain, ref_type
         self._copies: dict[type, _Copy] = {list: self._list, tuple: self._tuple, dict: self._dict, set: self._set}
         self._copies |= dict.fromkeys(TIMES, self._time)
 
     def copy(self, value: object) -> object:
-        """Return a copy, or raise `CodecError`."""
-        if type(value) in self.immutable:
+        """Copy `value` for another actor on this node. Immutable values may be shared.
+
+        Raises:
+            CodecError: If the value could not be sent to another node either; the path starts with ``value``.
+        """
+        if (kind := type(value)) in self.immutable:
             return value
         try:
-            return self._copies.get(type(value), self._other)(value, LEVELS)
-        except _TooDeep:
-            return self._repacked(value)
+            try:
+                return self._copies[kind](value, LEVELS) if kind in self._copies else self._other(value, LEVELS)
+            except _TooDeep:
+                return self._repacked(value)
+        except RecursionError:
+            raise CodecError(f"value cannot travel: {TOO_DEEP}", "value") from None
+        except CodecError:
+            raise self._explain(value, "value") from None
 
     def is_enum(self, cls: type) -> bool:
         """Return whether the codec sends a class as an enum, and count it as immutable if so."""
@@ -124,8 +140,8 @@ class Copier:
 
     # ---- other values ----------------------------------------------------------------------------
 
-    def _time(self, value: object, levels: int) -> object:
-        return value if has_fixed_zone(value) else self._repacked(value)
+    def _time(self, value: Any, levels: int) -> object:
+        return value if value.tzinfo.__class__ in FIXED_ZONES or has_fixed_zone(value) else self._repacked(value)
 
     def _other(self, value: object, levels: int) -> object:
         cls = type(value)
