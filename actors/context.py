@@ -411,7 +411,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         policy = checked_policy(name, tries, once, timeout, backoff, retry_if)
         return self._steps("step()").step(name, functools.partial(call, *args), policy)
 
-    def emit(self: Context[DurableActor[Any]], item: object) -> None:
+    def emit(self, item: object) -> None:
         """Give an item to the followers of a run, inside one of its steps: ``self.context.emit(token)``.
 
         It takes no turn and no write. The items are saved with the step's record; see `RunHandle.follow`.

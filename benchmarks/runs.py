@@ -100,7 +100,7 @@ async def _until(condition: Callable[[], object]) -> None:
             await asyncio.sleep(0.02)
 
 
-def _counting(address: str, calls: Counter[str]) -> Any:
+def counting(address: str, calls: Counter[str]) -> Any:
     """Return a store that counts the calls of its public methods."""
     store = store_at(address)
 
@@ -133,8 +133,8 @@ async def waiting(address: str, empty: str, count: int, seconds: float) -> str:
     await connection.close()
     busy, idle = Counter[str](), Counter[str]()
     async with (
-        Node(discovery=[], store=_counting(address, busy), config=CONFIG) as node,
-        Node(cluster="idle", discovery=[], store=_counting(empty, idle), config=CONFIG),
+        Node(discovery=[], store=counting(address, busy), config=CONFIG) as node,
+        Node(cluster="idle", discovery=[], store=counting(empty, idle), config=CONFIG),
     ):
         await asyncio.sleep(seconds)
         text = (

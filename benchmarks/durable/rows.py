@@ -52,6 +52,9 @@ def _rows() -> dict[str, Row]:
             name = f"{peer.lower()}-{load if kind == 'plain' else f'steps-{load}'}"
             theirs = (near(load, peer.lower()),)
             rows[f"{title}, {where}"] = Row(name, near(load, kind + role), peer, theirs)
+    for load, goal in (("alone", 2), ("together", 8)):
+        row = Row(f"dbos-handles-{load}", near(load, "handles"), "DBOS", (near(load, "dbos"),), at_least=goal)
+        rows[f"{loads[load]}, through `start` and `result`"] = row
     return rows
 
 

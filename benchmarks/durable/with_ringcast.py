@@ -1,4 +1,4 @@
-"""ringcast's side: ``with_ringcast CLUSTER DATABASE KEYS plain|shared|steps local|server|node|client [ADDRESS]``.
+"""ringcast's side: ``with_ringcast CLUSTER DATABASE KEYS KIND local|server|node|client [ADDRESS]``.
 
 With ``node`` and ``client`` the actors run on the server at ADDRESS, and the caller hosts nothing. Each kind of handler
 is defined only where it is measured, so that a fault in one leaves the other rows alone.
@@ -11,9 +11,11 @@ import itertools
 import sys
 import time
 from collections.abc import Awaitable, Mapping
+from functools import partial
+from typing import Any, cast
 
 from benchmarks.calls.worker import Timed, serve
-from ringcast import Client, DurableActor, Node, Seeds, handler, run, using
+from ringcast import Client, DurableActor, Node, Seeds, handler, run, start, using
 
 from .loads import STEPS, Additions, additions, processes, step
 from .rows import SENDERS
@@ -83,13 +85,16 @@ def shared(caller: Node | Client, keys: int) -> Mapping[str, Timed]:
     }
 
 
-def steps(caller: Node | Client, keys: int) -> Mapping[str, Timed]:
+def steps(caller: Node | Client, keys: int, *, has_handles: bool = False) -> Mapping[str, Timed]:
     class Process(DurableActor[int], name="benchmarks.Process", expose=True):
         @handler(resumable=True)
         async def run(self) -> int:
             return sum([await self.context.step(f"step {number}", step, number) for number in range(STEPS)])
 
-    return processes(lambda name: caller.ref(Process, name).run())
+    async def started(name: str) -> int:
+        return await (await start(caller.ref(Process, name).run)).result()
+
+    return processes(started if has_handles else lambda name: caller.ref(Process, name).run())
 
 
 async def main(cluster: str, database: str, keys: str, kind: str, role: str, server: str = "") -> None:
@@ -101,7 +106,8 @@ async def main(cluster: str, database: str, keys: str, kind: str, role: str, ser
     else:
         caller = Node(cluster=cluster, discovery=[], store=database)
     async with caller:
-        loads = {"plain": plain, "shared": shared, "steps": steps}[kind](caller, int(keys))
+        kinds = {"plain": plain, "shared": shared, "steps": steps, "handles": partial(steps, has_handles=True)}
+        loads = cast("Any", kinds[kind])(caller, int(keys))
         await serve(loads, caller.address if isinstance(caller, Node) else "")
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import copy
 import pickle
 import time
 from collections import Counter
@@ -11,8 +12,10 @@ from collections.abc import Awaitable, Callable
 from datetime import timedelta
 from functools import partial
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
+from pydantic import BaseModel
 
 from ringcast import (
     ActorName,
@@ -24,6 +27,7 @@ from ringcast import (
     Cron,
     DurableActor,
     Identity,
+    Node,
     NodeConfig,
     NotAllowed,
     RunCancelled,
@@ -39,6 +43,7 @@ from ringcast import (
     tell,
     using,
 )
+from ringcast.runtime.durable.runs.table import RunTable
 from ringcast.runtime.simulation.simulation import SECRET
 from ringcast.security.credential import issue
 from ringcast.security.secret import Secret
@@ -309,6 +314,45 @@ async def test_the_runs_of_a_spawned_actor_are_kept_and_expire_too() -> None:
         assert stored_items(c) == []
 
 
+@story
+async def approved(chat: Chat) -> bool:
+    return bool(await chat.context.until(lambda: chat.state, timedelta(days=3), name="approval"))
+
+
+@simulated
+async def test_a_result_and_a_follower_outlast_days_and_an_outage_of_the_store() -> None:
+    async def events() -> list[RunEvent]:
+        return [event async for event in run.follow()]
+
+    async with cluster(2) as c:
+        run = await start(aside(c).run, approved)
+        await asyncio.sleep(20)
+        await c.degrade_store(refuses=1)
+        waiting = asyncio.gather(run.result(), events())
+        await asyncio.sleep(50)
+        await c.heal_store()
+        await asyncio.sleep(50)
+        await c.skip(timedelta(days=3))
+        assert list(await waiting) == [False, []]
+
+
+class Ticket(BaseModel):
+    run: RunHandle[str]
+
+
+@simulated
+async def test_a_handle_is_a_field_of_a_model() -> None:
+    async with cluster(1) as c:
+
+        async def stored(node: Node) -> str:
+            chat = node.ref(Chat, "a")
+            await chat.note(Ticket(run=await start(chat.run, quick)))
+            await asyncio.sleep(20)
+            return str(await (await chat.notes())[0].run.result())
+
+        assert await c.node(0).run(stored) == "one"
+
+
 def test_wrong_options_are_refused_by_name() -> None:
     for options in ({"overlap": "queue"}, {"resumable": True, "overlap": "wait"}, {"resumable": True, "keep": 0}):
         with pytest.raises(TypeError, match=r"overlap|keep"):
@@ -527,8 +571,13 @@ async def parent(chat: Chat) -> Any:
     )
 
 
-@pytest.mark.parametrize("children", [False, True])
-@pytest.mark.parametrize("by_actor", [False, True])
+@pytest.mark.parametrize(
+    ("children", "by_actor"),
+    [
+        (True, False),
+        *(pytest.param(*one, marks=pytest.mark.slow) for one in [(False, False), (False, True), (True, True)]),
+    ],
+)
 @simulated
 async def test_a_cancellation_ends_one_run_and_its_children_if_it_says_so(children: bool, by_actor: bool) -> None:
     async with cluster(3) as c:
@@ -540,7 +589,7 @@ async def test_a_cancellation_ends_one_run_and_its_children_if_it_says_so(childr
         with pytest.raises(RunCancelled):
             await run.result()
         await other.result()
-        await asyncio.sleep(200)
+        await asyncio.sleep(80)
         assert (await run.status(), calls["two"]) == ("cancelled", (not children) + (not by_actor))
 
 
@@ -644,6 +693,16 @@ async def test_runs_are_listed_newest_first_by_pages_without_an_activation() -> 
                 await listed(c, **wrong)
         with pytest.raises(ValueError, match="not a cursor"):
             await anext(c.runs(Visit, after=cursors[0]))
+
+
+@simulated
+async def test_a_listing_drops_the_entry_of_a_run_that_has_ended_without_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with cluster(1) as c:
+        await tell(c.ref(Chat, "a").run, slow)
+        await asyncio.sleep(20)
+        monkeypatch.setattr(RunTable, "with_entries", Mock(side_effect=copy.copy))  # as in release 0.3
+        await asyncio.sleep(100)
+        assert (len(stored_items(c)), await listed(c), stored_items(c)) == (1, [], [])
 
 
 # ---- replay ------------------------------------------------------------------------------------------------------

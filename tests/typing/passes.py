@@ -28,13 +28,16 @@ from ringcast import (
     Props,
     Ref,
     RestForOne,
+    RunHandle,
     Seeds,
     Supervisor,
     Timer,
     broadcast,
+    current_run,
     handler,
     is_ref,
     props,
+    start,
     stored_dict,
     stored_list,
     submit,
@@ -237,3 +240,18 @@ async def unions_and_literals(node: Node, client: Client) -> None:
         assert_type(await anext(inbox), Literal["on", "off"])
     assert_type(await node.dict("homes", str | Region).get("ann"), str | Region | None)
     await client.queue("jobs", int | Region).put(Region.NORTH)
+
+
+class Adviser(DurableActor[int]):
+    @handler(resumable=True, overlap="queue", keep=3600)
+    async def answer(self, question: str) -> int:
+        run = current_run()
+        assert run is not None
+        assert_type(await run.step("sleep", asyncio.sleep, 1, question, tries=2), str)
+        return await self.context.step("count", len, question, timeout=5, retry_if=lambda error: 1.5)
+
+
+async def handles(node: Node) -> None:
+    run = await start(node.ref(Adviser, 1).answer, "Why?")
+    assert_type(run, RunHandle[int])
+    assert_type(await RunHandle(node.ref(Adviser, 1).answer, run.id).result(), int)

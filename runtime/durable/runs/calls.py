@@ -16,6 +16,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import unix_time
 from ringcast.errors import (
     MAYBE_EXECUTED,
     NOT_SENT,
@@ -116,8 +117,7 @@ class StepCall:
         if of.run.feed is not None or of.run.facts.events:
             await feed_of(cell, of.run).begin_try(step.record.name)
         of.check_open(step)
-        if not len(step.record.times) % 2:
-            step.record = step.record.timed(cell.host.dates.now(), is_over=False)
+        step.record = step.record.timed(unix_time(), is_over=False)
         before, store_failures = step.record, cell.store.failures.count
         record = before.tried()
         with _Calling(of, step, record.tries, id, is_keyed=is_keyed):

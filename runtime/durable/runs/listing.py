@@ -21,6 +21,7 @@ from ....actors.actor import ActorType, actor_type
 from ....actors.props import unsubscripted
 from ....actors.ref import is_spawned
 from ....actors.run_handle import RunStatus
+from ...stores import with_removal
 from ..access import scan
 from ..indexes.entries import index_id
 from ..indexes.keys import END, brief, cursor_of, key_of_cursor
@@ -178,9 +179,20 @@ class RunIndex:
                 id, cursor = listed.unique_id, cursor_of(listed.place + END, salt)
                 described = cast("RunStatus", status), head.began, ended, head.error, cursor
                 runs.append(FoundRun(keys[row], head.method, id_of(id, head.key), id, *described))
+        await self._remove_stale(
+            actor, [(one, row) for one, row in page if one.extent and _is_gone(one, stored.get(row))]
+        )
         return runs
 
     # ---- removing --------------------------------------------------------------------------------
+
+    async def _remove_stale(self, actor: ActorType, stale: list[Entry]) -> None:
+        """Remove the entries of runs that release 0.3 has ended, or each listing would read them again."""
+        index = index_id(stored_name(actor))
+        if stale:
+            with contextlib.suppress(ConfigError, StoreError):
+                store = with_removal(self._store.item_store())
+                await store.remove_items([(index, listed.entry, row.encode()) for listed, row in stale])
 
     async def forget(self, row: str, head: bytes | None) -> bool:
         """See `archive.remove_all`."""
@@ -223,6 +235,12 @@ async def _taken(entries: AsyncIterator[Entry], count: int) -> list[Entry]:
     while len(page) < count and (entry := await anext(entries, None)) is not None:
         page.append(entry)
     return page
+
+
+def _is_gone(listed: Listed, items: dict[str, bytes] | None) -> bool:
+    return items is not None and items.keys().isdisjoint(
+        (listed.extent + listed.unique_id, kept_item(listed.unique_id))
+    )
 
 
 def _condition(listed: Listed, items: dict[str, bytes], now: float) -> tuple[Head, str, float | None] | None:

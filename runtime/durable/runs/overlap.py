@@ -39,10 +39,12 @@ class Lines:
 
     def of(self, method: str) -> Iterator[Run]:
         """Yield the runs in a handler's line, as the open transaction sees it."""
+        if self.overlap(method) == "allow":
+            return
         table, name = self._table, self._line(method)
         saved = self._lines.get(name, {})
         staged = [run for run in table.staged() if run not in saved and self._line(run.head.method) == name]
-        for runs in (saved, staged) if self.overlap(method) != "allow" else ():
+        for runs in (saved, staged):
             yield from (run for run in runs if (head := table.head(run)) is not None and head.error is None)
 
     def must_wait(self, method: str) -> bool:

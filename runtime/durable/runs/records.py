@@ -205,11 +205,13 @@ class Record(NamedTuple):
 
     def timed(self, now: float, *, is_over: bool) -> Record:
         """Return the record of a try or a wait that goes on at the Unix time `now`, or that `is_over` then."""
-        times, moment = self.times, (int(now * 1000),)
-        if times and len(times) % 2 != is_over:
-            return self
-        times = (times if len(times) < TIMES_MAX else times[:2] + times[4:]) + moment * (1 + (is_over and not times))
-        return _new(Record, (*self[:-1], times))
+        name, kind, status, tries, due, outcome, order, ran, task, times = self
+        moment = int(now * 1000)
+        if not times:
+            times = (moment, moment) if is_over else (moment,)
+        elif (count := len(times)) % 2 == is_over:
+            times = (*times, moment) if count < TIMES_MAX else (*times[:2], *times[4:], moment)
+        return _new(Record, (name, kind, status, tries, due, outcome, order, ran, task, times))
 
     @property
     def attempt(self) -> int:
@@ -273,8 +275,10 @@ def to_value(stored: Head | Record) -> bytes:
     """Return the value of an item."""
     fields: tuple[Any, ...] = stored
     if isinstance(stored, Record):
-        kind = f"{stored.kind}@{stored.task:x}" if stored.task or stored.times else stored.kind
-        fields = (stored.name, kind + "@%x" * len(stored.times) % stored.times, *stored[2:-2])
+        name, kind, status, tries, due, outcome, order, ran, task, times = stored
+        if task or times:
+            kind += "@%x" * (1 + len(times)) % (task, *times)
+        fields = name, kind, status, tries, due, outcome, order, ran
     return encode(fields)
 
 

@@ -101,8 +101,8 @@ class Starts:
                 return bare_key(sink.key), None
 
         async def stage() -> Run:
-            started = run or await self.begin(envelope)
-            if not self._runs.endings.is_ending(started):
+            started = run or await self.begin(envelope, is_started=True)
+            if not (self._table.facts(started).is_started or self._runs.endings.is_ending(started)):
                 self._table.stage_facts(started, is_started=True)
             return started
 
@@ -135,7 +135,7 @@ class Starts:
             run, parent_record(step._replace(may_park=step.may_park or bool(known and known.may_park)))
         )
 
-    async def begin(self, envelope: Envelope) -> Run:
+    async def begin(self, envelope: Envelope, *, is_started: bool = False) -> Run:
         """Add a new run to the open transaction, unless its handler's ``overlap`` has the call join another."""
         cell, table, lines, message, sink = self._cell, self._table, self._runs.lines, envelope.message, envelope.sink
         call, overlap = self._packed_call(envelope), lines.overlap(message.name)
@@ -157,7 +157,7 @@ class Starts:
             os.urandom(16).hex(), Head(message.name, table.next_began(cell.host.dates.now()), key, arguments), call
         )
         run.cause = envelope.cause
-        table.stage_new(run, is_queued=lines.must_wait(message.name))
+        table.stage_new(run, is_queued=lines.must_wait(message.name), is_started=is_started)
         if (step := StepAsk.of(envelope)) is not None:
             table.stage_record(run, parent_record(step))
         if is_cancelled:

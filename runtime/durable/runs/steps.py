@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from ringcast.clock import monotonic
+from ringcast.clock import monotonic, unix_time
 from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled
 
 from ....actors.messages import BackgroundOptions, Message
@@ -310,8 +310,8 @@ class Pass:
         if self.runs.node.replays and not is_sure and is_replayed(self):
             await self.stay()
         began, outer = monotonic(), running_turn()
-        if not step.record.times:
-            step.record = step.record.timed(self.cell.host.dates.now(), is_over=False)
+        if step.call is None:
+            step.record = step.record.timed(unix_time(), is_over=False)
         set_turn(self.turn)
         try:
             if not is_sure and step.branch.owes:
@@ -456,8 +456,8 @@ class Pass:
             self.runs.journal.add(partial(self.runs.table.stage_record, self.run, record), self.run)
 
     def _stage(self, step: Step, record: Record) -> None:
-        if not record.is_open:
-            record = record.timed(self.cell.host.dates.now(), is_over=True)
+        if record.status >= _DONE:
+            record = record.timed(unix_time(), is_over=True)
         self.runs.table.stage_record(self.run, record, self.gate.number_for(step))
 
     def _save_outcome(self, step: Step, record: Record) -> None:

@@ -144,7 +144,7 @@ class RunTable:
 
     def next_began(self, now: float) -> float:
         """Return the `Head.began` of a new run. It gives the order of the runs, also if the date stands or falls."""
-        self._last_began = max(now, self._last_began + 1e-6)
+        self._last_began = max(now, self._last_began + 2e-6)
         return self._last_began
 
     def with_key(self, method: str | None, key: str) -> Run | None:
@@ -213,12 +213,12 @@ class RunTable:
         """Return the runs whose heads or facts the open transaction has."""
         return list(self._heads)
 
-    def stage_new(self, run: Run, *, is_queued: bool) -> None:
-        """Add a run."""
+    def stage_new(self, run: Run, **facts: Any) -> None:
+        """Add a run, with some facts."""
         self._heads[run] = run.head
         self._set(run.id, to_value(run.head), 1)
         self._set(f"{run.id}:", run.call)
-        self.stage_facts(run, is_queued=is_queued)
+        self.stage_facts(run, **facts)
 
     def stage_facts(self, run: Run, **changes: Any) -> None:
         """Change some of a run's facts, and list the run under its status."""

@@ -13,6 +13,7 @@ from collections.abc import AsyncGenerator, Iterable
 from contextvars import Context
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, CallError, WrongArguments
 
 from ....actors.messages import Message
@@ -35,6 +36,9 @@ BATCH_BYTES = 16 << 10
 """About the most bytes in one item of a follower's stream."""
 
 BATCH_EVENTS = 256
+
+GATHER = 0.002
+"""Seconds for which events that come faster than this are gathered, so that they travel together."""
 
 
 class Watchers:
@@ -109,10 +113,14 @@ class Watchers:
         cell = self._cell
         if isinstance(found, Run):
             self._watched[envelope], feed, beats = found, feed_of(cell, found), -1  # the first item comes at once
-            log = feed.log or await feed.loaded()
+            log, sent = feed.log or await feed.loaded(), -math.inf
             while True:
                 if events := log.part(follower.index, BATCH_BYTES):
+                    is_hasty, sent = monotonic() < sent + GATHER, monotonic()
                     yield follower.read(events)
+                    if is_hasty and follower.index == len(log.events):
+                        await asyncio.sleep(GATHER)
+                        sent = monotonic()
                 elif found not in self._runs.table or found.head.error is not None:
                     break
                 elif beats != (beats := self._beats):

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import Any, cast
 
-from ringcast import Actor, DurableActor, handler
+from ringcast import Actor, Backoff, DurableActor, current_run, handler
 from ringcast.testing import Cluster
 from tests.simulation.workflows.programs import Node
 
@@ -99,13 +99,70 @@ class Flow(DurableActor[State], name="workflows.Flow", idle_after=2):
         return name
 
 
+class KeptFlow(Flow, name="workflows.KeptFlow"):
+    @handler(resumable=True, keep=3600)
+    async def run(self, name: str, serial: int = 0) -> str:
+        return await super().run(name, serial)
+
+
+class Desk(DurableActor[list[str]], name="workflows.Desk", idle_after=2):
+    """Has a handler for each kind of `overlap`. A run marks its beginning and its end in the state."""
+
+    @handler(resumable=True)
+    async def allow(self, name: str, seconds: float, fails: bool) -> str:
+        step = self.context.step
+        await step("begin", self._mark, f"+{name}")
+        try:
+            await self.context.sleep(seconds, name="nap")
+            if fails:
+                raise Declined(name)
+        finally:
+            await step("tidy", asyncio.sleep, seconds / 10)
+            await step("end", self._mark, f"-{name}")
+        return name
+
+    @handler(resumable=True, overlap="queue")
+    async def queue(self, name: str, seconds: float, fails: bool) -> str:
+        return await self.allow(name, seconds, fails)
+
+    @handler(resumable=True, overlap="replace", keep=3600)
+    async def replace(self, name: str, seconds: float, fails: bool) -> str:
+        return await self.allow(name, seconds, fails)
+
+    @handler(resumable=True, overlap="skip")
+    async def skip(self, name: str, seconds: float, fails: bool) -> str:
+        return await self.allow(name, seconds, fails)
+
+    def _mark(self, mark: str) -> None:
+        self.state.append(mark)
+
+
+ITEMS = ["begins", "ends"]
+"""Each try of a function or a method emits these."""
+
+
+def _policy(node: Node) -> dict[str, Any]:
+    """Return the options of a function. One that fails for good is tried once, and a flaky one twice."""
+    if node.kind == "once" or not node.seconds:
+        return {"tries": 2 if node.kind == "flaky" else 1, "once": node.kind == "once"}
+
+    def retry_if(error: Exception) -> bool | float:
+        return not node.fails and (node.seconds < 1 or node.seconds * 3)
+
+    return {"tries": 4, "retry_if": retry_if, "backoff": Backoff(2, jitter=0), "timeout": 60}
+
+
 async def _effect(node: Node, id: str | None) -> str:
     log.effects[node.name].append(id)
     if node.name in log.given:
         log.violations.append(("step-repeated", node.name))
+    if (run := current_run()) is not None:
+        run.emit(ITEMS[0])
     await asyncio.sleep(node.seconds if node.kind in ("function", "flaky", "once") else node.seconds / 10)
     if node.fails or (node.kind == "flaky" and len(log.effects[node.name]) == 1):
         raise Declined(node.name)
+    if run is not None:
+        run.emit(ITEMS[1])
     return node.name
 
 
@@ -169,7 +226,7 @@ class Player:
         elif node.kind == "read":
             result = await context.step(name, context.read, context.ref(Register, "empty"))
         else:
-            result = await context.step(name, begin, tries=2 if node.kind == "flaky" else 1, once=once)
+            result = await context.step(name, begin, **_policy(node))
         log.given.add(name)
         return result
 

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from ringcast.actors.step_policy import StepPolicy
 from ringcast.runtime.activation import idempotency
+from ringcast.runtime.durable.runs import events
 from ringcast.runtime.durable.runs import keyed_calls as recorded_turns
+from ringcast.runtime.durable.runs.archive import Ended
 from ringcast.runtime.durable.runs.branches import Branches
 from ringcast.runtime.durable.runs.calls import StepCall
 from ringcast.runtime.durable.runs.gate import Gate
+from ringcast.runtime.durable.runs.overlap import Lines
 from ringcast.runtime.durable.runs.runs import Runs
 from ringcast.runtime.durable.runs.steps import Pass
 from ringcast.runtime.durable.runs.waits import Rest, Waits
@@ -68,6 +72,18 @@ def once_is_ignored_for_a_method(patch: Patch) -> None:
     patch.setattr(Pass, "step", step)
 
 
+def no_run_waits_for_its_turn(patch: Patch) -> None:
+    patch.setattr(Lines, "must_wait", Mock(return_value=False))
+
+
+def a_follower_is_owed_no_restart(patch: Patch) -> None:
+    patch.setattr(events, "_split", Mock(return_value=[]))
+
+
+def an_ended_run_is_not_listed(patch: Patch) -> None:
+    patch.setattr(Ended, "entries", ())
+
+
 RULES: list[tuple[Callable[[Patch], None], tuple[str, ...], str]] = [
     (outcomes_come_as_they_are_reached, (), "other-past"),
     (any_wait_lets_a_run_leave, ("move",), "run-stopped"),
@@ -76,6 +92,9 @@ RULES: list[tuple[Callable[[Patch], None], tuple[str, ...], str]] = [
     (only_the_running_steps_are_cancelled, ("cancel",), "step-after-cancel"),
     (a_call_is_found_by_its_arguments, (), "stray-failure"),
     (once_is_ignored_for_a_method, ("outage", "unanswered"), "once-twice"),
+    (no_run_waits_for_its_turn, (), "runs-overlap"),
+    (a_follower_is_owed_no_restart, ("kill",), "items-not-once"),
+    (an_ended_run_is_not_listed, (), "run-not-listed"),
 ]
 
 

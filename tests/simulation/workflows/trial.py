@@ -1,6 +1,6 @@
 """Plays drawn workflows in a cluster under faults, and holds what has happened against the promise.
 
-The promise: a run that was interrupted goes on exactly where it was.
+The promise: a run that was interrupted goes on exactly where it was. `handles` has those of a run's handle.
 
     python -m tests.simulation.workflows.trial --first 0 --count 100
 """
@@ -15,12 +15,16 @@ import os
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 from random import Random
+from typing import Any, get_args
 
-from ringcast import RingcastError, using
+from ringcast import RingcastError, RunHandle, start, using
 from ringcast.testing import Cluster, ProcessGone, cluster, run
+from ringcast.types import Overlap
 from tests.simulation.workflows import actors
-from tests.simulation.workflows.actors import Flow, Log, Register, SharedRegister
+from tests.simulation.workflows.actors import ITEMS, Desk, Flow, KeptFlow, Log, Register, SharedRegister
+from tests.simulation.workflows.handles import Line, Page, Violation, followed, listed
 from tests.simulation.workflows.programs import Node, draw
 
 WORKFLOWS = 20
@@ -29,8 +33,6 @@ WORKFLOWS = 20
 FAULTS = ("move", "kill", "outage", "unanswered", "release", "cancel")
 EXPECTED = {"RunCancelled", "CancelledError", "TimeoutError", "StepInterrupted", "LockLost"}
 """The exceptions that a handler may see, beside those of its own steps."""
-
-Violation = tuple[str, str]
 
 
 class Trial:
@@ -44,11 +46,17 @@ class Trial:
         self.log.nodes = {node.name: node for program in self.programs for node in program.walk()}
         self.is_harsh = not {"kill", "outage", "unanswered"}.isdisjoint(self.faults)
         self.is_calm = True
+        cancels = "cancel" in self.faults
+        self.lines = [Line(c, one, Random(f"{seed} {one}"), cancels=cancels) for one in get_args(Overlap)]
 
     async def play(self) -> list[Violation]:
         """Return the promises that were broken."""
         for program in self.programs:
-            await self._insist(using(self._flow(program.name), idempotency_key="k", timeout=0.05).run, program.name)
+            run: Any = using(self._flow(program.name), idempotency_key="k", timeout=0.05).run
+            await self._insist(run if _number(program.name) % 3 == 0 else partial(start, run), program.name)
+        names = [program.name for program in self.programs if _number(program.name) % 3]
+        following = {name: asyncio.ensure_future(followed(partial(self._handle, name))) for name in names[::3]}
+        lining = [asyncio.ensure_future(line.play()) for line in self.lines]
         meddling = [asyncio.ensure_future(work) for work in (self._signal(), self._cancel())]
         for fault in [one for one in self.faults * 2 if one != "cancel"]:
             await asyncio.sleep(self.rng.choice([0.001, 0.5, 1.001, 3, 7]))
@@ -57,13 +65,18 @@ class Trial:
             self.is_calm = True
         with contextlib.suppress(AssertionError):
             await self.c.until(lambda: all(passes[-1].has_ended for passes in self.log.passes.values()), 300, "the end")
-        for task in meddling:
-            task.cancel()
+        await asyncio.wait([*lining, *following.values()], timeout=120)
+        for task in (*meddling, *lining):
+            task.cancel() or task.result()
         await asyncio.sleep(3)
-        return [*self.log.violations, *self._decisions(), *self._effects(), *await self._states(), *await self._ends()]
+        found = [*self.log.violations, *self._decisions(), *self._effects(), *await self._states(), *await self._ends()]
+        return found or [*await self._events(names, following), *await self._listings(names)]
 
     def _flow(self, key: str) -> Flow:
-        return self.c.ref(Flow, key)
+        return self.c.ref(KeptFlow if "." not in key and _number(key) % 3 == 2 else Flow, key)
+
+    def _handle(self, name: str) -> RunHandle[str]:
+        return RunHandle(self._flow(name).run, "k")
 
     async def _insist(self, call: Callable[[str], Awaitable[object]], name: str) -> None:
         while not any(begun == name for begun, _ in self.log.passes):
@@ -106,7 +119,10 @@ class Trial:
         while "cancel" in self.faults:
             await asyncio.sleep(rng.choice([0.001, 0.5, 1, 2]))
             with contextlib.suppress(RingcastError, ProcessGone):
-                if await self._flow(key := rng.choice(self.programs).name).stop():
+                key = rng.choice(self.programs).name
+                if await (
+                    self._handle(key).cancel(_number(key) % 4 == 1) if _number(key) % 2 else self._flow(key).stop()
+                ):
                     self.log.cancelled.add(key)
 
     def _key_of(self, name: str) -> str:
@@ -169,6 +185,40 @@ class Trial:
             found += [("run-put-aside", str(one)) for one in listed["messages"] if "Declined" not in one["error"]]
         errors = [str(entry) for entry in self.c.sim.log if entry.level == "error"]
         return found + [("error", text) for text in errors if not ("put aside" in text or "nothing awaits" in text)]
+
+    async def _events(self, names: list[str], following: dict[str, asyncio.Task[Page]]) -> list[Violation]:
+        """Each follower has the items of each step's last try, whether it was there all the time or comes now."""
+        found = [("follower-stopped", name) for name, task in following.items() if not task.done()]
+        pages = [(name, task.result()) for name, task in following.items() if task.done()]
+        for name, page in pages + [(name, await followed(partial(self._handle, name))) for name in names]:
+            for step in (one for one in _names_in(self.log.nodes[name]) if self._key_of(one) == name):
+                kind, items = self.log.nodes[step].kind, page.get(step, [])
+                is_whole = step in self.log.given and not kind.endswith(("ask", "read"))
+                if items != (ITEMS if is_whole else ITEMS[: len(items)]):
+                    found.append(("items-not-once", f"{step}: {items}"))
+        return found
+
+    async def _listings(self, names: list[str]) -> list[Violation]:
+        """Runs have taken their turns. Each one that was started is listed as it has ended, and none goes on."""
+        found: list[Violation] = []
+        runs: dict[object, list[tuple[Any, str, str]]] = {}
+        for cls in (Flow, KeptFlow, Desk):
+            runs[cls], torn = await listed(self.c, cls)
+            found += torn
+        for line in self.lines:
+            found += line.violations(await self.c.read(self.c.ref(Desk, line.overlap)) or [])
+        expected = [(str(line.overlap), *outcome) for line in self.lines for outcome in line.outcomes.items()]
+        expected += [(name, "k", "done") for name in names]
+        all_runs = [one for its in runs.values() for one in its]
+        others = Counter(all_runs) - Counter(expected)  # asked runs that have emitted or failed
+        found += [("run-not-listed", str(one)) for one in Counter(expected) - Counter(all_runs)]
+        known = {name for name, _ in self.log.passes}
+        wrong = [one for one in others if one[0] not in known or one[0] in names or one[2] not in ("done", "failed")]
+        return found + [("run-wrongly-listed", str(one)) for one in wrong]
+
+
+def _number(name: str) -> int:
+    return int(name[1:])
 
 
 def _names_in(node: Node) -> set[str]:

@@ -3,9 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from random import Random
 
-from ringcast import Context, DurableActor, Node, RunCancelled, StepInterrupted, handler, using
+from ringcast import (
+    CallTimeout,
+    Context,
+    DurableActor,
+    Node,
+    NodeStopped,
+    RunCancelled,
+    StepInterrupted,
+    handler,
+    start,
+    using,
+)
 
 from ..record import Errand, record
 from .actors import TIRELESS, Planned
@@ -81,6 +93,7 @@ async def _call(context: Context, errand: Errand, name: str) -> None:
     if name in errand.passed:
         errand.repeated.append(name)
     record.worked()
+    context.emit(name)
     await asyncio.sleep(0.2 if "slow" in record.on else 0.01)
     if name.startswith("flaky") and len(ids) == 1:
         raise Planned(errand.id)
@@ -100,6 +113,10 @@ async def errand(node: Node, rng: Random) -> None:
         with attempt(made):
             if is_sent:
                 await runner.start(made.id)
+            elif made.id % 2:
+                run = await start(using(runner, idempotency_key=str(made.id)).run, made.id)
+                with contextlib.suppress(CallTimeout, NodeStopped):  # these say nothing of the start
+                    made.result = await run.result(timeout=5)
             else:
                 made.result = await using(runner, idempotency_key=str(made.id)).run(made.id)
 

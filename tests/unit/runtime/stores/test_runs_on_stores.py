@@ -84,7 +84,7 @@ async def test_an_operator_lists_shows_cancels_and_retries_runs(node: Node) -> N
         assert ("o-1" in text, "down" in text, waiting.id in text, "\x1b" in text) == (True, True, False, False)
     assert [step["status"] for step in (await document("show", "o-1"))["steps"]] == ["done", "done", "failed"]
 
-    for words, why in [
+    for wrong, why in [
         (("retry", waiting.id), "only one that has failed"),
         (("retry", "o-1", "--from", "pack"), "no step 'pack'"),
         (("cancel", "o-1"), "has ended"),
@@ -92,7 +92,7 @@ async def test_an_operator_lists_shows_cancels_and_retries_runs(node: Node) -> N
         (("list", "--after", "made-up"), "cursor"),
         (("list", "Account"), "resumable"),
     ]:
-        refused = await runs(node, *words)
+        refused = await runs(node, *wrong)
         assert (refused.exit_code, why in refused.error) == (1, True), refused
 
     assert (await runs(node, "retry", "o-1", "--from", "charge")).exit_code == 0  # while it is put aside

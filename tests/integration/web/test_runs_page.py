@@ -1,0 +1,56 @@
+"""The dashboard's list of runs and its timeline, in a browser."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from ringcast import DurableActor, Node, NodeConfig, handler, start, using
+from tests.integration.web.processes import browser_page
+from tests.servers import free_port
+from tests.unit.runtime.places import new_cluster
+
+pytestmark = [pytest.mark.slow, pytest.mark.smoke]
+
+MARKUP = "<img src=x onerror=alert(1)>"
+
+
+def refuse() -> None:
+    raise OSError(MARKUP)
+
+
+class Import(DurableActor[int], name="page.Import"):
+    @handler(resumable=True)
+    async def load(self, pages: int, fails: bool) -> None:
+        for page in range(pages):
+            await self.context.step(f"page {page}", int)
+        await (self.context.step(MARKUP, refuse, tries=2) if fails else self.context.sleep(3600, name="rest"))
+
+
+async def test_runs_are_listed_by_status_and_shown_as_text() -> None:
+    address, config = f"127.0.0.1:{free_port()}", NodeConfig(task_slots=0, drain_timeout=0.5)
+
+    def look() -> None:
+        with browser_page() as page:
+            page.goto(f"http://{address}/")
+            page.wait_for_selector("#runs tbody tr:nth-child(20)")
+            page.click("#runs button:has-text('Older')")
+            page.wait_for_selector("#runs .pill:has-text('failed')")
+            page.click("#statuses button:has-text('failed')")
+            page.wait_for_selector("#runs button", state="detached")
+            assert page.locator("#runs tbody tr").count() == 1
+            page.click("#runs td a")
+            page.click("#run button:has-text('Show 61 more steps')")
+            page.wait_for_selector("#run li:nth-child(102)")
+            last = page.locator("#run li").last
+            assert (last.inner_text().count(MARKUP), last.locator("rect").count()) == (2, 3)
+            assert (page.locator("#run strong").inner_text(), page.locator("img").count()) == (MARKUP, 0)
+
+    async with Node(cluster=new_cluster(), discovery=[], store="memory:", http=address, config=config) as node:
+        failed = await start(using(node.ref(Import, MARKUP), idempotency_key=MARKUP).load, 100, True)
+        with pytest.raises(OSError, match="img"):
+            await failed.result()
+        for key in range(20):
+            await start(node.ref(Import, key).load, 1, False)
+        await asyncio.to_thread(look)
