@@ -276,4 +276,4 @@ def _is_passing(error: RingcastError, ref: ActorRef) -> bool:
         return False
     if isinstance(error, NodeStopped):  # that may be this node, or the actor's
         return getattr(ref._caller, "stopped", "") is None
-    return not isinstance(error, StoreError) or error.is_transient
+    return not isinstance(error, StoreError) or error.is_transient or error.actor is None  # or else its row is refused

@@ -334,6 +334,11 @@ async def test_a_result_and_a_follower_outlast_days_and_an_outage_of_the_store()
         await asyncio.sleep(50)
         await c.skip(timedelta(days=3))
         assert list(await waiting) == [False, []]
+        await c.degrade_store(refuses=1)  # the actor is active, and only the ended run cannot be read
+        again = asyncio.gather(run.result(), run.status())
+        await asyncio.sleep(3)
+        await c.heal_store()
+        assert list(await again) == [False, "done"]
 
 
 class Ticket(BaseModel):
