@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Generator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, cast, overload
@@ -43,6 +44,19 @@ class CurrentRun:
     def cancellations(self) -> int:
         """Between steps, how often the run has been cancelled, even if the `RunCancelled` was swallowed."""
         return cast("int", _pass("cancellations").gate.branches.cancellations)
+
+    @contextmanager
+    def self_contained(self) -> Generator[None]:
+        """Declare between steps that the events and queues which the run's tasks wait for are the run's own.
+
+        While the block lasts, such a wait keeps no run in memory. Use it around a library's loop of several tasks.
+        """
+        branches = _pass("self_contained()").gate.branches
+        branches.containments += 1
+        try:
+            yield
+        finally:
+            branches.containments -= 1
 
     def numbered(self, name: str) -> str:
         """Between steps, return `name` the first time, and then ``name #2`` and so on, for steps whose names repeat."""

@@ -140,6 +140,8 @@ def _is_actors_own(cell: Cell, task: Task) -> bool:
     frame = getattr(coroutine, "cr_frame", None)
     if task in cell.host.runners.handler_tasks.adopted:
         return True
+    if (context := _context_of(task)) is not None and type(context.get(current_turn)) is BetweenSteps:
+        return True  # a part of a run, which the next pass starts again
     if frame is None or frame.f_globals.get("__name__", "").startswith(("asyncio.", "ringcast.")):
         return True
     owner = coroutine.__qualname__.partition(".<locals>")[0]

@@ -35,7 +35,7 @@ def adopt_former_names(kind: RecordKind, content: Any) -> None:
 
 def _aliases_of(cls: type[Any], name: str) -> Iterator[str]:
     for declared in _declarations(cls, name):
-        if derives(type(declared), "pydantic.fields", "FieldInfo"):
+        if derives(declared.__class__, "pydantic.fields", "FieldInfo"):
             alias = declared.validation_alias or declared.alias
             for choice in getattr(alias, "choices", [alias]):
                 first, *deeper = getattr(choice, "path", [choice])

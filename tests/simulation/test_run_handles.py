@@ -565,6 +565,34 @@ async def test_an_adapter_numbers_its_steps_and_sees_a_swallowed_cancellation() 
         assert [step.name for step in await run.steps()] == ["nap", "nap #2", "nap #3", "inside"]
 
 
+async def in_a_library(is_declared: bool) -> None:
+    run: Any = current_run()
+    ended = asyncio.Event()
+
+    async def work() -> None:
+        await run.sleep(1000, name="nap")
+        ended.set()
+
+    async def events() -> Any:
+        yield await ended.wait()
+
+    with run.self_contained() if is_declared else contextlib.nullcontext():
+        task = asyncio.create_task(work())
+        assert [one async for one in events()] == [True]
+        await task
+
+
+@pytest.mark.parametrize(("is_declared", "status"), [(True, "waiting"), (False, "running")])
+@simulated
+async def test_a_run_rests_beside_its_own_events_only_if_it_says_so(is_declared: bool, status: str) -> None:
+    STORIES["library"] = lambda _: in_a_library(is_declared)
+    async with cluster(1) as c:
+        run = await start(c.ref(Chat, "a").kept, "library")
+        await asyncio.sleep(60)
+        assert (c.node(0).stats()["actors"], await run.status()) == (0 if is_declared else 1, status)
+        await run.result()
+
+
 # ---- cancelling --------------------------------------------------------------------------------------------------
 
 

@@ -8,6 +8,7 @@ with it. Until then its next step raises it, and does not begin. Afterwards its 
 from __future__ import annotations
 
 import asyncio
+import gc
 import zlib
 from collections.abc import Callable, Generator, Iterator
 from types import TracebackType
@@ -21,6 +22,9 @@ from .task_order import RunTask, start_coroutines_in_order
 
 _JOINING_MODULES = ("asyncio.tasks", "asyncio.taskgroups")
 """Where `sleep`, `wait`, `as_completed` and task groups wait."""
+
+_SIGNALS = {("asyncio.locks", "wait"), ("asyncio.queues", "get"), ("anyio._backends._asyncio", "__aexit__")}
+"""Where a task waits for an event, a queue, or a task group of anyio."""
 
 
 class Branch(Generator[Any, Any, Any]):
@@ -164,6 +168,22 @@ class Branch(Generator[Any, Any, Any]):
             waiting = waiting.cr_await
         return False
 
+    @property
+    def awaits_signal(self) -> bool:
+        """Whether it waits for an event, a queue or other tasks, and not for a thread, a lock or a limiter."""
+        waiting, place = self._coro, ("", "")
+        while True:
+            if type(waiting).__name__ == "async_generator_asend":  # it has no attribute for its generator
+                waiting = next(one for one in gc.get_referents(waiting) if hasattr(one, "ag_frame"))
+            if (frame := getattr(waiting, "cr_frame", None) or getattr(waiting, "ag_frame", None)) is None:
+                return place in _SIGNALS or self._family.is_own(self._awaited)
+            place = frame.f_globals.get("__name__"), frame.f_code.co_name
+            if place[1].startswith("acquire"):
+                return False
+            if place[0] in _JOINING_MODULES:
+                return all(map(self._family.is_own, frame.f_locals.get("fs", ())))
+            waiting = getattr(waiting, "cr_await", None) or getattr(waiting, "ag_await", None)
+
 
 class Branches:
     """The living tasks of one pass.
@@ -178,6 +198,8 @@ class Branches:
         start_coroutines_in_order()
         self.window, self.cancellations, self.seed = window, 0, zlib.crc32(run.encode())
         self.alive: dict[Branch, None] = {}
+        self.containments = 0
+        """The open blocks of `CurrentRun.self_contained`."""
         self.by_task: dict[object, Branch] = {}
 
     def add(self, coro: Any) -> Branch:
@@ -210,6 +232,14 @@ class Branches:
     def has_outside_wait(self) -> bool:
         """Whether one may be waiting for something other than the run's steps, tasks and timers."""
         return not all(branch.is_in_step or branch.is_joining for branch in self.alive)
+
+    @property
+    def are_at_rest(self) -> bool:
+        """Whether only a step or a timer can make one go on, as far as is known or declared."""
+        return all(
+            branch.is_in_step or branch.is_joining or (self.containments and branch.awaits_signal)
+            for branch in self.alive
+        )
 
     def is_own(self, awaited: object) -> bool:
         """Return whether a future needs nothing but the run's tasks to end."""

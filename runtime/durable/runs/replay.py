@@ -40,7 +40,7 @@ def is_replayed(of: Pass) -> bool:
     is_busy = gate.timers or of.locks.held or gate.holds or gate.locks_awaited
     if not of.has_news or is_busy or not all(_is_at_rest(of, step) for step in of.steps.values()):
         return False
-    if any(not (branch.is_in_step or branch.is_joining) for branch in gate.branches.alive):
+    if not gate.branches.are_at_rest:
         return False
     run.reached = now
     of.put_away()

@@ -64,7 +64,7 @@ class Waits:
             return Rest()
         if gate.timers:
             self._warn_of_timeout()
-        is_waiting = not (gate.branches.has_outside_wait or any(timer.is_sleep for timer in gate.timers))
+        is_waiting = gate.branches.are_at_rest and not any(timer.is_sleep for timer in gate.timers)
         needs_memory = gate.timers or of.locks.held or not all(wait.outlasts_activation for wait in waits)
         return Rest(is_waiting, is_waiting and not needs_memory)
 
