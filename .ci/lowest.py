@@ -8,7 +8,8 @@ from packaging.requirements import Requirement
 
 project = tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text("utf-8"))["project"]
 extras = project["optional-dependencies"]
-runtime_extras = sorted(extras.keys() - {"test", "dev", "docs"})
+# The agent libraries need later versions of the others than ringcast does.
+runtime_extras = sorted(extras.keys() - {"test", "dev", "docs", "pydantic-ai", "langgraph", "openai-agents"})
 for line in project["dependencies"] + [line for name in runtime_extras for line in extras[name]]:
     needed = Requirement(line)
     if needed.marker is None or needed.marker.evaluate():

@@ -19,6 +19,7 @@ add_module_names = False
 autoclass_content = "both"
 autodoc_member_order = "bysource"
 autodoc_mock_imports = ["dask", "distributed", "joblib"]
+autodoc_mock_imports += ["agents", "langchain_core", "langgraph", "pydantic_ai"]
 napoleon_use_ivar = True
 maximum_signature_line_length = 100
 toc_object_entries_show_parents = "hide"

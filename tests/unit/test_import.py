@@ -72,6 +72,17 @@ def test_dask_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
         importlib.import_module("ringcast.dask")
 
 
+@pytest.mark.parametrize(
+    ("adapter", "library"),
+    [("pydantic_ai",) * 2, ("langgraph", "langchain_core.messages"), ("openai_agents", "agents")],
+)
+def test_an_agent_adapter_names_its_extra(adapter: str, library: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, library, None)
+    monkeypatch.delitem(sys.modules, f"ringcast.{adapter}", raising=False)
+    with pytest.raises(ImportError, match=rf"ringcast\[{adapter.replace('_', '-')}\]"):
+        importlib.import_module(f"ringcast.{adapter}")
+
+
 def test_the_doctor_hides_passwords_under_its_released_name() -> None:
     doctor = importlib.import_module("ringcast.runtime.doctor")
     [finding] = doctor.about_environment({"RINGCAST_STORE": "postgresql://shop:hush@db/shop"})

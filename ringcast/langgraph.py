@@ -1,0 +1,378 @@
+"""Keeps LangGraph's checkpoints in actors, and takes a graph to its end inside a resumable handler.
+
+`RingcastSaver` gives each thread an actor. `invoke` makes each superstep of a graph a step of the current run, so the
+graph goes on after a kill without a caller. The checkpoint says what is done, and the step's record only where the
+graph stands. A step that finds the graph further than it had expected was cut off after its work, and does nothing.
+"""
+
+from __future__ import annotations
+
+import builtins
+import random
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, NamedTuple, TypeAlias, cast
+
+from . import DurableActor, Retry, handler, named, stored_dict
+from .agent_steps import MODEL_STEPS, Refs, between_steps, emit_token, refs_of, take_step
+from .types import StepKeywords
+
+try:
+    from langchain_core.messages import AIMessage
+    from langchain_core.runnables import RunnableConfig
+    from langgraph.checkpoint import base
+    from langgraph.checkpoint.serde.base import SerializerProtocol
+    from langgraph.errors import GraphRecursionError
+    from langgraph.pregel import Pregel
+    from langgraph.types import Command
+except ImportError as error:
+    raise ImportError("ringcast.langgraph needs LangGraph: pip install 'ringcast[langgraph]'") from error
+
+__all__ = ["RingcastSaver", "invoke"]
+
+_PAGE = 100
+_RECURSION_LIMIT = 10_000
+
+_Typed: TypeAlias = tuple[str, bytes]
+"""A value as LangGraph's serializer has written it."""
+
+_Write: TypeAlias = tuple[str, str, int, str, _Typed]
+"""A task's path and id, and the index, the channel and the value of one of its writes."""
+
+_ask = Retry(attempts=12, idempotent=True)
+"""Outlasts the loss of a thread's node, so that a finished call of the graph is not made again for that."""
+
+
+@named("ringcast.langgraph.Checkpoint")
+@dataclass
+class _Saved:
+    """A checkpoint without its values, which are stored once for each of their `versions`."""
+
+    namespace: str
+    id: str
+    parent: str | None
+    checkpoint: _Typed
+    metadata: _Typed
+    versions: dict[str, str]
+
+    @property
+    def key(self) -> tuple[str, bytes]:
+        return _key(self.namespace, self.id)
+
+
+def _key(namespace: str, id: str) -> tuple[str, bytes]:
+    """Return a key that sorts the newest checkpoint first."""
+    return namespace, bytes(255 - byte for byte in id.encode()) + b"\xff"
+
+
+class _Thread(DurableActor[int], name="ringcast.langgraph.Thread"):
+    """The checkpoints of one thread. A run of the graph reads single keys, whatever the length of the history."""
+
+    checkpoints = stored_dict(tuple[str, bytes], _Saved)
+    latest = stored_dict(str, str)
+    values = stored_dict(tuple[str, str, str], _Typed)
+    tasks = stored_dict(tuple[str, str], list[str])
+    writes = stored_dict(tuple[str, str, str], list[_Write])
+
+    async def put(self, saved: _Saved, values: dict[tuple[str, str], _Typed]) -> None:
+        await self.checkpoints.set(saved.key, saved)
+        if saved.id > await self.latest.get(saved.namespace, ""):
+            await self.latest.set(saved.namespace, saved.id)
+        for (channel, version), value in values.items():
+            await self.values.set((saved.namespace, channel, version), value)
+
+    async def put_writes(self, namespace: str, id: str, task: str, writes: list[_Write]) -> None:
+        if task not in (tasks := await self.tasks.get((namespace, id), list[str]())):
+            await self.tasks.set((namespace, id), [*tasks, task])
+        known = {write[2]: write for write in await self.writes.get((namespace, id, task), list[_Write]())}
+        known |= {write[2]: write for write in writes if write[2] < 0 or write[2] not in known}  # errors are replaced
+        await self.writes.set((namespace, id, task), list(known.values()))
+
+    @handler(read_only=True)
+    async def get(self, namespace: str, id: str | None) -> tuple[_Saved, dict[str, _Typed], list[_Write]] | None:
+        id = id or await self.latest.get(namespace, "")
+        if (saved := await self.checkpoints.get(_key(namespace, id))) is None:
+            return None
+        values = {name: await self.values.get((namespace, name, version)) for name, version in saved.versions.items()}
+        tasks = await self.tasks.get((namespace, id), list[str]())
+        writes = [write for task in tasks for write in await self.writes.get((namespace, id, task), list[_Write]())]
+        return saved, {name: value for name, value in values.items() if value is not None}, writes
+
+    @handler(read_only=True)
+    async def page(self, after: tuple[str, bytes] | None) -> list[_Saved]:
+        found: list[_Saved] = []
+        async for _, saved in self.checkpoints.items(after):
+            found.append(saved)
+            if len(found) == _PAGE:
+                break
+        return found
+
+    async def drop(self, keys: list[tuple[str, bytes]]) -> None:
+        """Remove checkpoints with their writes, and the values that no other has."""
+        values: set[tuple[str, str, str]] = set()
+        for key in keys:
+            if (saved := await self.checkpoints.pop(key)) is not None:
+                values |= {(saved.namespace, *version) for version in saved.versions.items()}
+                for task in await self.tasks.pop((saved.namespace, saved.id), list[str]()):
+                    await self.writes.pop((saved.namespace, saved.id, task))
+        await self.latest.clear()
+        async for _, kept in self.checkpoints.items():
+            values -= {(kept.namespace, *version) for version in kept.versions.items()}
+            if await self.latest.get(kept.namespace) is None:
+                await self.latest.set(kept.namespace, kept.id)
+        for value in values:
+            await self.values.pop(value)
+
+    async def delete(self) -> None:
+        await self.context.delete_state()
+
+
+class RingcastSaver(base.BaseCheckpointSaver[str]):
+    """A checkpointer for LangGraph's async methods, which keeps each thread in an actor.
+
+    Args:
+        node: A node, or an actor's context. It may be left out for a graph that only `invoke` runs inside a run. The
+            methods that search all threads need a node.
+        serde: Writes and reads the values; by default LangGraph's own.
+    """
+
+    def __init__(self, node: Refs | None = None, *, serde: SerializerProtocol | None = None) -> None:
+        super().__init__(serde=serde)
+        self._node = node
+
+    def _thread(self, id: object) -> _Thread:
+        if between_steps() is not None:
+            raise RuntimeError(
+                "a graph's checkpoints are used between the steps of a run, and would differ after a crash: call "
+                "ringcast.langgraph.invoke(graph, input, config), or use the graph inside a step"
+            )
+        return refs_of(self._node, "RingcastSaver").ref(_Thread, str(id))
+
+    async def _threads(self) -> builtins.list[str]:
+        if (keys := getattr(self._node, "keys", None)) is None:
+            raise RuntimeError("only RingcastSaver(node) can search all threads: give it a node, or name a thread_id")
+        return [key async for key in keys(_Thread)]
+
+    async def _saved(self, thread: object, after: tuple[str, bytes] | None = None) -> AsyncIterator[_Saved]:
+        while page := await _ask(self._thread(thread).page, after):
+            for saved in page:
+                yield saved
+            after = page[-1].key
+
+    def get_next_version(self, current: str | None, channel: None) -> str:
+        """Return a later version of a channel, which differs from that of another fork."""
+        return f"{int(str(current or 0).partition('.')[0]) + 1:032}.{random.getrandbits(64):016x}"
+
+    async def aget_tuple(self, config: RunnableConfig) -> base.CheckpointTuple | None:
+        """Return the checkpoint that `config` names, or else the newest."""
+        thread, namespace, id = _place(config)
+        if (found := await _ask(self._thread(thread).get, namespace or "", id)) is None:
+            return None
+        (saved, values, writes), load = found, self.serde.loads_typed
+        return base.CheckpointTuple(
+            _config(thread, saved.namespace, saved.id),
+            load(saved.checkpoint) | {"channel_values": {name: load(value) for name, value in values.items()}},
+            load(saved.metadata),
+            _config(thread, saved.namespace, saved.parent) if saved.parent else None,
+            [(task, channel, load(value)) for _, task, _, channel, value in sorted(writes)],
+        )
+
+    async def alist(
+        self,
+        config: RunnableConfig | None,
+        *,
+        filter: dict[str, Any] | None = None,
+        before: RunnableConfig | None = None,
+        limit: int | None = None,
+    ) -> AsyncIterator[base.CheckpointTuple]:
+        """Yield checkpoints, the newest of each thread and namespace first."""
+        named, namespace, id = _place(config) if config else (None, None, None)
+        bound, count = base.get_checkpoint_id(before) if before else None, 0
+        after = None if namespace is None else _key(namespace, bound) if bound else (namespace, b"")
+        for thread in await self._threads() if named is None else [named]:
+            async for saved in self._saved(thread, after):
+                if namespace not in (None, saved.namespace) or (limit is not None and count >= limit):
+                    break
+                metadata = self.serde.loads_typed(saved.metadata)
+                fits = all(metadata.get(name) == value for name, value in (filter or {}).items())
+                if not fits or id not in (None, saved.id) or (bound and saved.id >= bound):
+                    continue
+                if found := await self.aget_tuple(_config(thread, saved.namespace, saved.id)):
+                    count += 1
+                    yield found
+
+    async def aput(
+        self,
+        config: RunnableConfig,
+        checkpoint: base.Checkpoint,
+        metadata: base.CheckpointMetadata,
+        new_versions: base.ChannelVersions,
+    ) -> RunnableConfig:
+        """Save a checkpoint, and the values that have changed."""
+        (thread, namespace, parent), dump = _place(config), self.serde.dumps_typed
+        values, versions = checkpoint["channel_values"], checkpoint["channel_versions"]
+        saved = _Saved(
+            namespace or "",
+            checkpoint["id"],
+            parent,
+            dump({**checkpoint, "channel_values": {}}),
+            dump(base.get_checkpoint_metadata(config, metadata)),
+            {name: str(version) for name, version in versions.items()},
+        )
+        new = {(name, str(version)): dump(values[name]) for name, version in new_versions.items() if name in values}
+        await _ask(self._thread(thread).put, saved, new)
+        return _config(thread, saved.namespace, saved.id)
+
+    async def aput_writes(
+        self, config: RunnableConfig, writes: Sequence[tuple[str, Any]], task_id: str, task_path: str = ""
+    ) -> None:
+        """Save what one task of a superstep has written."""
+        thread, namespace, id = _place(config)
+        dumped: builtins.list[_Write] = [
+            (task_path, task_id, base.WRITES_IDX_MAP.get(channel, index), channel, self.serde.dumps_typed(value))
+            for index, (channel, value) in enumerate(writes)
+        ]
+        await _ask(self._thread(thread).put_writes, namespace or "", id or "", task_id, dumped)
+
+    async def adelete_thread(self, thread_id: str) -> None:
+        """Delete a thread's checkpoints and writes."""
+        await _ask(self._thread(thread_id).delete)
+
+    async def adelete_for_runs(self, run_ids: Sequence[str]) -> None:
+        """Delete the checkpoints of some of LangGraph's runs. This reads all threads."""
+        for thread in await self._threads() if run_ids else ():
+            ids = {
+                saved.key: self.serde.loads_typed(saved.metadata).get("run_id") async for saved in self._saved(thread)
+            }
+            if keys := [key for key, id in ids.items() if id in run_ids]:
+                await _ask(self._thread(thread).drop, keys)
+
+    async def acopy_thread(self, source_thread_id: str, target_thread_id: str) -> None:
+        """Copy a thread's checkpoints and writes to another."""
+        source, target = self._thread(source_thread_id), self._thread(target_thread_id)
+        async for saved in self._saved(source_thread_id):
+            if (found := await _ask(source.get, saved.namespace, saved.id)) is None:
+                continue
+            _, values, writes = found
+            await _ask(target.put, saved, {(name, saved.versions[name]): value for name, value in values.items()})
+            for task in dict.fromkeys(write[1] for write in writes):
+                own = [write for write in writes if write[1] == task]
+                await _ask(target.put_writes, saved.namespace, saved.id, task, own)
+
+    async def aprune(self, thread_ids: Sequence[str], *, strategy: str = "keep_latest") -> None:
+        """Delete the threads, or all but the newest checkpoints and those from which a ``DeltaChannel`` is rebuilt."""
+        if strategy not in ("keep_latest", "delete"):
+            raise ValueError(f"aprune(strategy={strategy!r:.100}): it takes 'keep_latest' or 'delete'")
+        for thread in thread_ids:
+            if strategy == "delete":
+                await self.adelete_thread(thread)
+                continue
+            needed: dict[str, str | None] = {}
+            keys: builtins.list[tuple[str, bytes]] = []
+            async for saved in self._saved(thread):
+                if needed.setdefault(saved.namespace, saved.id) != saved.id:
+                    keys.append(saved.key)
+                elif self.serde.loads_typed(saved.metadata).get("counters_since_delta_snapshot"):
+                    needed[saved.namespace] = saved.parent
+            await _ask(self._thread(thread).drop, keys)
+
+
+def _place(config: RunnableConfig) -> tuple[Any, str | None, str | None]:
+    found = config.get("configurable", {})
+    return found["thread_id"], found.get("checkpoint_ns"), found.get("checkpoint_id") or None
+
+
+def _config(thread: object, namespace: str, id: str) -> RunnableConfig:
+    return {"configurable": {"thread_id": thread, "checkpoint_ns": namespace, "checkpoint_id": id}}
+
+
+# ---- running a graph -----------------------------------------------------------------------------
+
+
+class _Position(NamedTuple):
+    """Where a graph stands: its newest checkpoint, the nodes that come next, and the interrupts that they wait at."""
+
+    checkpoint: str | None
+    next: list[str]
+    interrupts: list[str]
+
+
+async def invoke(
+    graph: Pregel[Any, Any, Any, Any],
+    input: object,
+    config: RunnableConfig,
+    *,
+    context: object = None,
+    nodes: Mapping[str, StepKeywords] | None = None,
+) -> Any:
+    """Like ``graph.ainvoke``, but inside a run each superstep is a step, which emits the text of its models.
+
+    Args:
+        graph: A graph with a checkpointer.
+        input: As for ``ainvoke``: an update of the state, None, or a ``Command``.
+        config: Names the thread, which nothing else may run meanwhile.
+        context: The graph's runtime context.
+        nodes: Step options by a node's name, such as ``{"tools": {"once": True}}``. By default a step gets five tries
+            for an overload or a lost connection, and one with ``once`` a single try.
+
+    Raises:
+        ValueError: If `nodes` names a node that the graph lacks, or a run's graph has no checkpointer.
+    """
+    if unknown := (nodes or {}).keys() - graph.nodes.keys():
+        raise ValueError(f"invoke(nodes=…) names {min(unknown)!r}, but the graph has only {', '.join(graph.nodes)}")
+    untyped: Any = graph
+    if (run := between_steps()) is None:
+        return await untyped.ainvoke(input, config, context=context)
+    if isinstance(saver := untyped.checkpointer, bool | None):
+        raise ValueError("a graph in a run needs checkpoints: compile it with checkpointer=RingcastSaver()")
+    serde, name = saver.serde, run.numbered(graph.get_name())
+    limit = config.get("recursion_limit") or (graph.config or {}).get("recursion_limit") or _RECURSION_LIMIT
+    newest: RunnableConfig = {**config, "configurable": {**config.get("configurable", {}), "checkpoint_id": None}}
+
+    async def look() -> _Position:
+        state = await graph.aget_state(newest)
+        interrupts = [f"{one.id} {one.value!r:.1000}" for one in state.interrupts]
+        names = [task.name for task in state.tasks]  # `state.next` lacks a node that waits at its second interrupt
+        return _Position(state.config.get("configurable", {}).get("checkpoint_id"), names, interrupts)
+
+    async def advance(expected: _Position, input: Any, config: RunnableConfig) -> tuple[Any, ...]:
+        now = await look()
+        if now.checkpoint == expected.checkpoint and set(now.interrupts) <= set(expected.interrupts):
+            options: Any = {"stream_mode": "messages", "subgraphs": True, "interrupt_before": "*", "durability": "sync"}
+            async for _, (message, _) in untyped.astream(input, config, context=context, **options):
+                if isinstance(message, AIMessage):
+                    emit_token(message.text)
+            now = await look()
+        return tuple(now)
+
+    async def begin() -> tuple[Any, ...]:
+        return tuple(await look())
+
+    async def result() -> _Typed:
+        state, wanted = await graph.aget_state(newest), graph.output_channels
+        values = state.values if isinstance(wanted, str) else {k: v for k, v in state.values.items() if k in wanted}
+        if state.interrupts:
+            values = {**(values if isinstance(values, dict) else {}), "__interrupt__": list(state.interrupts)}
+        return cast("_Typed", serde.dumps_typed(values))
+
+    async def step(what: str, call: Callable[[], Awaitable[Any]], running: Collection[str] = ()) -> Any:
+        own = {option: value for node in running for option, value in (nodes or {}).get(node, {}).items()}
+        options = cast("StepKeywords", own if own.get("once") else {**MODEL_STEPS, **own})
+        return await take_step(run, f"{name}: {what}", call, **options)
+
+    at = _Position(*await step("begin", begin))
+    running = at.next if input is None or isinstance(input, Command) else []
+    while True:
+        if running and (limit := limit - 1) < 0:
+            raise GraphRecursionError(f"{graph.get_name()} has reached its recursion_limit without an end")
+        call = partial(advance, at, input, {**config, "recursion_limit": limit + 1})
+        at = _Position(*await step(", ".join(dict.fromkeys(running)) or "input", call, running))
+        has_breakpoint = _any_in(running, graph.interrupt_after_nodes) or _any_in(at.next, graph.interrupt_before_nodes)
+        if not at.next or at.interrupts or has_breakpoint:
+            return serde.loads_typed(await step("result", result))
+        running, input, config = at.next, None, newest
+
+
+def _any_in(nodes: Collection[str], chosen: Sequence[str]) -> bool:
+    return any(node != "__start__" and (chosen == "*" or node in list(chosen)) for node in nodes)

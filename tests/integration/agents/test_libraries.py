@@ -1,0 +1,391 @@
+"""The features that only one of the libraries has, in runs that are resumed after each step."""
+
+from __future__ import annotations
+
+import asyncio
+import operator
+import sys
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable
+from datetime import timedelta
+from pathlib import Path
+from typing import Annotated, Any, TypedDict, cast
+
+import agents
+import openai
+import pydantic_ai
+import pytest
+from agents.mcp import MCPServerStdio
+from fastmcp.client.transports import StdioTransport
+from langgraph.errors import GraphRecursionError
+from langgraph.graph import START, StateGraph
+from langgraph.types import Command, Send, interrupt
+from pydantic_ai.external_events import ExternalEventError, wait_for_external_event
+from pydantic_ai.mcp import MCPToolset
+from pydantic_ai.models.function import FunctionModel
+from pydantic_ai.models.openai import OpenAIChatModel
+from pydantic_ai.providers.openai import OpenAIProvider
+
+from ringcast import DurableActor, Node, RunHandle, handler, provided, start
+from ringcast.langgraph import RingcastSaver, invoke
+from ringcast.openai_agents import RingcastSession, durable
+from ringcast.pydantic_ai import RingcastDurability, fail_external_event, resolve_external_event
+from ringcast.testing import cluster, simulated
+from tests.integration.agents.provider import Provider
+from tests.integration.agents.test_promises import replaying, shown
+
+pytestmark = pytest.mark.slow
+
+Story = Callable[[], Awaitable[Any]]
+STORIES: dict[str, Story] = {}
+
+
+class Teller(DurableActor[int], name="agents.Teller"):
+    @handler(resumable=True, keep=timedelta(days=30))
+    async def tell(self) -> Any:
+        return await STORIES[str(self.context.key)]()
+
+
+async def begin(node: Any, story: Story) -> RunHandle[Any]:
+    STORIES[key := str(len(STORIES))] = story
+    return await start(node.ref(Teller, key).tell)
+
+
+async def told(node: Any, story: Story) -> Any:
+    return await (await begin(node, story)).result(120)
+
+
+@pytest.fixture
+async def node() -> AsyncIterator[Node]:
+    async with replaying() as node:
+        yield node
+
+
+@pytest.fixture
+async def client(provider: Provider) -> AsyncIterator[openai.AsyncOpenAI]:
+    async with openai.AsyncOpenAI(base_url=provider.url, api_key="none", max_retries=0) as client:
+        yield client
+
+
+def model_of(client: openai.AsyncOpenAI) -> OpenAIChatModel:
+    return OpenAIChatModel("scripted", provider=OpenAIProvider(openai_client=client))
+
+
+# ---- pydantic-ai ---------------------------------------------------------------------------------
+
+
+async def test_runs_of_one_agent_side_by_side_keep_their_answers(node: Node, client: Any, provider: Provider) -> None:
+    agent = pydantic_ai.Agent(model_of(client), name="a", capabilities=[RingcastDurability()])
+    passes = Counter[str]()
+
+    @agent.instructions
+    def in_a_thread(ctx: pydantic_ai.RunContext[Any]) -> str:
+        passes[prompt := str(ctx.prompt)] += 1
+        time.sleep(0.2 * ((passes[prompt] + len(prompt)) % 2))  # they overtake each other in every other pass
+        return "Be brief."
+
+    async def story() -> list[str]:
+        return [result.output for result in await asyncio.gather(agent.run("one"), agent.run("four"))]
+
+    assert await told(node, story) == ["You said: one", "You said: four"]
+    assert (len(provider.requests), min(passes.values()) > 1) == (2, True)
+
+
+async def test_a_sub_agent_in_the_same_run_takes_its_own_steps(node: Node, client: Any, provider: Provider) -> None:
+    heard: list[str] = []
+
+    async def listen(_: Any, events: Any) -> None:
+        heard.extend([type(event).__name__ async for event in events])
+
+    inner = pydantic_ai.Agent(model_of(client), name="inner", capabilities=[RingcastDurability()])
+    outer = pydantic_ai.Agent(
+        model_of(client), name="outer", capabilities=[RingcastDurability(event_stream_handler=listen)]
+    )
+
+    @outer.tool_plain(durable=False)
+    async def ask(text: str) -> str:
+        return (await inner.run(text)).output
+
+    async def story() -> list[Any]:
+        async with outer.run_stream("@ask+ask") as result:
+            return [await result.get_output(), len(result.new_messages()), result.usage.total_tokens]
+
+    run = await begin(node, story)
+    assert await run.result(120) == ["You said: @ask+ask You said: text0 You said: text1", 4, 20]
+    assert (len(provider.requests), heard.count("FunctionToolCallEvent")) == (4, 2)
+    assert (await shown(run))[0].endswith("You said: @ask+ask You said: text0 You said: text1")
+
+
+@simulated
+async def test_a_model_that_cannot_stream_and_a_misspelt_option() -> None:
+    def respond(messages: Any, _: Any) -> pydantic_ai.ModelResponse:
+        return pydantic_ai.ModelResponse([pydantic_ai.TextPart("plain")])
+
+    async def pay() -> None: ...
+
+    plain = pydantic_ai.Agent(FunctionModel(respond), name="a", capabilities=[RingcastDurability()])
+    tool = pydantic_ai.Tool[Any](pay, metadata={"ringcast": {"onec": True}})
+    wrong = pydantic_ai.Agent("test", name="a", tools=[tool], capabilities=[RingcastDurability()])
+
+    async def output(agent: Any) -> Any:
+        return (await agent.run("go")).output
+
+    async with cluster(1, replay=True) as c:
+        assert await told(c, lambda: output(plain)) == "plain"
+        with pytest.raises(pydantic_ai.UserError, match="onec"):
+            await told(c, lambda: output(wrong))
+
+
+@pytest.mark.parametrize("end", ["answer", "failure", "timeout"])
+@simulated
+async def test_a_tool_waits_for_an_event_out_of_memory(end: str) -> None:
+    tokens: list[str] = []
+    agent = pydantic_ai.Agent("test", name="a", capabilities=[RingcastDurability()])
+
+    async def ask(token: str) -> None:
+        tokens.append(token)
+
+    @agent.tool_plain(durable=False)
+    async def confirm() -> Any:
+        try:
+            return await wait_for_external_event("confirm", ask=ask, timeout=timedelta(days=5))
+        except ExternalEventError as error:
+            return str(error)
+
+    async def story() -> str:
+        return (await agent.run("go")).output
+
+    async with cluster(3) as c:
+        run = await begin(c, story)
+        await asyncio.sleep(900)
+        assert sum(node.stats()["actors"] for node in c.running) == 0
+        await c.kill(c.owner(c.ref(Teller, str(len(STORIES) - 1))))
+        await c.settled()
+        await c.skip(timedelta(days=6 if end == "timeout" else 3))
+        if end != "timeout":
+            await (resolve_external_event if end == "answer" else fail_external_event)(cast("Any", c), tokens[0], end)
+        assert ("No answer has come" if end == "timeout" else end) in await RunHandle(
+            c.ref(Teller, str(len(STORIES) - 1)).tell, run.id
+        ).result()
+        for token in (*tokens, "wrong"):
+            with pytest.raises(pydantic_ai.UserError, match="no run waits"):
+                await resolve_external_event(cast("Any", c), token, "late")
+        assert len(tokens) == 1
+
+
+# ---- MCP -----------------------------------------------------------------------------------------
+
+SERVER = """
+import itertools
+from mcp.server.mcpserver import MCPServer
+
+server, numbers = MCPServer("tools"), itertools.count(1)
+
+@server.tool()
+def count() -> str:
+    return f"number-{next(numbers)}"
+
+server.run()
+"""
+
+
+class Answerer:
+    def __init__(self, answer: Callable[[str], Awaitable[str]]) -> None:
+        self.answer = answer
+
+
+class Caller(DurableActor[int], name="agents.Caller"):
+    answerer = provided(Answerer)
+
+    @handler(resumable=True)
+    async def ask(self, prompt: str) -> str:
+        return await self.answerer.answer(prompt)
+
+
+@pytest.mark.parametrize("library", ["pydantic_ai", "openai_agents"])
+async def test_chats_share_an_mcp_server_through_a_provider(library: str, client: Any, tmp_path: Path) -> None:
+    (script := tmp_path / "server.py").write_text(SERVER)
+
+    async def with_pydantic_ai() -> AsyncIterator[Answerer]:
+        async def answer(prompt: str) -> str:
+            return (await agent.run(prompt)).output
+
+        toolsets = [
+            MCPToolset[Any](
+                StdioTransport(sys.executable, [str(script)], keep_alive=False), id="tools", init_timeout=120
+            )
+        ]
+        async with pydantic_ai.Agent(
+            model_of(client), name="a", toolsets=toolsets, capabilities=[RingcastDurability()]
+        ) as agent:
+            yield Answerer(answer)
+
+    async def with_openai_agents() -> AsyncIterator[Answerer]:
+        async def answer(prompt: str) -> str:
+            return str((await agents.Runner.run(agent, prompt)).final_output)
+
+        command: Any = {"command": sys.executable, "args": [str(script)]}
+        async with MCPServerStdio(command, cache_tools_list=True, client_session_timeout_seconds=120) as server:
+            agent = durable(
+                agents.Agent[Any]("a", model=agents.OpenAIResponsesModel("m", client), mcp_servers=[server])
+            )
+            yield Answerer(answer)
+
+    async with replaying(
+        provide={Answerer: with_pydantic_ai if library == "pydantic_ai" else with_openai_agents}
+    ) as node:
+        assert await node.ref(Caller, "ann").ask("@count @count") == "You said: @count @count number-1 number-2"
+        await node.stop(node.ref(Caller, "ann"))
+        assert await node.ref(Caller, "bob").ask("@count") == "You said: @count number-3"
+
+
+# ---- the Agents SDK ------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("how", ["run", "run_streamed", "unstreamed"])
+async def test_handoffs_and_agents_as_tools_are_durable(node: Node, client: Any, provider: Provider, how: str) -> None:
+    options: Any = {"provider": agents.OpenAIProvider(openai_client=client, use_responses=False)}
+    helper = durable(agents.Agent[Any]("helper", model="m"), **options)
+    second = agents.Agent[Any]("second", model="m", tools=[helper.as_tool("help", "Helps.")])
+    first = agents.Agent[Any]("first", model="m", handoffs=[agents.handoff(second)])
+    second.handoffs.append(first)
+    agent, prompt = durable(first, stream=how != "unstreamed", **options).clone(), "@transfer_to_second @help"
+
+    async def story() -> list[Any]:
+        result: Any = agents.Runner.run_streamed(agent, prompt) if how == "run_streamed" else None
+        if result is None:
+            result = await agents.Runner.run(agent, prompt)
+        else:
+            assert "run_item_stream_event" in [event.type async for event in result.stream_events()]
+        return [result.final_output, result.last_agent.name, result.context_wrapper.usage.requests]
+
+    run = await begin(node, story)
+    output, *rest = await run.result(120)
+    assert (output.endswith("You said: text0"), rest) == (True, ["second", 4])
+    assert (provider.rounds(prompt), provider.rounds("text0")) == ([0, 1, 2], [0])
+    assert (await shown(run))[0] == "You said: text0" + output * (how != "unstreamed")
+    with pytest.raises(agents.UserError, match="mial"):
+        durable(agents.Agent[Any]("a"), tools={"mial": {"once": True}})
+
+
+@simulated
+async def test_a_session_does_as_the_sdks_own() -> None:
+    async with cluster(2) as c:
+        ours, items = RingcastSession("s", cast("Any", c)), list[Any]()
+        for number in range(40):
+            if number % 17 == 16:
+                await ours.clear_session()
+                items.clear()
+            elif number % 3 == 0:
+                assert await ours.pop_item() == (items.pop() if items else None)
+            else:
+                items += (new := [{"role": "user", "content": f"{number} {part}"} for part in range(number % 4)])
+                await ours.add_items(cast("Any", new))
+            assert (await ours.get_items(), await ours.get_items(3), await ours.get_items(0)) == (items, items[-3:], [])
+        with pytest.raises(RuntimeError, match="give it a node"):
+            await RingcastSession("s").get_items()
+
+
+# ---- LangGraph -----------------------------------------------------------------------------------
+
+
+class Trail(TypedDict):
+    seen: Annotated[list[Any], operator.add]
+
+
+def graph_of(calls: list[str], **options: Any) -> Any:
+    """Return a graph that fans out, loops, has a subgraph, and asks twice in one node."""
+
+    def node(name: str) -> Any:
+        async def run(state: Any) -> Any:
+            calls.append(name)
+            await asyncio.sleep(1)
+            return {"seen": [name]}
+
+        return run
+
+    async def ask(_: Any) -> Any:
+        return {"seen": [interrupt("first?"), interrupt("second?")]}
+
+    def fan_out(_: Any) -> Any:
+        return [Send("b", {}), Send("b", {})]
+
+    def loop(state: Any) -> str:
+        return "ask" if state["seen"].count("a") > 1 else "a"
+
+    inner: Any = StateGraph(Trail)
+    inner.add_sequence([("x", node("x")), ("y", node("y"))]).add_edge(START, "x")
+    outer: Any = StateGraph(Trail)
+    outer.add_node("a", node("a")).add_node("b", node("b")).add_node("ask", ask).add_node("inner", inner.compile())
+    outer.add_edge(START, "a").add_conditional_edges("a", fan_out)
+    outer.add_conditional_edges("b", loop)
+    return outer.add_edge("ask", "inner").compile(**options)
+
+
+async def dialogue(graph: Any, thread: str, **config: Any) -> list[Any]:
+    configured: Any = {"configurable": {"thread_id": thread}, **config}
+    results = [await invoke(graph, {"seen": ["start"]}, configured)]
+    for answer in range(6):
+        asked = results[-1].pop("__interrupt__", [])
+        results.append([one.value for one in asked])
+        results.append(await invoke(graph, Command(resume=f"answer {answer}") if asked else None, configured))
+    return results
+
+
+@pytest.mark.parametrize("breakpoints", [{}, {"interrupt_before": ["inner"]}, {"interrupt_after": ["a"]}])
+@simulated
+async def test_a_graph_in_a_run_does_as_outside(breakpoints: dict[str, Any]) -> None:
+    inside, outside = list[str](), list[str]()
+    async with cluster(1, replay=True) as c:
+        plain = graph_of(outside, checkpointer=RingcastSaver(cast("Any", c)), **breakpoints)
+        graph = graph_of(inside, checkpointer=RingcastSaver(), **breakpoints)
+        assert await told(c, lambda: dialogue(graph, "in")) == await dialogue(plain, "out")
+        assert inside == outside
+        with pytest.raises(GraphRecursionError):
+            await told(c, lambda: dialogue(graph_of([], checkpointer=RingcastSaver()), "short", recursion_limit=3))
+        with pytest.raises(RuntimeError, match="between the steps"):
+            await told(c, lambda: graph.ainvoke({"seen": []}, {"configurable": {"thread_id": "direct"}}))
+
+
+@pytest.mark.parametrize("seconds", [0.5, 2.5, 4.5, 5.5])
+@simulated
+async def test_a_graph_goes_on_whenever_its_node_is_killed(seconds: float) -> None:
+    inside, outside = list[str](), list[str]()
+    async with cluster(3) as c:
+        expected = await dialogue(graph_of(outside, checkpointer=RingcastSaver(cast("Any", c))), "out")
+        graph = graph_of(inside, checkpointer=RingcastSaver())
+        run, teller = await begin(c, lambda: dialogue(graph, "in")), str(len(STORIES) - 1)
+        await asyncio.sleep(seconds)
+        cut = inside[-1]
+        await c.kill(c.owner(c.ref(Teller, teller)))
+        await c.settled()
+        assert await RunHandle(c.ref(Teller, teller).tell, run.id).result() == expected
+        assert Counter(inside) - Counter(outside) == {cut: 1}
+
+
+@simulated
+async def test_a_repeated_step_gives_no_input_twice() -> None:
+    """A kill may come between a checkpoint and the record of its step."""
+    calls = list[str]()
+    async with cluster(1) as c:
+        graph = graph_of(calls, checkpointer=RingcastSaver())
+        config: Any = {"configurable": {"thread_id": "t"}}
+
+        async def twice(call: Any) -> Any:
+            await call()
+            return await call()
+
+        async def story() -> Any:
+            await invoke(graph, {"seen": ["start"]}, config)
+            asked = await invoke(graph, Command(resume="yes"), config)
+            return asked["seen"], [one.value for one in asked["__interrupt__"]]
+
+        with pytest.MonkeyPatch.context() as patch:
+            from ringcast import agent_steps, langgraph
+
+            def take_step(run: Any, name: str, call: Any, **options: Any) -> Any:
+                return agent_steps.take_step(run, name, lambda: twice(call), **options)
+
+            patch.setattr(langgraph, "take_step", take_step)
+            assert await told(c, story) == (["start", "a", "b", "b", "a", "b", "b"], ["second?"])
