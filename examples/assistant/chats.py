@@ -1,79 +1,45 @@
-"""One `Chat` for each conversation."""
+"""One `Chat` for each conversation. Each answer is a run, which keeps its tokens for the page."""
 
-from collections.abc import AsyncIterator
-from dataclasses import dataclass, field
+from datetime import timedelta
 
-from ringcast import DurableActor, StepInterrupted, handler, provided, stored_list
+from pydantic_ai import Agent, ModelMessagesTypeAdapter
+
+from ringcast import DurableActor, handler, provided, start, stored_list, using
 
 from .accounts import Account
-from .models import LanguageModel, Message
-from .tools import MAIL, send_mail
 
 
-@dataclass
-class Settings:
-    owner: str = "guest"
-    unanswered: list[int] = field(default_factory=list[int])  # the numbers of questions
+class Chat(DurableActor[int], name="assistant.Conversation"):
+    agent = provided(Agent)
+    questions = stored_list(tuple[str, str])  # the id of the answer's run, and the text
+    exchanges = stored_list(bytes)  # the messages of each answer, for the model
 
+    @handler(resumable=True, overlap="queue")
+    async def ask(self, text: str) -> str:
+        """Start an answer and list its question. As a run, this does both despite a crash."""
+        me = using(self.context.ref(Chat, self.context.key), idempotency_key=self.context.message_id)
+        run = await self.context.step("start", lambda: start(me.answer, text))
+        await self.context.step("list", self._list, run.id, text)
+        return run.id
 
-class Chat(DurableActor[Settings], name="assistant.Chat"):
-    model = provided(LanguageModel)
-    history = stored_list(Message)
+    async def _list(self, id: str, text: str) -> None:
+        await self.questions.append((id, text))
 
-    def __init__(self) -> None:
-        self.drafts: dict[int, str] = {}  # not saved: after a crash, the model is asked again
+    @handler(resumable=True, overlap="queue", keep=timedelta(days=30), timeout=300)
+    async def answer(self, text: str) -> str:
+        exchanges = await self.context.step("recall", self.exchanges.last, 20)
+        history = [message for one in exchanges for message in ModelMessagesTypeAdapter.validate_json(one)]
+        result = await self.agent.run(text, message_history=history)  # each model call and tool call is a step
+        await self.context.step("remember", self._remember, result.new_messages_json(), result.usage.total_tokens)
+        return result.output
 
-    async def ask(self, text: str) -> int:
-        number = await self.history.count()
-        await self.history.append(Message("user", text))
-        self.state.unanswered.append(number)
-        await self.context.send(self.answer, number)
-        return number
-
-    @handler(resumable=True, timeout=300)
-    async def answer(self, number: int) -> None:
-        async def think() -> str:  # a function holds no turn, so the chat answers other calls meanwhile
-            self.drafts[number] = ""
-            async for token in self.model.stream(await self.history.last(50)):
-                async with self.context.turn():  # after each turn, `follow` looks again
-                    self.drafts[number] += token
-            return self.drafts[number]
-
-        step = self.context.step
-        try:
-            text = await step("think", think, tries=3)
-            if text.startswith(MAIL):
-                try:
-                    text += "\n" + await step("mail", send_mail, text.removeprefix(MAIL), once=True)
-                except StepInterrupted:
-                    text += "\nThe mail may or may not have been sent."
-        except Exception as error:  # the model has failed, or `interrupt` was called
-            await step("close", self._close, number, self.drafts.get(number, ""), str(error))
-        else:
-            await step("close", self._close, number, text, None)
-
-    async def _close(self, number: int, text: str, error: str | None) -> None:
-        await self.history.append(Message("assistant", text, number, error))
-        await self.context.send(self.context.ref(Account, self.state.owner).charge, len(text.split()))
-        self.state.unanswered.remove(number)
-        self.drafts.pop(number, None)
-
-    @handler(read_only=True, timeout=300)
-    async def follow(self, number: int) -> AsyncIterator[Message]:
-        shown = ""  # each item is the whole answer so far
-
-        def has_news() -> bool:
-            return number not in self.state.unanswered or self.drafts.get(number, "") != shown
-
-        while await self.context.until(has_news) and number in self.state.unanswered:
-            yield Message("assistant", shown := self.drafts.get(number, ""), number)
-        for message in await self.history.last(50):
-            if message.question == number:
-                yield message
+    async def _remember(self, exchange: bytes, tokens: int) -> None:
+        await self.exchanges.append(exchange)
+        await self.context.send(self.context.ref(Account, "guest").charge, tokens)
 
     async def interrupt(self) -> int:
-        return self.context.cancel(self.answer)
+        return self.context.cancel(self.answer, children=True)
 
     @handler(read_only=True)
-    async def recent(self) -> list[Message]:
-        return await self.history.last(50) + [Message("draft", "", number) for number in self.state.unanswered]
+    async def recent(self) -> list[tuple[str, str]]:
+        return await self.questions.last(50)

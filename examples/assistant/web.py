@@ -2,18 +2,18 @@
 
 import json
 from collections.abc import AsyncIterator
-from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated
 
-from fastapi import Body, FastAPI
+from fastapi import Body, FastAPI, Header
 from fastapi.responses import FileResponse, StreamingResponse
+from pydantic_ai import Agent
 
-from ringcast import CallError, Node
+from ringcast import Node, NodeStopped, RunHandle
 
 from .accounts import Account
+from .agent import open_agent
 from .chats import Chat
-from .models import LanguageModel, Message, open_model
 
 
 def create_app(node: Node) -> FastAPI:
@@ -24,23 +24,28 @@ def create_app(node: Node) -> FastAPI:
         return FileResponse(Path(__file__).with_name("page.html"))
 
     @app.get("/chats/{name}")
-    async def history(name: str) -> list[Message]:
+    async def questions(name: str) -> list[tuple[str, str]]:
         return await node.ref(Chat, name).recent()
 
     @app.post("/chats/{name}")
-    async def say(name: str, text: Annotated[str, Body(embed=True, max_length=10_000)]) -> int:
+    async def say(name: str, text: Annotated[str, Body(embed=True, max_length=10_000)]) -> str:
         return await node.ref(Chat, name).ask(text)
 
-    @app.get("/chats/{name}/answers/{number}")
-    async def follow(name: str, number: int) -> StreamingResponse:
-        async def lines() -> AsyncIterator[str]:
+    @app.get("/chats/{name}/answers/{id}")
+    async def follow(name: str, id: str, last_event_id: Annotated[str | None, Header()] = None) -> StreamingResponse:
+        async def events() -> AsyncIterator[str]:
+            run, problem = RunHandle(node.ref(Chat, name).answer, id), ""
             try:
-                async for message in node.ref(Chat, name).follow(number):
-                    yield json.dumps(asdict(message)) + "\n"
-            except CallError:  # the status line has been sent, so the stream itself must say that the chat has moved
-                yield json.dumps({"again": True}) + "\n"
+                async for event in run.follow(after=last_event_id):  # a token of None says that its step begins again
+                    yield f"id: {event.position}\ndata: {json.dumps([event.step, event.item])}\n\n"
+                await run.result()
+            except NodeStopped:  # the browser comes back, to another worker
+                return
+            except Exception as error:
+                problem = "Stopped." if await run.status() == "cancelled" else str(error).partition("\n")[0]
+            yield f"event: end\ndata: {json.dumps(problem)}\n\n"
 
-        return StreamingResponse(lines(), media_type="application/x-ndjson")
+        return StreamingResponse(events(), media_type="text/event-stream")
 
     @app.post("/chats/{name}/interrupt")
     async def interrupt(name: str) -> int:
@@ -53,5 +58,5 @@ def create_app(node: Node) -> FastAPI:
     return app
 
 
-node = Node(provide={LanguageModel: open_model})
+node = Node(provide={Agent: open_agent})
 app = create_app(node)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import json
 import os
 import signal
@@ -11,16 +12,16 @@ import subprocess
 import sys
 import time
 import uuid
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import httpx
 import pytest
 from playwright.sync_api import expect
 
-from ringcast import Node
+from ringcast import Node, RunHandle, StepInterrupted
 from ringcast.testing import cluster, simulated
+from tests.integration.agents.provider import serve
 from tests.integration.web.processes import browser_page
 from tests.servers import free_port
 
@@ -30,29 +31,56 @@ EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 LIMIT = 90.0
 
 
-class Counting:
-    async def stream(self, messages: list[Any]) -> AsyncIterator[str]:
-        yield f"{len(messages)} so far"
+async def answer_of(web: httpx.AsyncClient, chat: object, id: str, heard: list[str] | None = None) -> tuple[str, str]:
+    """Return the text and the problem of an answer, which must not begin again."""
+    tokens = [] if heard is None else heard
+    async with web.stream("GET", f"/chats/{chat}/answers/{id}") as response:
+        async for line in response.aiter_lines():
+            if line.startswith("data: "):
+                if isinstance(data := json.loads(line.removeprefix("data: ")), str):
+                    return "".join(tokens), data
+                assert data[1] is not None, "a move must not start the answer again"
+                tokens.append(data[1])
+    raise AssertionError("the stream has no end")
 
 
-async def test_a_test_replaces_the_model_through_provide(tmp_path: Path) -> None:
-    from examples.assistant.models import LanguageModel  # imported late, or every node of this process would host it
+@pytest.mark.parametrize("variable", ["CHAT_URL", "OPENAI_BASE_URL"])
+async def test_variables_choose_a_real_provider(variable: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    from pydantic_ai import Agent
+
+    from examples.assistant.agent import open_agent  # imported late, or every node of this process would host it
     from examples.assistant.web import create_app
 
-    node = Node(cluster=tmp_path.name, discovery=[], store="memory:", provide={LanguageModel: Counting})
-    app = httpx.ASGITransport(create_app(node))
-    async with node, httpx.AsyncClient(transport=app, base_url="http://chat") as web:
-        for text, answer in (("one", "1 so far"), ("two", "3 so far")):
-            number = (await web.post("/chats/a", json={"text": text})).json()
-            lines = (await web.get(f"/chats/a/answers/{number}")).text.splitlines()
-            assert json.loads(lines[-1])["text"] == answer
-        assert [said["text"] for said in (await web.get("/chats/a")).json()] == ["one", "1 so far", "two", "3 so far"]
+    node = Node(cluster=tmp_path.name, discovery=[], store="memory:", provide={Agent: open_agent})
+    with serve() as provider:
+        monkeypatch.setenv(variable, provider.url)
+        monkeypatch.setenv("OPENAI_API_KEY", "none")
+        monkeypatch.setenv("CHAT_MODEL", "scripted" if variable == "CHAT_URL" else "openai-chat:scripted")
+        async with node, httpx.AsyncClient(transport=httpx.ASGITransport(create_app(node)), base_url="http://a") as web:
+            ids = [(await web.post("/chats/a", json={"text": text})).json() for text in ("one", "@send_mail", "three")]
+            answers = ["You said: one", "You said: @send_mail The mail was sent.", "You said: three"]
+            assert [await answer_of(web, "a", id) for id in ids] == [(answer, "") for answer in answers]
+            assert [id for id, _ in (await web.get("/chats/a")).json()] == ids
+            assert [request.questions for request in provider.requests] == [1, 2, 2, 3]
+            provider.failures.append((400, {}))
+            assert "400" in (await answer_of(web, "a", (await web.post("/chats/a", json={"text": "x"})).json()))[1]
 
 
-@pytest.mark.parametrize(("dies_in_tool", "end"), [(False, "was sent."), (True, "may or may not have been sent.")])
+@pytest.fixture
+def collected() -> Iterator[None]:
+    """Close the coroutines of a killed node now. Those of anyio complain that they have no loop."""
+    yield
+    gc.collect()
+
+
+@pytest.mark.usefixtures("collected")
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
+@pytest.mark.parametrize("dies_in_tool", [False, True])
 @simulated
-async def test_the_tool_is_called_once(dies_in_tool: bool, end: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    from examples.assistant import chats, models
+async def test_the_tool_is_called_once(dies_in_tool: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    from pydantic_ai import Agent
+
+    from examples.assistant import agent, chats
 
     mails: list[str] = []
 
@@ -61,39 +89,15 @@ async def test_the_tool_is_called_once(dies_in_tool: bool, end: str, monkeypatch
         await asyncio.sleep(5)
         return "The mail was sent."
 
-    monkeypatch.setattr(chats, "send_mail", send_mail)
-    async with cluster(3, provide={models.LanguageModel: models.Scripted}) as c:
-        number = await c.ref(chats.Chat, "a").ask("mail hello there")
-        await asyncio.sleep(2 if dies_in_tool else 0.3)
+    monkeypatch.setattr(agent, "send_mail", send_mail)
+    async with cluster(3, provide={Agent: agent.open_agent}) as c:
+        id = await c.ref(chats.Chat, "a").ask("mail hello there")
+        await asyncio.sleep(2 if dies_in_tool else 5.5)
         await c.kill(c.owner(c.ref(chats.Chat, "a")))
         await c.settled()
-        answers = [message.text async for message in c.ref(chats.Chat, "a").follow(number)]
-        assert answers[-1].endswith(end)
-        assert mails == ["hello there "]
-
-
-async def test_the_model_speaks_openais_protocol(monkeypatch: pytest.MonkeyPatch) -> None:
-    from examples.assistant.models import Message, open_model
-
-    requests: list[bytes] = []
-
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        requests.append(await reader.readuntil(b"true}"))
-        deltas = [{"role": "assistant"}, {"content": "Grü"}, {"content": "ße"}, {}]
-        events = [f"data: {json.dumps({'choices': [{'delta': delta}]})}\n\n" for delta in deltas]
-        writer.write(
-            f"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n: ping\n\n{''.join(events)}data: [DONE]\n\n".encode()
-        )
-        writer.close()
-
-    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
-        monkeypatch.setenv("CHAT_URL", f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/v1")
-        monkeypatch.setenv("CHAT_KEY", "k")
-        monkeypatch.setenv("NO_PROXY", "127.0.0.1")
-        found = [[token async for token in model.stream([Message("user", "hi")])] async for model in open_model()]
-    assert found == [["Grü", "ße"]]
-    assert requests[0].startswith(b"POST /v1/chat/completions ")
-    assert b"Bearer k" in requests[0]
+        with pytest.raises(StepInterrupted) if dies_in_tool else contextlib.nullcontext():
+            assert await RunHandle(c.ref(chats.Chat, "a").answer, id).result() == "The mail was sent. "
+        assert mails == ["hello there"]
 
 
 @contextlib.contextmanager
@@ -128,7 +132,7 @@ def wait_for_nodes(url: str, count: int) -> None:
     raise AssertionError(f"the cluster has not reached {count} nodes")
 
 
-def test_answers_outlast_a_join_and_a_leave_and_the_page_shows_them() -> None:
+def test_answers_outlast_a_join_and_a_leave() -> None:
     port = free_port()
     url, node = f"http://127.0.0.1:{port}", ("ringcast", "up", "--node", "assistant.web:node")
     with processes() as start:
@@ -144,66 +148,74 @@ def test_answers_outlast_a_join_and_a_leave_and_the_page_shows_them() -> None:
 
         asyncio.run(stream_during(change, url))
         assert leaving.wait(LIMIT) == 0
-        use_page(url)
 
 
 async def stream_during(change: Callable[[], None], url: str) -> None:
-    """Stream 100 answers of 40 s while `change` runs, interrupt one, and keep asking each chat for its history."""
+    """Stream 100 answers of 40 s while `change` runs, interrupt one, and ask each chat for its questions."""
     text = " ".join(map(str, range(198)))
-    whole, heard = f"You said: {text} ", dict.fromkeys(range(100), "")
+    whole, heard = f"You said: {text} ", {chat: list[str]() for chat in range(100)}
     # uvicorn closes a connection that is idle for 5 s, which a busy client may just have chosen for its next request.
     limits = httpx.Limits(max_connections=None, max_keepalive_connections=0)
     async with httpx.AsyncClient(base_url=url, timeout=LIMIT, limits=limits, trust_env=False) as web:
 
-        async def listen(chat: int) -> None:
-            number = (await web.post(f"/chats/{chat}", json={"text": text})).raise_for_status().json()
-            async with web.stream("GET", f"/chats/{chat}/answers/{number}") as response:
-                async for line in response.aiter_lines():
-                    answer = json.loads(line)
-                    assert answer["text"].startswith(heard[chat]), "a move must not start the answer again"
-                    heard[chat] = answer["text"] + (f"[{answer['error']}" if answer["error"] else "")
+        async def listen(chat: int) -> tuple[str, str]:
+            id = (await web.post(f"/chats/{chat}", json={"text": text})).raise_for_status().json()
+            return await answer_of(web, chat, id, heard[chat])
 
-        async def history(chat: int) -> list[str]:
-            messages = (await web.get(f"/chats/{chat}")).raise_for_status().json()
-            return [said["text"] for said in messages if said["role"] != "draft"]
+        async def questions(chat: int) -> list[str]:
+            return [said for _, said in (await web.get(f"/chats/{chat}")).raise_for_status().json()]
 
         answers = asyncio.gather(*map(listen, heard))
         while not all(heard.values()):
             if answers.done():
-                await answers  # raises the error of a listener
-                pytest.fail(f"some answers ended without a word: {heard}")
+                pytest.fail(f"some answers ended without a word: {await answers}")
             await asyncio.sleep(0.05)
-        await asyncio.to_thread(change)
         assert (await web.post("/chats/0/interrupt")).json() == 1
-        assert await asyncio.gather(*map(history, range(1, 100))) == [[text]] * 99, "asked while the answers stream"
-        await answers
-        first, _, error = heard.pop(0).partition("[")
-        assert heard == dict.fromkeys(range(1, 100), whole)
-        assert "cancelled by its actor" in error
-        assert await history(0) == [text, first]
-        assert await asyncio.gather(*map(history, heard)) == [[text, whole]] * 99
-        async with asyncio.timeout(LIMIT):
-            while (await web.get("/status")).json()["tokens"] != 19800 + len(first.split()):  # noqa: ASYNC110
-                await asyncio.sleep(0.1)
+        await asyncio.to_thread(change)
+        assert await asyncio.gather(*map(questions, heard)) == [[text]] * 100
+        (first, problem), *others = await answers
+        assert (whole.startswith(first), first != whole, problem) == (True, True, "Stopped.")
+        assert others == [(whole, "")] * 99
+        assert (await web.get("/status")).json()["tokens"] > 0
 
 
-def use_page(url: str) -> None:
+def test_the_page_keeps_its_answers_in_order_through_a_reload_a_kill_and_a_stop() -> None:
     expect.set_options(timeout=LIMIT * 1000)
-    with browser_page() as page:
+    port = free_port()
+    url, server = f"http://127.0.0.1:{port}", ("uvicorn", "assistant.web:app", "--port", str(port))
+    with processes() as start, browser_page() as page:
         problems: list[object] = []
         page.on("pageerror", lambda error: problems.append(error))
+        first, answers = start(*server, "--log-level", "warning"), page.locator("li.assistant")
+        wait_for_nodes(url, 1)
         page.goto(f"{url}/#mine")
-        for text in ("<b>bold</b> & plain", "long " * 300):
-            page.get_by_label("Message").fill(text)
-            page.keyboard.press("Enter")
-            expect(page.locator("li.assistant").last).to_contain_text(f"You said: {text[:19]}")
+
+        def say(*texts: str) -> None:
+            for text in texts:
+                page.get_by_label("Message").fill(text)
+                page.keyboard.press("Enter")
+
+        say("<b>bold</b> & plain", "mail hello")
+        expect(page.locator("li")).to_have_text(
+            ["<b>bold</b> & plain", "You said: <b>bold</b> & plain", "mail hello", "The mail was sent."]
+        )
+
+        say(counting := " ".join(map(str, range(80))))
+        expect(answers.last).to_contain_text("You said: 0 1")
         page.reload()
-        answer = page.locator("li.assistant").last
-        expect(answer).to_contain_text("You said: long")
-        expect(answer).to_contain_text(f"{answer.text_content()}long long")
+        expect(answers.last).to_contain_text("You said: 0 1 2 3 4 5")
+        first.kill()
+        assert "79" not in (answers.last.text_content() or ""), "the kill comes during the answer"
+        start(*server, "--log-level", "warning")
+        expect(answers.last).to_have_attribute("data-problem", "")
+        expect(answers.last).to_have_text(f"You said: {counting}")
+
+        say("long " * 300, "never answered")
+        expect(answers.nth(3)).to_contain_text("You said: long")
         page.get_by_role("button", name="Stop").click()
-        expect(page.get_by_role("status")).to_contain_text("cancelled")
+        expect(page.locator("li[data-problem='Stopped.']")).to_have_count(2)
         shown = page.locator("li").all_text_contents()
         page.reload()
+        expect(page.locator("li[data-problem='Stopped.']")).to_have_count(2)
         expect(page.locator("li")).to_have_text(shown)
-        assert (len(shown), page.locator("li b").count(), problems) == (4, 0, [])
+        assert (len(shown), shown[-1], page.locator("li b").count(), problems) == (10, "", 0, [])
