@@ -243,12 +243,19 @@ class Gate:
             if any(step.wait is None and _is_task_of(record, step) for step in self._inserted):
                 return False
             own = [step for step in steps if _is_task_of(record, step)]
+            if not own and self._has_gone_past(record):
+                return False
             steps = own if own or record.status == Status.ABANDONED else steps  # its task may have ended a step sooner
         self._inserted |= dict.fromkeys(steps)
         self._new = [step for step in self._new if step not in self._inserted]
         for step in steps:
             step.give()
         return bool(steps)
+
+    def _has_gone_past(self, record: Record) -> bool:
+        """Return whether a step's task waits for a later outcome, so that no other task can be keeping it from this."""
+        offered = (self._records.get(name) for name in self._takers if name[0] != OWN)
+        return record.name[0] != OWN and any(one and one.task == record.task for one in offered)
 
     def _stall(self, number: float, name: str) -> bool:
         now = self._loop.time()

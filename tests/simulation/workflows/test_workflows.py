@@ -31,7 +31,7 @@ def test_a_few_workflows_go_on_where_they_were() -> None:
 
 @pytest.mark.slow
 @pytest.mark.smoke
-@pytest.mark.parametrize("seed", [0, 1, 2, 112, 136, 202, 207, 228])
+@pytest.mark.parametrize("seed", [0, 1, 2, 101, 112, 136, 202, 207, 228])
 def test_workflows_go_on_where_they_were(seed: int) -> None:
     assert not violations(seed, FAULTS if seed == 0 else None), f"make workflows SEED={seed} SEEDS=1"
 
