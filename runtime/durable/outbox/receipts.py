@@ -84,7 +84,7 @@ class Senders:
             row = self._origins[line][0]
             highest[row] = max(highest.get(row, number), number)
         else:
-            first, rows = {}, list(highest.items())
+            first, rows = dict[str, int](), list(highest.items())
             for start in range(0, len(rows), ROWS):
                 await self._read(rows[start : start + ROWS], first)
         for line, number in numbers:
