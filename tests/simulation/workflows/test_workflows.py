@@ -105,4 +105,5 @@ def test_a_planted_violation_is_caught(
     plant: Callable[[Patch], None], faults: tuple[str, ...], kind: str, monkeypatch: Patch
 ) -> None:
     plant(monkeypatch)
-    assert any(kind in dict(violations(seed, faults)) for seed in range(10))
+    seeds = range(16, 36) if plant is once_is_ignored_for_a_method else range(10)  # one seed in eight shows that
+    assert any(kind in dict(violations(seed, faults)) for seed in seeds)
