@@ -9,7 +9,7 @@ from __future__ import annotations
 import copy
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from functools import partial
+from functools import cache, partial
 from typing import Any, Literal, TypeVar, cast
 
 from . import DurableActor, Retry, RunCancelled, StepInterrupted, handler, stored_dict, using
@@ -137,8 +137,8 @@ class _Wrapper:
                     result = await call()
                     await check_cancellation(run)
             except (RunCancelled, StepInterrupted) as error:
-                passing = _ToolCancelled if isinstance(error, RunCancelled) else _ToolInterrupted
-                cast("Any", error).__class__ = passing
+                # The SDK replaces any exception of a tool that is not one of its own.
+                error.__class__ = _passing(RunCancelled if isinstance(error, RunCancelled) else StepInterrupted)
                 raise
             return result
 
@@ -148,12 +148,16 @@ class _Wrapper:
         return made
 
 
-class _ToolCancelled(RunCancelled, agents.AgentsException):
-    """Passes through the SDK, which replaces any exception of a tool that is not one of its own."""
+@cache
+def _passing(base: Any) -> Any:
+    """Return a subclass that the SDK lets through. It has the name of `base`, and so arrives as that at any caller."""
 
+    def reduce(error: Exception) -> object:
+        rebuild, (_, text, fields) = base.__reduce__(error)
+        fields.pop("run_data", None)  # the SDK has attached the agent, with its clients
+        return rebuild, (base, text, fields)
 
-class _ToolInterrupted(StepInterrupted, agents.AgentsException):
-    """See `_ToolCancelled`."""
+    return type(base.__name__, (base, agents.AgentsException), {"__module__": base.__module__, "__reduce__": reduce})
 
 
 class _Model(agents.Model):

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import importlib
+import pickle
 import random
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
@@ -104,8 +105,9 @@ async def test_a_stop_ends_the_run(node: Node, library: str, provider: Provider,
     run = await start(node.ref(Chat, library).answer, prompt)
     await soon(lambda: setting.calls(library) if call else not provider.holds)
     await run.cancel()
-    with pytest.raises(RunCancelled):
+    with pytest.raises(RunCancelled) as raised:
         await run.result(120)
+    assert type(pickle.loads(pickle.dumps(raised.value))) is RunCancelled  # a caller needs no library for it
     assert (await run.status(), provider.rounds(prompt)) == ("cancelled", [0])
     assert setting.calls(library) == [*call.split(), "compensate"]
 
