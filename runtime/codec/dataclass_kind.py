@@ -241,7 +241,7 @@ def keeps_all_in_dict(cls: type[Any]) -> bool:
 def is_frozen_record(cls: type[Any]) -> bool:
     """Return whether `cls` is a frozen dataclass without slots, cached properties or custom pickling."""
     return (
-        dataclasses.is_dataclass(cls)
+        "__dataclass_params__" in vars(cls)  # an instance of a plain subclass takes new attributes
         and cast("Any", cls).__dataclass_params__.frozen
         and _has_only_fields(cls)
         and keeps_all_in_dict(cls)

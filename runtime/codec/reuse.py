@@ -5,8 +5,10 @@ and all other objects in it are immutable. That needs no cooperation of the reco
 it: in place, through an alias, through ``__dict__``, or from ``1`` to ``True``. A record with anything else in it, such
 as an array, is packed each time. The result is byte for byte that of `Codec.pack`.
 
-What an object refers to is asked of the garbage collector, which answers for many objects in one call. It leaves out
-only the keys of a dict that has none but plain strings, so those are compared apart.
+What an object refers to is asked of the garbage collector, which answers for many objects in one call. Its answer has
+gaps. It leaves out the keys of a dict that has none but plain strings, so those are compared apart. It does not say
+which slots are unset, so a record with such a slot is not kept. And Python 3.13 may give the values of a ``__dict__``
+as those of its owner, and then tells nothing about that dict.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from .codec import Codec
 from .copier import TIMES, has_fixed_zone
 from .extensions import Code
 from .pydantic_kind import is_plain_model
+from .record_kind import slot_names
 
 RECORD_BYTES_MAX = 4096
 """The largest record that is kept whole. Of a larger one, the records in it are kept."""
@@ -83,8 +86,8 @@ class ReusingCodec(Codec):
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
-        self._watched: set[type] = set()
-        """The record classes whose packed form depends only on what their instances refer to."""
+        self._watched: dict[type, list[str]] = {}
+        """The record classes whose packed form depends only on what their instances refer to, with their slots."""
         self._before: dict[int, _Kept] = {}
         self._reused: dict[int, _Kept] = {}
         self._new: list[tuple[object, int, object]] = []
@@ -113,7 +116,7 @@ class ReusingCodec(Codec):
             is_record = known[0] in (Code.DATACLASS, Code.NAMEDTUPLE, Code.STRUCT)
             is_record = is_record or (known[0] == Code.MODEL and is_plain_model(cls))
             if is_record and cls.__flags__ & _IS_COLLECTED and sys.implementation.name == "cpython":
-                self._watched.add(cls)
+                self._watched[cls] = slot_names(cls)
         return cls in self._watched
 
     def _reused_or_packed(self, record: object) -> object:
@@ -141,13 +144,16 @@ class ReusingCodec(Codec):
         for one in found:  # grows while it is read
             kind = type(cast("object", one))
             names: Any = None
-            if kind is dict:
+            parts = gc.get_referents(one)
+            if kind is dict and len(parts) >= len(one):
                 containers.append(one)
                 named += one, _END
             elif kind in _SEQUENCES:
                 containers += one, _END
-            elif kind in self._watched or self._is_watched(kind):
+            elif self._is_watched(kind) and all(hasattr(one, slot) for slot in self._watched[kind]):
                 containers.append(one)
+                if kind.__dictoffset__ and id(vars(one)) not in map(id, parts):
+                    named += vars(one), _END
                 if self._take_apart[kind][0] == Code.MODEL and _are_names(one.__pydantic_fields_set__):
                     named += (names := one.__pydantic_fields_set__), _END
             elif isinstance(one, type) or (kind in TIMES and has_fixed_zone(one)) or self._copier.is_enum(kind):
@@ -156,7 +162,6 @@ class ReusingCodec(Codec):
                 return _NEVER
             if len(containers) > CONTAINERS_MAX:
                 return _NEVER
-            parts = gc.get_referents(one)
             found += [part for part in parts if type(part) not in immutable and part is not kind and part is not names]
         referents = tuple(gc.get_referents(*containers))
         return _Kept(tuple(containers), referents, tuple(named), tuple(chain(*named)), depth, extension)

@@ -8,7 +8,7 @@ import gc
 import random
 import uuid
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -245,3 +245,52 @@ async def test_a_busy_actor_saves_each_change_and_an_idle_one_keeps_no_records()
         saved = await c.read(pad)
         assert saved is not None
         assert [note.b[0].a for note in saved.notes] == [1 + 2 * edits.count(number) for number in range(50)]
+
+
+@dataclass
+class Order:
+    draft: Any = field(init=False)
+    sent: Any = field(init=False)
+
+
+@dataclass(slots=True)
+class SlottedOrder:
+    draft: Any = field(init=False)
+    sent: Any = field(init=False)
+
+
+def is_seen(state: object, change: Callable[[], object]) -> bool:
+    plain, kept = new_codec(), KeptRecords()
+    reusing = plain.like(ReusingCodec)
+    for _ in range(3):
+        reusing.pack_with(kept, lambda codec: codec.pack(state))
+    change()
+    return reusing.pack_with(kept, lambda codec: codec.pack(state)) == plain.pack(state)
+
+
+@pytest.mark.parametrize("cls", [Order, SlottedOrder])
+def test_a_value_that_moves_to_an_unset_field_is_seen(cls: Any) -> None:
+    def send() -> None:
+        order.sent = order.draft
+        del order.draft
+
+    order = cls()
+    order.draft = "tea"
+    assert is_seen([order], send)
+
+
+def test_a_change_is_seen_in_the_dict_of_an_object_outside_the_record() -> None:
+    settings = Plain()
+    assert is_seen([Slotted(vars(settings))], lambda: setattr(settings, "a", 2))
+
+
+class Tagged(Frozen):
+    """Takes new attributes, because only the class that `dataclass` has made refuses these."""
+
+
+def test_a_plain_subclass_of_a_frozen_dataclass_is_copied() -> None:
+    codec, sent = new_codec(), [Tagged()]
+    for _ in range(2):
+        copy: Any = codec.copy(sent)
+        copy[0].tag = "changed"
+        assert vars(sent[0]) == {"a": 1, "b": 1}
