@@ -102,7 +102,7 @@ class Expiry:
         """See `Feature.load`. A state that has expired is deleted, and the row must then be claimed again."""
         await self.date.known()
         actor, due = cell.kind.actor, None
-        if claimed.payload is not None:
+        if claimed.payload is not None and self._store.is_readable(cell.row.name):  # no other state expires
             rows = await self._store.index_store().read_rows([cell.row.name], SPAN)
             if not rows or (row := rows[0]).ver != claimed.ver:
                 return None

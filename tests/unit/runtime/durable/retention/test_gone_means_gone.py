@@ -17,9 +17,7 @@ from ringcast.runtime.durable.retention import rules
 SPAN, YEAR = 100.0, 365 * 86400
 
 
-class Code(DurableActor[int], name="gone.Code", expire_after=SPAN, idle_after=150):
-    by_value = index(lambda state: state)
-
+class Report(DurableActor[int], name="gone.Report", expire_after=SPAN, idle_after=150):
     async def add(self, number: int) -> int:
         self.state += number
         return self.state
@@ -27,6 +25,10 @@ class Code(DurableActor[int], name="gone.Code", expire_after=SPAN, idle_after=15
     @handler(background=True, timeout=1000)
     async def export(self) -> None:
         await asyncio.sleep(300)
+
+
+class Code(Report, name="gone.Code", expire_after=SPAN, idle_after=150):
+    by_value = index(lambda state: state)
 
 
 class Notes(DurableActor[list[str]], name="gone.Notes"):
@@ -107,6 +109,17 @@ async def test_one_wrong_date_deletes_nothing(size: int, step: float, has_clock:
         await asyncio.sleep(2 * SPAN)
         assert sum(node.stats()["states_expired"] for node in c.nodes) == 6
         assert any("states have expired" in str(line) for line in c.sim.log)
+
+
+@testing.simulated
+async def test_a_state_whose_key_is_too_long_to_expire_stays_beside_a_background_call() -> None:
+    async with testing.cluster(1) as c:
+        await (report := c.ref(Report, '"' * 900)).add(1)
+        await asyncio.sleep(200)
+        export = asyncio.ensure_future(report.export())
+        await asyncio.sleep(2 * SPAN)
+        assert await report.add(0) == 1
+        await export
 
 
 def test_the_agreed_date_is_the_cautious_median() -> None:
