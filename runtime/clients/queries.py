@@ -58,7 +58,7 @@ class ClientSource:
         return hits, last
 
     def opened(
-        self, actor: ActorType, index: Index[Any, Any], hit: Hit, stale_within: Bounds | None
+        self, actor: ActorType, index: Index[Any, Any], hit: Hit, within: Bounds, stale_ok: bool
     ) -> tuple[Any, Any] | None:
         """See `Source`. The node has compared the entry with the state."""
         try:

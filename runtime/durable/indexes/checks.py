@@ -3,7 +3,9 @@
 An entry is right only while the code computes it for its state. A release can break that without a new version, by a
 changed function or by an enum whose members get other values. So every result is compared with its entry, and in each
 view a sample is compared before the first answer, because `count` reads no states and a query may find nothing. The
-index then refuses. It is not repaired, because hosts with the same tokens would undo each other's repairs.
+index then refuses. It is not repaired, because hosts with the same tokens would undo each other's repairs. Where the
+load itself may have made the value, as a `migrate` that takes today's date does, the code may be right and no new
+version would help. Such an actor is logged, and its entry counts as stale.
 
 A bound is compared with the entries beside it, because one of another kind would give all or nothing.
 """
@@ -54,10 +56,10 @@ class Checks:
         """Take new samples, because a node with other code may have written meanwhile."""
         self._sampled.clear()
 
-    def opened(self, index: Index[Any, Any], hit: Hit, stale_within: keys.Bounds | None) -> tuple[Any, Any] | None:
+    def opened(self, index: Index[Any, Any], hit: Hit, within: keys.Bounds, stale_ok: bool) -> tuple[Any, Any] | None:
         """Return a hit's value and state, or None to leave it out.
 
-        A query that takes stale entries gives its range, and gets the states that belong there now.
+        For a stale entry, a query gets the state if that belongs in its range now.
 
         Raises:
             StoreError: If the entry is not that of its state.
@@ -67,27 +69,32 @@ class Checks:
             state = self._entries.states.load(key, schema, payload)
             values = {keys.value_part(one): one for one in values_of(index, state)}
         except Exception as error:  # whatever the application's function raises
-            self._leave_out(index, key, error.args[0] if isinstance(error, StoreError) else repr(error))
+            name = display(self._entries.actor.name, key)
+            why = error.args[0] if isinstance(error, StoreError) else repr(error)
+            self._log.error("an actor is left out of a query", index=repr(index), actor=name, error=why)
             return None
         for part, value in values.items():
             if position.startswith(part):
                 return value, state
-        if stale_within is not None:
-            inside = [value for part, value in values.items() if stale_within.low <= part < stale_within.high]
-            return (inside[0], state) if inside and not index.many else None
-        if values.keys() != set(map(keys.value_part, values_of(index, self._entries.states.load(*hit[1:])))):
-            self._leave_out(index, key, "its value differs with each load, until the actor saves")
-            return None
+        if not stale_ok:
+            self._report_wrong(index, hit, state, set(values))
+        inside = [value for part, value in values.items() if within.low <= part < within.high]
+        return (inside[0], state) if inside and not index.many else None
+
+    def _report_wrong(self, index: Index[Any, Any], hit: Hit, state: Any, parts: set[str]) -> None:
+        """Raise `StoreError` about an entry that is not that of its state, or log it if the load may be the cause."""
+        _, key, schema, payload = hit
+        states, name = self._entries.states, display(self._entries.actor.name, key)
+        again = set(map(keys.value_part, values_of(index, states.load(key, schema, payload))))
+        if again != parts or states.may_vary(schema, payload, state):
+            what = "an actor has a stale entry: perhaps its value differs with each load, until it saves"
+            self._log.error(what, index=repr(index), actor=name, advice=_RAISE_VERSION)
+            return
         self._wrong[index.name] = row_id(stored_name(self._entries.actor), key)
         self._sampled.discard(index.name)
-        name = display(self._entries.actor.name, key)
         what = f"the index {index!r} has {name} under a value that this code does not compute for its state"
         self._log.error("an index disagrees with the states", error=what, advice=_RAISE_VERSION)
         raise StoreError(f"{what}. {_RAISE_VERSION}", certainty=NOT_SENT, actor=name)
-
-    def _leave_out(self, index: Index[Any, Any], key: Any, why: str) -> None:
-        name = display(self._entries.actor.name, key)
-        self._log.error("an actor is left out of a query", index=repr(index), actor=name, error=why)
 
     async def sample(self, store: IndexStore, index: Index[Any, Any]) -> None:
         """Compare some entries of a whole index with their states, once in a view; see `opened` for errors."""
@@ -128,7 +135,7 @@ class Checks:
             return
         listed = listed_in(row)
         if wrong := [one for one in listed if one.startswith(name) and one not in wanted]:
-            self.opened(index, (wrong[0].removeprefix(name), key, row.schema, payload), None)
+            self.opened(index, (wrong[0].removeprefix(name), key, row.schema, payload), keys.Bounds("", ""), False)
         elif any(one.startswith(name) and one not in listed for one in wanted):
             lacked = display(entries.actor.name, key)
             self._log.error("an index lacks an actor", index=repr(index), actor=lacked, advice=_RAISE_VERSION)

@@ -46,7 +46,7 @@ class Source(Protocol):
         ...
 
     def opened(
-        self, actor: ActorType, index: Index[Any, Any], hit: Hit, stale_within: Bounds | None
+        self, actor: ActorType, index: Index[Any, Any], hit: Hit, within: Bounds, stale_ok: bool
     ) -> tuple[Any, Any] | None:
         """Return a hit's value and state, or None to leave it out; see `Checks.opened`."""
         ...
@@ -99,13 +99,13 @@ class Finder:
         salt: int,
         stale_ok: bool,
     ) -> AsyncIterator[Found[Any, Any]]:
-        source, stale_within = self._source, within if stale_ok else None
+        source, asked = self._source, within
         while left != 0:
             with _transient():
                 size = min(left or PAGE, PAGE)
                 hits, last = await source.page(actor, index, within, size, reverse=reverse, stale_ok=stale_ok)
             for hit in hits:
-                if (opened := source.opened(actor, index, hit, stale_within)) is not None:
+                if (opened := source.opened(actor, index, hit, asked, stale_ok)) is not None:
                     yield Found(hit[1], *opened, cursor_of(hit[0], salt))
                     left = left and left - 1
             if last is None:

@@ -48,7 +48,7 @@ async def _answer(indexes: NodeIndexes, actor: ActorType, method: str, key: Any,
             index, within, limit = _index(actor, name, version), _bounds(low, high), min(max(limit, 1), PAGE)
             source = indexes.for_others(patience)
             page, last = await source.page(actor, index, within, limit, reverse=reverse, stale_ok=any(stale))
-            opened = ((hit, indexes.opened(actor, index, hit, within if any(stale) else None)) for hit in page)
+            opened = ((hit, indexes.opened(actor, index, hit, within, any(stale))) for hit in page)
             return [(*hit[:2], *packed(found[1])) for hit, found in opened if found is not None], last
         case _:
             raise CodecError(f"a malformed {method:.20} of {actor.name}")

@@ -163,10 +163,10 @@ class NodeIndexes:
             await indexes.checks.require_comparable(store, index, within)
 
     def opened(
-        self, actor: ActorType, index: Index[Any, Any], hit: Hit, stale_within: Bounds | None
+        self, actor: ActorType, index: Index[Any, Any], hit: Hit, within: Bounds, stale_ok: bool
     ) -> tuple[Any, Any] | None:
         """See `Source`."""
-        return self.of(actor).checks.opened(index, hit, stale_within)
+        return self.of(actor).checks.opened(index, hit, within, stale_ok)
 
     async def _fitting(self, store: IndexStore, span: tuple[str, str, str], limit: int, *, reverse: bool) -> int:
         """Return how many entries a page may have. A store that cannot tell sizes is judged by the page before."""

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, cast, get_origin
 
 import msgpack
 
@@ -13,6 +14,7 @@ from ....actors.context import Context
 from ....actors.ref import display
 from ...codec.adapters import DumpedField
 from ...codec.extensions import Code
+from ...codec.hints import classes_in
 from ...codec.records import kind_of
 from ..rows.row_format import FORMAT, RowFormat, pages_of, split_head
 from ..rows.state_format import StateForm
@@ -30,6 +32,15 @@ def bare(payload: bytes | None) -> bytes | None:
         return payload
     payload = split_head(payload)[0]
     return paged[0] if (paged := pages_of(payload)) else payload
+
+
+def _has_factory(cls: type) -> bool:
+    """Return whether a record class has a field whose default comes from a function, unlike that of ``list``."""
+    fields = [*getattr(cls, "__struct_defaults__", ())]
+    for name in ("__dataclass_fields__", "__pydantic_fields__", "model_fields"):
+        fields += getattr(cls, name, {}).values()
+    factories = (getattr(one, name, None) for one in fields for name in ("default_factory", "factory"))
+    return any(callable(one) and not isinstance(get_origin(one) or one, type) for one in factories)
 
 
 class _Absent:
@@ -83,6 +94,19 @@ class SavedStates:
         reader.feed(rest)
         reader.skip()
         return stored[: -len(rest)] + content + rest[cast("int", reader.tell()) :]
+
+    def may_vary(self, schema: int, payload: bytes, state: Any) -> bool:
+        """Return whether a payload may load as another state at another time or in another process.
+
+        That is so if it is migrated, if a factory may have filled in a field, or if a set now has another order.
+        """
+        if (filled := self.filled(schema, payload, state)) is None:
+            return schema != self.form.schema
+        return len(filled) == len(payload) or self._has_factories
+
+    @functools.cached_property
+    def _has_factories(self) -> bool:
+        return any(map(_has_factory, classes_in([cast("Any", self._actor.cls).__state_type__])))
 
     def load(self, key: Any, schema: int, payload: bytes) -> Any:
         """Return the state in the result of `bare`, or raise a `StoreError` that names the actor."""

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import enum
 import itertools
 import sys
+import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime
@@ -32,6 +34,10 @@ class Base:
 
     async def put(self: Any, value: Any) -> None:
         self.state.value = value
+
+    async def keep(self: Any, items: set[int]) -> None:
+        for item in self.state.value - items:
+            self.state.value.remove(item)
 
     async def comment(self: Any) -> None:
         await self.comments.append("seen")
@@ -116,7 +122,7 @@ async def test_a_new_field_with_a_factory_is_found_under_the_value_that_is_read(
         await c.ref(cls, "plain").put("a")
         await c.ref(cls, "busy").comment()
         cls = await deploy(c, lambda case: case.link, linked, schema, "tickets")
-        assert len(await keys(c, cls.by)) == (2 if schema == 1 else 0)
+        assert len(await keys(c, cls.by)) == 2
         if schema == 2:  # a migrated state is not written until its actor saves
             assert logged(c, "its value differs with each load")
             await c.ref(cls, "plain").comment()
@@ -128,6 +134,37 @@ async def test_a_new_field_with_a_factory_is_found_under_the_value_that_is_read(
             item = await c.sim.store.find_items(f'["exact.Ticket","{key}"]', [JSON_ITEM])
             assert str(state.link).encode() in item[JSON_ITEM]
         assert cast("Any", await c.read(c.ref(cls, "busy"))).value == "reminded"
+
+
+def minute() -> int:
+    return int(time.time() // 60)
+
+
+@pytest.mark.parametrize("schema", [1, 2])
+@simulated(tls=True)
+async def test_a_new_field_with_the_time_leaves_the_index_working_later(schema: int) -> None:
+    dated = make_dataclass("Case", [("since", int, field(default_factory=minute))], bases=(Case,))
+    cls = release(lambda case: case.value)
+    async with cluster(1, hosts=HOSTS) as c:
+        await c.ref(cls, 1).put("a")
+        cls = await deploy(c, lambda case: (case.value, case.since), dated, schema, version=2)
+        first = minute()
+        assert await keys(c, cls.by, ("a", first)) == [1]
+        await asyncio.sleep(60)
+        for where in (c, await c.client()):
+            assert (await keys(where, cls.by, "a"), await where.count(cls.by, "a")) == ([1], 1)
+            assert await keys(where, cls.by, ("a", first)) == []
+        assert logged(c, "an actor has a stale entry")
+
+
+@simulated
+async def test_a_set_that_loads_in_another_order_leaves_the_index_working() -> None:
+    cls = release(lambda case: ("acme", *case.value))
+    async with cluster(1, hosts=HOSTS) as c:
+        await c.ref(cls, 1).put(set(range(9)))
+        await c.ref(cls, 1).keep({1, 8})
+        assert await keys(c, cls.by, "acme") == [1]
+        assert logged(c, "an actor has a stale entry")
 
 
 @simulated
