@@ -152,8 +152,8 @@ class ReusingCodec(Codec):
                 containers += one, _END
             elif self._is_watched(kind) and all(hasattr(one, slot) for slot in self._watched[kind]):
                 containers.append(one)
-                if kind.__dictoffset__ and id(vars(one)) not in map(id, parts):
-                    named += vars(one), _END
+                if kind.__dictoffset__ and not any(part is one.__dict__ for part in parts):
+                    named += one.__dict__, _END
                 if self._take_apart[kind][0] == Code.MODEL and _are_names(one.__pydantic_fields_set__):
                     named += (names := one.__pydantic_fields_set__), _END
             elif isinstance(one, type) or (kind in TIMES and has_fixed_zone(one)) or self._copier.is_enum(kind):

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import msgspec
 import numpy
@@ -120,9 +120,9 @@ def change(rng: random.Random, state: list[Any]) -> None:
     if rng.random() < 0.15:  # an alias, unless that would make a cycle
         alias = rng.choice(parts)
         new = new if any(part is one or part is getattr(one, "__dict__", 0) for part in parts_of(alias)) else alias
-    kind: type = type(one)
+    kind = type(cast("object", one))
     if kind in (list, deque):
-        others = [part for part in parts if type(part) is list and part is not one and part is not state]
+        others: list[Any] = [part for part in parts if type(part) is list and part is not one and part is not state]
         if one and others and rng.random() < 0.3 and not list(parts_of(one[-1])):
             rng.choice(others).insert(0, one.pop())
         elif one and rng.random() < 0.5:
@@ -182,7 +182,9 @@ def test_a_copy_is_what_a_peer_would_get_and_shares_nothing_that_can_change(seed
         assert codec.pack(state) == packed
 
 
-@pytest.mark.parametrize("make", [lambda: ([1], []), lambda: ({"x": 1}, {}), lambda: ({1}, set[int]())])
+@pytest.mark.parametrize(
+    "make", [lambda: ([1], list[int]()), lambda: ({"x": 1}, dict[str, int]()), lambda: ({1}, set[int]())]
+)
 def test_an_item_that_moves_to_the_next_container_is_seen(make: Any) -> None:
     plain, kept, (first, second) = new_codec(), KeptRecords(), make()
     reusing, state = plain.like(ReusingCodec), [Plain(first, second)]
