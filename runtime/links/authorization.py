@@ -20,7 +20,7 @@ to calls made to other nodes, act for other nodes or clients, spawn or stop acto
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.errors import CodecError, NotAllowed
@@ -59,16 +59,41 @@ class ActorName:
     Attributes:
         class_name: The class's name on the wire, such as ``shop.carts:Cart``.
         key: The actor's key.
-        run_verb: For `start` and the methods of a `RunHandle`, their name. The method is then the run's handler.
     """
 
     class_name: str
     key: Any
-    run_verb: RunVerb | None = field(default=None, compare=False, repr=False)
+
+    @property
+    def run_verb(self) -> RunVerb | None:
+        """For `start` and the methods of a `RunHandle`, their name. The method is then the run's handler."""
+        return None
 
     def __str__(self) -> str:
         """Return the actor's display name."""
         return display(self.class_name, self.key)
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class _WithVerb(ActorName):
+    """An actor's name with a verb. It equals the plain name, whose two fields every release knows."""
+
+    verb: RunVerb
+
+    @property
+    def run_verb(self) -> RunVerb:
+        return self.verb
+
+    def __eq__(self, other: object) -> bool:
+        return ActorName(self.class_name, self.key) == other
+
+    def __hash__(self) -> int:
+        return hash(ActorName(self.class_name, self.key))
+
+
+def actor_name(class_name: str, key: object, verb: RunVerb | None) -> ActorName:
+    """Return the name that a hook is given for a message, or for a verb of a run's handle."""
+    return ActorName(class_name, key) if verb is None else _WithVerb(class_name, key, verb)
 
 
 class Authorize(Protocol):
@@ -133,7 +158,7 @@ class Guard:
             return
         if caller.role != NODE and verb is None and is_query(key, method):
             key = key[1] if method == "read" else QUERY
-        actor = ActorName(class_name, key, verb)
+        actor = actor_name(class_name, key, verb)
         try:
             verdict: object = self._authorize(caller, actor, method)
         except Exception as error:

@@ -388,6 +388,7 @@ async def test_a_handle_takes_only_a_resumable_handler_and_a_text() -> None:
 async def test_a_client_sees_no_run_by_the_key_of_another_and_the_hook_judges_each_verb() -> None:
     def authorize(caller: Identity, actor: ActorName, method: str) -> bool:
         seen.append((method, actor.run_verb))
+        assert actor in {ActorName(actor.class_name, actor.key)}
         return not (caller.name == "bob" and actor.run_verb == "cancel")
 
     def credential(name: str) -> Credential:

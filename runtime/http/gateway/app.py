@@ -19,7 +19,7 @@ from ringcast.logger import get_logger
 
 from ....actors.ref import display
 from ....actors.run_verbs import RunVerb
-from ...links.authorization import ActorName
+from ...links.authorization import ActorName, actor_name
 from ..mounts import own_path
 from . import events, runs
 from .access import Access
@@ -122,7 +122,7 @@ class _Exchange:
             return await self._respond_for_run(who, user, endpoint, key, id)
         self._require_method(endpoint.methods)
         is_start = endpoint.has_runs and "respond-async" in self._headers.get("prefer", "").lower()
-        actor = ActorName(endpoint.message.class_name, endpoint.key_from(key), "start" if is_start else None)
+        actor = actor_name(endpoint.message.class_name, endpoint.key_from(key), "start" if is_start else None)
         await app.access.authorize(who, actor, method)
         body = as_utf8(await self._body(endpoint))
         invocation = Invocation(endpoint, actor.key, body, user, self._headers, app.backend.max_values())
@@ -146,7 +146,7 @@ class _Exchange:
         self._require_method(runs.METHODS)
         verb: RunVerb = "follow" if "text/event-stream" in self._headers.get("accept", "").lower() else "result"
         verb = "cancel" if self._scope["method"] == "DELETE" else verb
-        actor = ActorName(endpoint.message.class_name, endpoint.key_from(key), verb)
+        actor = actor_name(endpoint.message.class_name, endpoint.key_from(key), verb)
         await app.access.authorize(who, actor, endpoint.message.name)
         self._invocation = Invocation(endpoint, actor.key, None, user, self._headers, 0)
         run = runs.RunAddress(app.backend, self._invocation, id)
