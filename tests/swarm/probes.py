@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Generator, Sequence
+import json
+from collections.abc import Generator, Iterable, Sequence
 from typing import Any
 from unittest import mock
 
+from ringcast import Actor, Node
+from ringcast.actors.actor import actor_type
 from ringcast.runtime.links.calls import Call, Parcel
 from ringcast.runtime.links.link import Link
 from ringcast.runtime.routing import routes
 from ringcast.runtime.stores import MemoryStore
+from ringcast.runtime.stores.sql_views import JSON_ITEM
 from ringcast.runtime.transport import frames
 from ringcast.runtime.transport.turn_effects import outline
 from ringcast.testing import ClusterNode
@@ -57,3 +61,10 @@ def probes() -> Generator[None]:
         mock.patch.object(MemoryStore, "read_rows", note_reads),
     ):
         yield
+
+
+async def json_of_states(node: Node, cls: type[Actor], keys: Iterable[str]) -> list[list[object]]:
+    """Return the key and the state of those actors that an SQL view would show."""
+    store = node._parts.store
+    rows = await store.index_store().read_rows([store.row_of(actor_type(cls), key) for key in keys], JSON_ITEM)
+    return [[json.loads(line) for line in row.item.splitlines()] for row in rows if row.item]

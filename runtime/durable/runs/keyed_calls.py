@@ -68,8 +68,8 @@ def stored_result(
     return _reply(cell, reply_key(method, key), [arguments, *outcome], seconds)
 
 
-def _reply(cell: TransactionalCell, key: str, parts: list[object], seconds: float = KEEP) -> Reply:
-    return Reply(key, cell.store.codec.pack(parts), cell.host.dates.latest() + seconds)
+def _reply(cell: TransactionalCell, key: str, parts: list[object], seconds: float | None = None) -> Reply:
+    return Reply(key, cell.store.codec.pack(parts), cell.host.dates.latest() + (KEEP if seconds is None else seconds))
 
 
 async def stored_reply(

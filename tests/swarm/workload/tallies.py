@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from random import Random
 
 from ringcast import DurableActor, Node, index, using
-from ringcast.actors.actor import actor_type
-from ringcast.runtime.stores.sql_views import JSON_ITEM
 
+from ..probes import json_of_states
 from ..record import Addition, record
 from .actors import TIRELESS, Planned
 from .operations import attempt
@@ -113,10 +111,6 @@ async def read_tallies(node: Node) -> None:
         digits = sorted({(id % 10, key) for key, lines in states.items() for _, id in lines})
         by_digit = [(one.value, one.key) async for one in node.find(_indexed().by_digit)]
         record.findings.append(("many values at rest", by_digit, digits))
-        store = node._parts.store
-        rows = await store.index_store().read_rows(
-            [store.row_of(actor_type(_indexed()), key) for key in keys], JSON_ITEM
-        )
-        viewed = [[json.loads(line) for line in row.item.splitlines()] for row in rows if row.item]
+        viewed = await json_of_states(node, _indexed(), keys)
         as_json = [[key, [list(line) for line in lines]] for key, lines in states.items() if lines]
         record.findings.append(("the view at rest", viewed, as_json))

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from ringcast import ConfigError, DurableActor, HandshakeRefused, Node, NotAllowed, RingcastError, Seeds, index, submit
-from ringcast.runtime.durable.inspection import admin
+from ringcast.runtime.durable.retention import stored_actor
 from ringcast.runtime.node.control import AUDITED
 from ringcast.security import audit
 from ringcast.security.credential import issue
@@ -138,7 +138,7 @@ def test_an_action_on_a_queue_begins_on_stderr_and_leaves_one_line(
 
 
 async def test_an_erasure_that_stops_halfway_is_audited(log: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(admin, "STOP_WAIT", 0)
+    monkeypatch.setattr(stored_actor, "STOP_WAIT", 0)
     async with Node(discovery=[], hosts=[__name__], store="memory:") as node:
         busy = submit(node.ref(Account, "a").add, "gate")
         await gates.entered("gate")
