@@ -112,8 +112,8 @@ class Chat(DurableActor[list[Any]], name="handles.Chat", idle_after=5, expose=Tr
         return await self._turn(name)
 
     @handler(resumable=True, overlap="skip")
-    async def skipped(self, name: str, seconds: float = 60) -> str:
-        return await self._turn(name, seconds=seconds)
+    async def skipped(self, name: str, seconds: float = 60, failures: int = 0) -> str:
+        return await self._turn(name, failures, seconds)
 
     @handler(resumable=True, expose=False)
     async def closed(self) -> None:
@@ -157,6 +157,10 @@ class Visit(DurableActor[int], name="handles.Visit", idle_after=5, expire_after=
 def aside(c: Cluster, key: str = "a") -> Chat:
     """Return a ref that goes through a node which does not own its actor."""
     return next(node for node in c.running if node is not c.owner(c.ref(Chat, key))).ref(Chat, key)
+
+
+def credential(name: str) -> Credential:
+    return issue(Secret.parse(SECRET, "secret"), "simulated", "client", name, now=time.time(), ttl=600)
 
 
 def shown(events: list[RunEvent]) -> dict[str, list[Any]]:
@@ -391,9 +395,6 @@ async def test_a_client_sees_no_run_by_the_key_of_another_and_the_hook_judges_ea
         assert actor in {ActorName(actor.class_name, actor.key)}
         return not (caller.name == "bob" and actor.run_verb == "cancel")
 
-    def credential(name: str) -> Credential:
-        return issue(Secret.parse(SECRET, "secret"), "simulated", "client", name, now=time.time(), ttl=600)
-
     async with cluster(2, authorize=authorize) as c:
         ann, bob = [(await c.client(credential=credential(name))).ref(Chat, "a") for name in ("ann", "bob")]
         own = await start(using(ann, idempotency_key="k").run, slow)
@@ -456,6 +457,51 @@ async def test_a_skipped_call_joins_the_run() -> None:
         await c.ref(Chat, "cron").schedule()
         await asyncio.sleep(545)
         assert (await c.ref(Chat, "cron").notes()).count("+tick") == 3
+
+
+@simulated
+async def test_the_key_of_a_skipped_call_counts_while_its_run_is_put_aside() -> None:
+    async with cluster(1) as c:
+        await start(c.ref(Chat, "a").skipped, "a", 1, 1)
+        keyed = using(c.ref(Chat, "a"), idempotency_key="b")
+        joined = await start(keyed.skipped, "b")
+        with pytest.raises(WrongArguments, match="other arguments"):
+            await start(keyed.skipped, "c")
+        await asyncio.sleep(20)
+        assert (await joined.status(), await start(keyed.skipped, "b")) == ("failed", joined)
+        with pytest.raises(BusyError):
+            await keyed.skipped("b")
+        assert await keyed.notes() == ["+a", "-a"]
+
+
+@simulated(tls=True)
+async def test_a_skipped_client_gets_an_id_that_it_can_use_and_not_the_key_of_another() -> None:
+    async with cluster(1) as c:
+        ann, bob = [(await c.client(credential=credential(name))).ref(Chat, "a") for name in ("ann", "bob")]
+        first = await start(using(ann, idempotency_key="private").skipped, "a", 5)
+        again, other = await start(ann.skipped, "b"), await start(bob.skipped, "c")
+        assert (first.id, again.id, other.id == "private") == ("private", "private", False)
+        assert await RunHandle(bob.skipped, other.id).result() == "a"
+
+
+@pytest.mark.parametrize("is_seen", [False, True])
+@simulated
+async def test_a_retried_run_stays_at_the_back_while_its_actor_is_out_of_memory(is_seen: bool) -> None:
+    async with cluster(1) as c:
+        chat = c.ref(Chat, "a")
+        runs = [await start(chat.queued, name, int(name == "a")) for name in "abc"]
+        await asyncio.sleep(70)
+        if is_seen:  # so it is retried from the archive
+            with pytest.raises(BusyError):
+                await runs[0].result()
+        desk = c.node(0).node._run.reports.run_desk("handles.Chat")
+        [failed] = (await desk.listed({"status": "failed", "limit": 5}))["runs"]
+        await desk.act(failed | {"from": "begin"}, is_retry=True)
+        await start(chat.queued, "d")
+        await asyncio.sleep(30)
+        assert c.owner(chat).stats()["actors"] == 0
+        await asyncio.sleep(170)
+        assert [note[1] for note in await chat.notes() if note[0] == "+"] == list("abcad")
 
 
 # ---- a step's policy ---------------------------------------------------------------------------------------------

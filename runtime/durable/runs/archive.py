@@ -17,7 +17,7 @@ from ...stores import with_removal
 from ..rows.row_items import PAGE, RUNS, Item, RowItems
 from .events import PAGE_BYTES, Emitted, read_page
 from .names import CALL, EVENTS, KEPT, OUTCOME, STEPS, Listed, expiry_entry, is_unique_id, kept_item, key_items
-from .records import Facts, Head, Record, StoredRun, decode, encode, from_value, to_value
+from .records import Facts, Head, Record, StoredRun, decode, encode, from_value, keys_of, to_value
 from .table import Run, RunTable, stored_runs
 
 if TYPE_CHECKING:
@@ -59,18 +59,13 @@ class Ended(NamedTuple):
     @property
     def key_items(self) -> list[str]:
         """The items that lead to it."""
-        return key_items(self.head.method, keys_of(self.head, self.facts))
+        return key_items(self.head.method, list(keys_of(self.head, self.facts)))
 
     @property
     def entries(self) -> tuple[str, str]:
         """Its entries in the index."""
         listed = Listed.of(self.status, self.head.began, self.id, self.head.key, "")
-        return listed.entry, expiry_entry(self.expires, self.id)
-
-
-def keys_of(head: Head, facts: Facts) -> list[str]:
-    """Return the stored idempotency keys of all calls of a run."""
-    return [*([] if head.key is None else [head.key]), *(key for key, _ in facts.joined)]
+        return listed.entry, expiry_entry(self.expires, listed)
 
 
 class Ending(NamedTuple):

@@ -19,11 +19,11 @@ from ringcast.errors import MAYBE_EXECUTED, CallError, CodecError, RunCancelled,
 
 from ....actors.messages import RunOptions, run_options
 from ...activation.idempotency import KEEP, Remembered
-from .archive import Ending, keys_of, stage_kept
+from .archive import Ending, stage_kept
 from .failures import leaves, mark_final, stored_error
 from .keyed_calls import stored_result
 from .parents import parent_in
-from .records import Status, as_text, for_retry, to_value
+from .records import Status, as_text, for_retry, keys_of, to_value
 from .status import Event, RunStatus, end_of
 from .step_asks import StepAsk, parking, stage_receipt
 from .table import Run, stored_runs
@@ -117,7 +117,7 @@ class Endings:
     def _end(self, run: Run, value: Any, error: BaseException | None) -> None:
         cell, head, store, packed = self._cell, run.head, self._cell.store, b""
         seconds = self._seconds_kept(run)
-        if error is None and (seconds or keys_of(head, run.facts)):
+        if error is None and (seconds or keys_of(head, self._table.facts(run))):
             try:
                 packed = store.codec.pack([value])
             except CodecError as unstorable:
@@ -162,10 +162,9 @@ class Endings:
     def _save_end(self, run: Run, value: Any, error: BaseException | None, ending: Ending) -> None:
         cell, table, head, seconds = self._cell, self._table, run.head, self._seconds_kept(run)
         outcome = (value,) if error is None else (None, ending.outcome)
-        calls = dict(run.facts.joined) | ({} if head.key is None else {head.key: head.arguments})
         replies = [
             stored_result(cell, head.method, key, arguments, *outcome, seconds=min(seconds or KEEP, KEEP))
-            for key, arguments in calls.items()
+            for key, arguments in keys_of(head, table.facts(run)).items()  # a call may be joining it
         ]
 
         def stage() -> None:

@@ -1,7 +1,8 @@
 """Finds the run that a caller means by an id, whether it goes on or has ended.
 
 A unique id serves everybody who may call the handler. A client or a limited node finds the runs of its own keys, and
-those that members have started for a handle; never those of another client's keys. A member finds all.
+those that members have started for a handle; never those of another client's keys. A member finds all. An HTTP
+user finds those that members have started for a handle, or the client on which the gateway runs.
 """
 
 from __future__ import annotations
@@ -14,11 +15,12 @@ from ....actors.messages import Message, run_options
 from ....actors.run_handle import ID_MAX
 from ...activation.context import caller_of
 from ...activation.envelope import Envelope
+from ...activation.idempotency import Remembered
 from ..rows.row_names import reply_key
-from .archive import Ended, find_ended, keys_of, stored_outcome
+from .archive import Ended, find_ended, stored_outcome
 from .failures import mark_final, raised_again
-from .names import bare_key, is_of_member, is_unique_id, kept_item, key_item
-from .records import Facts
+from .names import FOR_HTTP_USER, bare_key, id_of, is_of_member, is_unique_id, kept_item, key_item
+from .records import Facts, keys_of
 from .table import Run
 
 if TYPE_CHECKING:
@@ -51,11 +53,14 @@ def names_of(cell: TransactionalCell, handler: Message) -> list[str]:
 
 async def find_run(runs: Runs, handler: Message, id: object, envelope: Envelope) -> Found | None:
     """Return a handler's run of an id, as the sender of `envelope` may see it. Raise `StoreError` if that is away."""
-    if not isinstance(id, str) or len(id) > ID_MAX:
+    if not isinstance(id, str) or len(id.removeprefix(FOR_HTTP_USER)) > ID_MAX:
         return None
     cell, methods, owner = runs.cell, names_of(runs.cell, handler), _owner(envelope)
+    sharers = [""]
+    if id.startswith(FOR_HTTP_USER):
+        id, sharers, owner = id.removeprefix(FOR_HTTP_USER), [owner, ""] if owner else sharers, None
     own = None if owner is None else owner + id
-    shared = id if owner != "" and is_of_member(id) else None
+    shared = [sharer + id for sharer in sharers if owner != "" and is_of_member(id)]
 
     def has_handle(facts: Facts) -> bool:
         return facts.is_started or run_options(handler).keep is not None
@@ -65,24 +70,20 @@ async def find_run(runs: Runs, handler: Message, id: object, envelope: Envelope)
         return next(filter(None, found), None)
 
     def among_others() -> Run | None:
-        if (run := with_key(shared)) is not None and has_handle(run.facts):
-            return run
-        for run in runs.table:
-            keys = keys_of(run.head, run.facts) if run.head.method in methods else []
-            if own in keys or (owner == "" and id in map(bare_key, keys)):
-                return run
-        return None
+        if owner != "":
+            return next((run for run in map(with_key, shared) if run is not None and has_handle(run.facts)), None)
+        found = (run for run in runs.table if run.head.method in methods)
+        return next((run for run in found if id in map(bare_key, keys_of(run.head, run.facts))), None)
 
     if (run := runs.table.get(id) or with_key(own)) is not None:
         return run if run.head.method in methods else None
     other = among_others()
-    if other is not None and (own is None or own in keys_of(other.head, other.facts)):
-        return other
     items = [kept_item(id)] if is_unique_id(id) else []
     items += [key_item(method, own) for method in methods if own is not None]
     count = len(items)  # a caller's own run counts first, also if it has ended
     if other is None:
-        items += [key_item(method, id, is_bare=owner == "") for method in methods if owner == "" or shared is not None]
+        items += [key_item(method, key) for key in shared for method in methods]
+        items += [key_item(method, id, is_bare=True) for method in methods if owner == ""]
     kept = await find_ended(cell.store, cell.row.name, items, cell.host.dates.earliest()) if items else []
     kept = [(item, ended) for item, ended in kept if ended.head.method in methods]
     if kept and kept[0][0] in items[:count]:
@@ -93,11 +94,18 @@ async def find_run(runs: Runs, handler: Message, id: object, envelope: Envelope)
     return other or next((ended for _, ended in kept if owner == "" or has_handle(ended.facts)), None)
 
 
+def id_for(envelope: Envelope, unique_id: str, key: str | None) -> str:
+    """Return a run's id for the sender of `envelope`. One that has joined it learns no key of another client."""
+    owner = _owner(envelope)
+    is_shown = key is not None and (is_of_member(key) or (owner is not None and key.startswith(owner)))
+    return id_of(unique_id, key if is_shown else None)
+
+
 def _owner(envelope: Envelope) -> str | None:
     """Return what the stored keys of a message's sender begin with. None for an HTTP user, whose keys are digests."""
     if (client := caller_of(envelope)) is not None:
         return None if client.signed_by == "http" else f"client {client.name}: "
-    node = getattr(envelope.sink, "identity", None)
+    node = getattr(envelope.sink.first if isinstance(envelope.sink, Remembered) else envelope.sink, "identity", None)
     return "" if node is None or node.allow is None else f"node {node.name}: "
 
 

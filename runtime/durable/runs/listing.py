@@ -216,9 +216,11 @@ class RunIndex:
             key = (actor_of_row(row) or ("", row))[1]
             return is_spawned(key) or host.kinds.owner_or_none(kind, key) == host.node_id
 
-        async def remove(entry: str, row: str, expires: int, id: str) -> None:
-            found = await self._store.find_items(row, [kept_item(id)])
-            if found and (ended := Ended.read(id, found[kept_item(id)])).expires == expires:
+        async def remove(entry: str, row: str, expires: int, listed: Listed) -> None:
+            found = await self._store.find_items(row, [kept_item(id := listed.unique_id)])
+            if not found:  # release 0.3 has erased its actor, whose key both entries still hold
+                await store.remove_items([(index, one, row.encode()) for one in (listed.entry, entry)])
+            elif (ended := Ended.read(id, found[kept_item(id)])).expires == expires:
                 await remove_ended(self._store, store, index, row, ended, found[kept_item(id)])
             else:
                 await store.remove_items([(index, entry, row.encode())])

@@ -25,6 +25,9 @@ OUTCOME, CALL, STEPS, EVENTS = "o", "c", "s", "e"
 
 EXPIRIES = "!x"
 
+FOR_HTTP_USER = "\0http "
+"""Begins an id that the gateway passes on. One that runs on a client has no other way to say that it is not its own."""
+
 _LETTERS = {"queued": "q", "running": "r", "waiting": "w", "blocked": "b", "done": "d", "failed": "f", "cancelled": "c"}
 _STATUSES = {letter: status for status, letter in _LETTERS.items()}
 _LAST_MICROSECOND = 16**14 - 1
@@ -33,7 +36,7 @@ _UNIQUE_ID = re.compile("[0-9a-f]{32}")
 _OWNER = re.compile("(?:client|node) [^:]*: ")
 _OF_HTTP_USER = re.compile("http [0-9a-f]{64}")
 _LISTED = re.compile("!([qrwbdfc])([0-9a-f]{14})([0-9a-f]{32})([0-9a-f]{8})(.*)")
-_EXPIRY = re.compile("!x([0-9a-f]{10})([0-9a-f]{32})")
+_EXPIRY = re.compile("!x([0-9a-f]{10})(.*)")
 
 
 def is_unique_id(text: str) -> bool:
@@ -119,11 +122,13 @@ def listed_after(status: str, place: str) -> str:
     return f"!{_LETTERS[status]}{place}{place and '~'}"
 
 
-def expiry_entry(expires: int, unique_id: str) -> str:
-    """Return the key of the entry by which an ended run is removed at a Unix time."""
-    return f"{EXPIRIES}{expires:010x}{unique_id}"
+def expiry_entry(expires: int, listed: Listed) -> str:
+    """Return the key of the entry by which an ended run and its other entry are removed at a Unix time."""
+    return f"{EXPIRIES}{expires:010x}{listed.entry}"
 
 
-def read_expiry(entry: str) -> tuple[int, str] | None:
+def read_expiry(entry: str) -> tuple[int, Listed] | None:
     """Return the arguments of `expiry_entry`; None for any other entry."""
-    return None if (found := _EXPIRY.fullmatch(entry)) is None else (int(found[1], 16), found[2])
+    if (found := _EXPIRY.fullmatch(entry)) is None or (listed := Listed.read(found[2])) is None:
+        return None
+    return int(found[1], 16), listed

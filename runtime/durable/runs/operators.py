@@ -183,8 +183,8 @@ async def _revive(runs: Runs, ended: Ended, step: str | None) -> None:
     run = Run(id, head, call, order=int(max((one.order for one in records), default=0)))
     gone = [kept_item(id), kept_item(id, OUTCOME), kept_item(id, CALL), *pages, *ended.key_items]
     table.stage_kept(dict.fromkeys(gone), dict.fromkeys(ended.entries, False))
-    table.stage_new(run, is_queued=runs.lines.must_wait(head.method), is_started=True)
-    table.stage_facts(run, events=ended.facts.events, joined=ended.facts.joined)
+    table.stage_new(run, is_started=True, events=ended.facts.events, joined=ended.facts.joined)
+    runs.lines.stage_return(run)
     for record in records:
         table.stage_record(run, record, record.order)
     for record in filter(None, changes.values()):

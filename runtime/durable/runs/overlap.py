@@ -6,7 +6,7 @@ at most one run of a line has begun, whatever happens in between.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
 from ....actors.messages import Message, Overlap, run_options
 from .table import Run, RunTable
@@ -15,9 +15,9 @@ from .table import Run, RunTable
 class Lines:
     """The lines of one activation. A handler shares its line with its aliases."""
 
-    def __init__(self, table: RunTable, messages: Mapping[str, Message]) -> None:
-        """Start with no run."""
-        self._table, self._messages = table, messages
+    def __init__(self, table: RunTable, messages: Mapping[str, Message], now: Callable[[], float]) -> None:
+        """Start with no run. `now` gives the Unix time."""
+        self._table, self._messages, self._now = table, messages, now
         self._lines: dict[object, dict[Run, None]] = {}
         """The saved runs that have not failed, in the order of their turns."""
 
@@ -28,8 +28,13 @@ class Lines:
     def _line(self, method: str) -> object:
         return method if (message := self._messages.get(method)) is None else message.function
 
+    def load(self) -> None:
+        """Line up the runs that were loaded."""
+        for run in sorted(self._table, key=lambda run: (run.facts.is_queued, run.facts.retried or run.head.began)):
+            self.note(run)
+
     def note(self, run: Run) -> None:
-        """Note a run that was loaded, or whose head was saved."""
+        """Note a run whose head was saved."""
         if self.overlap(run.head.method) != "allow":
             line = self._lines.setdefault(self._line(run.head.method), {})
             if run in self._table and run.head.error is None:
@@ -54,6 +59,13 @@ class Lines:
     def is_next(self, run: Run) -> bool:
         """Return whether nothing holds up a queued run."""
         return next(self.of(run.head.method), run) is run
+
+    def stage_return(self, run: Run) -> None:
+        """Have the open transaction put a run that is retried at the back of its line."""
+        if any(other is not run for other in self.of(run.head.method)):
+            self._table.stage_facts(run, is_queued=True, retried=self._table.next_began(self._now()))
+        else:
+            self._table.stage_facts(run, is_queued=False)
 
     def stage_next(self, method: str) -> None:
         """Have the open transaction let the first run of a line begin."""

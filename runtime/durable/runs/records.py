@@ -95,6 +95,7 @@ class Facts(NamedTuple):
         events: The number of its saved events.
         joined: The idempotency keys of further calls that share it, each with the digest of its arguments.
         failed: The values of the records that a retry would repeat, as they were when the run failed.
+        retried: If a retry has sent it to the back of its line, the time that orders it there instead of `Head.began`.
     """
 
     entry: str = ""
@@ -103,13 +104,15 @@ class Facts(NamedTuple):
     events: int = 0
     joined: tuple[tuple[str, bytes | None], ...] = ()
     failed: tuple[bytes, ...] = ()
+    retried: float = 0.0
 
     @classmethod
     def read(cls, value: bytes) -> Facts:
         """Return the facts with this `value`, or raise `ValueError`."""
         try:
-            entry, is_queued, is_started, events, joined, failed, *_ = decode(value)
-            return cls(str(entry), is_queued, is_started, int(events), tuple((a, b) for a, b in joined), tuple(failed))
+            entry, is_queued, is_started, events, joined, failed, *rest = decode(value)
+            keys, retried = tuple((key, digest) for key, digest in joined), float(rest[0] if rest else 0)
+            return cls(str(entry), is_queued, is_started, int(events), keys, tuple(failed), retried)
         except TypeError as error:
             raise ValueError(str(error)) from None
 
@@ -120,6 +123,11 @@ class Facts(NamedTuple):
 
 
 NO_FACTS = Facts()
+
+
+def keys_of(head: Head, facts: Facts) -> dict[str, bytes | None]:
+    """Return the stored idempotency keys of a run's calls, each with the digest of its arguments. Its own is last."""
+    return dict(facts.joined) | ({} if head.key is None else {head.key: head.arguments})
 
 
 class Cancellation(NamedTuple):

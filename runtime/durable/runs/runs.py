@@ -79,7 +79,7 @@ class Runs(Participant):
             RunTable(items, node.index.id_of(cell.kind.actor), is_keyed=cell.spawn_state is None),
         )
         self.journal = Journal(cell, self.table, self._block_unwritable)
-        self.lines = Lines(self.table, cell.kind.actor.messages)
+        self.lines = Lines(self.table, cell.kind.actor.messages, cell.host.dates.now)
         self.settling = Settling(cell.host.loop, self.table, self.journal)
         self.askers = Askers(cell)
         self.endings, self.starts, self.watchers = Endings(self), Starts(self), Watchers(self)
@@ -103,8 +103,7 @@ class Runs(Participant):
             self.endings.note_loaded(run)
             if run.misfit is not None:
                 self._log_blocked(run)
-        for run in sorted(self.table, key=lambda run: run.facts.is_queued):
-            self.lines.note(run)
+        self.lines.load()
         if self.cell.is_dormant or not all(run.status in (RunStatus.WAITING, RunStatus.QUEUED) for run in self.table):
             self.settling.saved_due = AT_ONCE  # the row's `due` has caused this activation
 
@@ -400,7 +399,8 @@ class Runs(Participant):
 
     def stage_retry(self, run: Run) -> None:
         """Have the open transaction resume a failed run, behind the others in its line."""
-        self.table.stage_facts(run, is_queued=self.lines.must_wait(run.head.method), failed=())
+        self.lines.stage_return(run)
+        self.table.stage_facts(run, failed=())
         self.table.stage(run, Event.RETRIED)
 
     def start_again(self, run: Run) -> None:

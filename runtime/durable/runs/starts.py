@@ -20,11 +20,11 @@ from ..outbox.outbox import Outbox
 from ..turn.transaction import transact
 from .archive import Ended, find_ended
 from .failures import mark_final, raised_again
-from .finding import names_of, outcome_of
+from .finding import id_for, names_of, outcome_of
 from .keyed_calls import require_retry, stored_reply
-from .names import bare_key, id_of, key_item
+from .names import bare_key, key_item
 from .parents import parent_in, parent_record
-from .records import Head
+from .records import Head, keys_of
 from .step_asks import StepAsk
 from .table import Run
 from .verbs import answer
@@ -62,7 +62,9 @@ class Starts:
         runs, cell, sink, step, run = self._runs, self._cell, envelope.sink, StepAsk.of(envelope), None
         if isinstance(sink, Remembered):
             if (run := self._table.with_key(None if step else envelope.message.name, sink.key)) is not None:
-                require_retry(cell, run.head.arguments, sink, envelope)
+                require_retry(cell, keys_of(run.head, run.facts)[sink.key], sink, envelope)
+                if step is not None and run.head.key == sink.key:  # one that has only joined it is not its parent
+                    await self._adopt(run, step, envelope)
             elif (found := await stored_reply(cell, sink, envelope)) is not None:
                 sink.forget()  # the store knows when it expires
                 return found[0]
@@ -75,8 +77,6 @@ class Starts:
                 if error is not None:
                     raise error
                 return value
-        if run is not None and step is not None and (known := parent_in(run.records)) != StepAsk(*step[:3]):
-            await transact(cell, self._adopt(run, step, known), envelope)
         is_new, run = run is None, run or await transact(cell, self.begin(envelope), envelope)
         if sink is not None and envelope.deadline != math.inf and not (isinstance(sink, ClientSink) and sink.is_told):
             if isinstance(sink, Remembered):
@@ -94,9 +94,9 @@ class Starts:
         cell, sink, run = self._cell, envelope.sink, None
         if isinstance(sink, Remembered):
             if (run := self._table.with_key(envelope.message.name, sink.key)) is not None:
-                require_retry(cell, run.head.arguments, sink, envelope)
+                require_retry(cell, keys_of(run.head, run.facts)[sink.key], sink, envelope)
             elif (ended := await self._kept(sink, envelope)) is not None:
-                return id_of(ended.id, ended.head.key), ended.id
+                return id_for(envelope, ended.id, ended.head.key), ended.id
             elif await self._has_reply(sink, envelope):
                 return bare_key(sink.key), None
 
@@ -109,7 +109,7 @@ class Starts:
         if run is None or not run.facts.is_started:
             run = await transact(cell, stage(), envelope)
         assert run is not None
-        return id_of(run.id, run.head.key), run.id if run.facts.is_started else None
+        return id_for(envelope, run.id, run.head.key), run.id if run.facts.is_started else None
 
     async def _kept(self, sink: Remembered, envelope: Envelope) -> Ended | None:
         """Return the ended run of a call's key, if that is kept."""
@@ -118,7 +118,7 @@ class Starts:
             return None
         items = [key_item(method, sink.key) for method in names_of(cell, envelope.message)]
         for _, ended in await find_ended(cell.store, cell.row.name, items, cell.host.dates.earliest()):
-            require_retry(cell, dict(ended.facts.joined).get(sink.key, ended.head.arguments), sink, envelope)
+            require_retry(cell, keys_of(ended.head, ended.facts).get(sink.key), sink, envelope)
             return ended
         return None
 
@@ -129,11 +129,15 @@ class Starts:
         except CodecError:  # its result does not load
             return True
 
-    async def _adopt(self, run: Run, step: StepAsk, known: StepAsk | None) -> None:
+    async def _adopt(self, run: Run, step: StepAsk, envelope: Envelope) -> None:
         """Record the parent of a run that release 0.3 has begun, or whose step a release has changed."""
-        self._table.stage_record(
-            run, parent_record(step._replace(may_park=step.may_park or bool(known and known.may_park)))
-        )
+
+        async def stage() -> None:
+            may_park = step.may_park or bool(known and known.may_park)
+            self._table.stage_record(run, parent_record(step._replace(may_park=may_park)))
+
+        if (known := parent_in(run.records)) != StepAsk(*step[:3]):
+            await transact(self._cell, stage(), envelope)
 
     async def begin(self, envelope: Envelope, *, is_started: bool = False) -> Run:
         """Add a new run to the open transaction, unless its handler's ``overlap`` has the call join another."""

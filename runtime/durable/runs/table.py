@@ -25,6 +25,7 @@ from .records import (
     StoredRun,
     encode,
     facts_record,
+    keys_of,
     read_runs,
     step_id,
     to_value,
@@ -148,7 +149,7 @@ class RunTable:
         return self._last_began
 
     def with_key(self, method: str | None, key: str) -> Run | None:
-        """Return the run that an ask with this idempotency key has started, at one handler or at any."""
+        """Return the run that an ask with this idempotency key has started or joined, at one handler or at any."""
         found = self._by_key.get(key, {})
         return next(iter(found.values()), None) if method is None else found.get(method)
 
@@ -160,7 +161,7 @@ class RunTable:
         """Read the stored runs."""
         for stored in await stored_runs(self._items):
             run = Run(stored.id, stored.head, stored.call, stored.records, misfit=stored.damage, facts=stored.facts)
-            self._last_began = max(self._last_began, run.head.began)
+            self._last_began = max(self._last_began, run.head.began, run.facts.retried)
             run.order = int(max((record.order for record in run.records.values()), default=0))
             self._add(run)
 
@@ -173,16 +174,20 @@ class RunTable:
         self._runs[run.id] = run
         run.call_bytes = len(run.call)
         self.call_bytes += run.call_bytes
-        if run.head.key is not None:
-            self._by_key.setdefault(run.head.key, {})[run.head.method] = run
+        self._note_keys(run)
+
+    def _note_keys(self, run: Run) -> None:
+        for key in keys_of(run.head, run.facts):
+            self._by_key.setdefault(key, {})[run.head.method] = run
 
     def _remove(self, run: Run) -> None:
         del self._runs[run.id]
         self.call_bytes -= run.call_bytes
-        if (key := run.head.key) is not None:
-            self._by_key[key].pop(run.head.method, None)
-            if not self._by_key[key]:
-                del self._by_key[key]
+        for key in keys_of(run.head, run.facts):
+            if (found := self._by_key.get(key, {})).get(run.head.method) is run:
+                del found[run.head.method]
+                if not found:
+                    del self._by_key[key]
 
     # ---- the open transaction --------------------------------------------------------------------
 
@@ -322,7 +327,9 @@ class RunTable:
         """Take the changes as saved. Return each run whose head has changed, with the one before; None if it is new."""
         heads, records = self._heads, self._records
         for run, facts in self._facts.items():
-            run.facts = facts
+            has_joined, run.facts = facts.joined is not run.facts.joined, facts
+            if has_joined and run in self:
+                self._note_keys(run)
         self.roll_back()
         for run, name, record in records:
             if record is None:

@@ -26,6 +26,7 @@ from .events import Follower, Given
 from .failures import mark_final, raised_again
 from .feed import feed_of
 from .finding import Found, find_run, outcome_of, unknown_run
+from .names import FOR_HTTP_USER
 from .table import Run
 from .verbs import steps_of
 
@@ -97,7 +98,8 @@ class Watchers:
             try:
                 follower = Follower(getattr(found, "id", ""), after)
             except ValueError as error:
-                what = f"{cell.name}.{name}, run {id!r:.100}: follow(after={after!r:.100}): {error}"
+                run = str(id).removeprefix(FOR_HTTP_USER)
+                what = f"{cell.name}.{name}, run {run!r:.100}: follow(after={after!r:.100}): {error}"
                 sink.fail(envelope.number, cell.error(WrongArguments, handler, what))
                 return
             async for given in self._events(envelope, found, follower):

@@ -20,9 +20,10 @@ from ringcast.errors import EXECUTED, CallTimeout, UnknownRun, Unreachable
 from ....actors.actor import actor_type
 from ....actors.messages import Message
 from ....actors.ref import ActorRef, CallOptions, ref_class
-from ....actors.run_handle import RunEvent, RunHandle
+from ....actors.run_handle import ID_MAX, RunEvent, RunHandle
 from ....actors.run_verbs import verb_name
 from ...durable.runs.failures import is_final
+from ...durable.runs.names import FOR_HTTP_USER
 from .invocation import Backend, Invocation
 from .json_types import JsonType
 from .problems import INTERNAL, Problem
@@ -59,7 +60,7 @@ class RunAddress:
         """Use the handler, the key and the user of `invocation`. Raise a 404 `Problem` if no run can have the id."""
         actor, self._wait = actor_type(invocation.cls), invocation.timeout
         ref = ref_class(actor)(cast("Any", _UserCaller(backend, invocation)), actor.name, invocation.key, None)
-        if len(id) > 1024:
+        if len(id) > ID_MAX:
             raise unknown_run()
         self._run: RunHandle[Any] = RunHandle(getattr(ref, invocation.message.name), id)
 
@@ -139,10 +140,13 @@ class _UserCaller:
         self._backend, self._invocation = backend, invocation
 
     def ask(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: object) -> _Ask:
-        return _Ask(self._backend.call(self._invocation.of_verb(message, args, None)))
+        return _Ask(self._backend.call(self._verb(message, args, None)))
 
     def abandon(self, number: int) -> None:
         """Do nothing: cancelling the task has cancelled the call."""
 
     def stream(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: object) -> AsyncIterator[Any]:
-        return self._backend.stream(self._invocation.of_verb(message, args, (ref._options or CallOptions()).timeout))
+        return self._backend.stream(self._verb(message, args, (ref._options or CallOptions()).timeout))
+
+    def _verb(self, message: Message, args: tuple[Any, ...], timeout: float | None) -> Invocation:
+        return self._invocation.of_verb(message, (FOR_HTTP_USER + args[0], *args[1:]), timeout)

@@ -112,6 +112,23 @@ async def test_an_operator_lists_shows_cancels_and_retries_runs(node: Node) -> N
     assert "2 runs have the id" in (await runs(node, "cancel", "o-1")).error
 
 
+async def test_the_entries_of_a_run_expire_although_they_were_left_by_an_erasure(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def forget(*_: object) -> bool:  # as in release 0.3
+        return False
+
+    order, durable = node.ref(Order, 1), node._parts.durable
+    await order.brief()
+    monkeypatch.setattr(listing.RunIndex, "forget", forget)
+    await node.erase(order)
+    assert len(await stored_items(node)) == 2
+    monkeypatch.setattr(listing, "GRACE", -10.0)
+    assert durable.retention.collector is not None
+    await durable.runs.index.sweep(durable.retention.collector.store)
+    assert await stored_items(node) == []
+
+
 async def test_an_expiry_and_an_erasure_leave_nothing(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     order, durable = node.ref(Order, 1), node._parts.durable
     await using(order, idempotency_key="k").brief()

@@ -13,7 +13,7 @@ def test_the_stored_form_stays() -> None:
     assert items == (f"={ID}", f"={ID}:o", f"={ID}:e000000ff")
     assert names.key_item("place", "k") == "=kb302a30be72f7099b7ab2f94dd4a2eef"
     assert Listed.of("failed", 1.0, ID, "k", "p0:").entry == f"!ffffffffff0bdbf{ID}ae97166ep0:"
-    assert names.expiry_entry(255, ID) == f"!x00000000ff{ID}"
+    assert names.expiry_entry(255, Listed.of("done", 1.0, ID, "k", "")) == f"!x00000000ff!dfffffffff0bdbf{ID}ae97166e"
 
 
 def test_an_id_is_the_key_without_its_owner() -> None:
@@ -28,4 +28,4 @@ def test_entries_sort_the_newest_first_and_are_read_back() -> None:
     old, new = (Listed.of("done", began, ID, None, "") for began in (1e9, 1e9 + 1e-6))
     assert names.listed_after("done", "") < new.entry < names.listed_after("done", new.place) < old.entry
     assert (Listed.read(old.entry), old.unique_id, Listed.read("by_name:x")) == (old, ID, None)
-    assert (names.read_expiry(names.expiry_entry(7, ID)), names.read_expiry(old.entry)) == ((7, ID), None)
+    assert (names.read_expiry(names.expiry_entry(7, old)), names.read_expiry(old.entry)) == ((7, old), None)

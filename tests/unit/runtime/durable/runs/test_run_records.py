@@ -143,7 +143,7 @@ def test_the_times_of_the_first_try_and_the_latest_are_stored_there_too() -> Non
 
 
 def test_facts_and_cancellations_are_records_that_release_0_3_passes_over() -> None:
-    facts = Facts("!r", True, True, 3, (("half \ud83c", b"digest"),), (b"record",))
+    facts = Facts("!r", True, True, 3, (("half \ud83c", b"digest"),), (b"record",), 2.5)
     stops = [
         Record(f"\0cancel {n}", CANCEL, Status.DONE, outcome=how) for n, how in enumerate([None, encode([True, "t"])])
     ]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
@@ -10,7 +11,7 @@ import httpx
 import pytest
 import pytest_asyncio
 
-from ringcast import Client, DurableActor, Node, NodeConfig, handler
+from ringcast import Client, DurableActor, Node, NodeConfig, handler, start, using
 from ringcast.http import gateway
 from tests.unit.runtime.http.gateway.shop import TELL, OutOfStock, browser, problem, user_of
 from tests.unit.runtime.places import gates, new_cluster
@@ -33,20 +34,30 @@ class Chat(DurableActor[int], name="addresses.Chat", expose=True):
 
         return await self.context.step(SLY, think, tries=1 if question == "fail" else 2, retry_if=lambda _: 0)
 
+    @handler(resumable=True)
+    async def quick(self) -> str:
+        return "private"
+
     async def plain(self) -> None:
         pass
 
 
 @pytest_asyncio.fixture(params=["node", "client"])
-async def web(request: pytest.FixtureRequest) -> AsyncIterator[httpx.AsyncClient]:
+async def caller(request: pytest.FixtureRequest) -> AsyncIterator[Node | Client]:
     async with AsyncExitStack() as stack:
         config = NodeConfig(task_slots=0, drain_timeout=0.5)
         node = Node(cluster=new_cluster(), discovery=[], store="memory:", hosts=[__name__], config=config)
         caller: Node | Client = await stack.enter_async_context(node)
         if request.param == "client":
             caller = await stack.enter_async_context(Client(node.address, cluster=node.cluster))
-        app = gateway(caller, [Chat], authenticate=user_of, errors={OutOfStock: 409})
-        yield await stack.enter_async_context(browser(app=app, root_path="/api"))
+        yield caller
+
+
+@pytest_asyncio.fixture
+async def web(caller: Node | Client) -> AsyncIterator[httpx.AsyncClient]:
+    app = gateway(caller, [Chat], authenticate=user_of, errors={OutOfStock: 409})
+    async with browser(app=app, root_path="/api") as web:
+        yield web
 
 
 async def started(web: httpx.AsyncClient, question: str, **headers: str) -> str:
@@ -110,3 +121,14 @@ async def test_what_is_made_up_is_refused(web: httpx.AsyncClient) -> None:
     problem(await web.get(address, headers={"user": ""}), 401)
     assert "/Chat/{key}/answer/runs/{id}" in (await web.get("/api/openapi.json")).json()["paths"]
     assert "Cancel a run" in (await web.get("/api/docs")).text
+
+
+async def test_a_user_finds_no_run_by_the_key_of_another_user_or_of_an_ask(
+    web: httpx.AsyncClient, caller: Node | Client
+) -> None:
+    await using(caller.ref(Chat, "a"), idempotency_key="asked").quick()
+    await (await start(using(caller.ref(Chat, "a"), idempotency_key="started").quick)).result()
+    await web.post("/api/Chat/a/quick", headers={"user": "eve", "Idempotency-Key": "k"} | TELL)
+    stored = f"http {hashlib.sha256(ascii(('eve', 'k')).encode()).hexdigest()}"
+    for id, status in [(stored, 404), ("asked", 404), ("started", 200)]:
+        assert (await web.get(f"/api/Chat/a/quick/runs/{id}", headers={"user": "bob"})).status_code == status
