@@ -34,6 +34,8 @@ _DEFER_WINDOWS = 4
 _VOTE_WINDOWS = 2
 _SILENCE_LEASES = 3
 """Lease durations without a reply after which the target lineage is abandoned; sooner if its voters have left."""
+_EARLY_ROUNDS = 8
+"""Rounds of requests in one retry interval that a change of target may start. Answers can change it back and forth."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +109,7 @@ class Joiner:
         self._voted_at = float("-inf")
         self._target: _Target | None = None
         self._retry_at = now
+        self._early_since, self._early_rounds = now, 0
         self._peers: tuple[str, ...] = ()
         self._given_up: set[str] = set()
 
@@ -129,7 +132,7 @@ class Joiner:
         """Make `lineage` the target that applications are sent to."""
         # This node counts as having left: if it still had a vote, it would have resumed from its record.
         target = self._target = _Target(lineage, voters, now, now, left={self.me.address})
-        self._retry_at = now
+        self._retry_early(now)
         return target
 
     def set_peers(self, addresses: Collection[str], now: float) -> None:
@@ -175,7 +178,15 @@ class Joiner:
 
     def abandon(self, now: float) -> None:
         """Give up the target lineage, and search again."""
-        self._target, self._since, self._retry_at = None, now, now
+        self._target, self._since = None, now
+        self._retry_early(now)
+
+    def _retry_early(self, now: float) -> None:
+        if now >= self._early_since + self._profile.retry:
+            self._early_since, self._early_rounds = now, 0
+        self._early_rounds += 1
+        if self._early_rounds <= _EARLY_ROUNDS:
+            self._retry_at = now
 
     def tick(self, now: float) -> list[Effect]:
         """Abandon a silent target, and resend `Hello` or `Apply` when due."""

@@ -137,6 +137,22 @@ def test_an_applicant_is_not_counted_as_a_voter_of_the_lineage() -> None:
     assert made.lineage is None
 
 
+def test_answers_that_contradict_each_other_start_no_flood() -> None:
+    made = applicant()
+
+    def rounds(now: float) -> int:
+        count = 0
+        for _ in range(100):
+            made.on_meet(meet("x"), B, now)
+            count += bool(made.tick(now))
+            made.on_left(A, now)
+            count += bool(made.tick(now))
+        return count
+
+    assert rounds(NOW) == 8
+    assert rounds(NOW + 2 * LOCAL.retry) == 8
+
+
 def test_a_lineage_is_abandoned_when_all_its_contacts_have_left() -> None:
     made = applicant()
     made.on_meet(meet("x"), B, NOW)
