@@ -105,7 +105,7 @@ class Forwarded(Parcel):
 class Call(asyncio.Future[Any]):
     """The future that the caller of an ask awaits. Also tracks an open stream."""
 
-    __slots__ = ("deadline", "link", "message", "number", "parcel", "route")
+    __slots__ = ("deadline", "link", "message", "number", "parcel", "route", "source")
 
     number: int
     deadline: float
@@ -114,6 +114,8 @@ class Call(asyncio.Future[Any]):
     message: Message
     link: Link | None
     """The link on which the reply is expected, or None for a local call."""
+    source: Link | None
+    """The link of a stream's latest item; unset before the first. Items can outrun the news that a call has moved."""
     parcel: Parcel | bytes | None
     """The packed message, or its frame, for a call to a peer."""
 

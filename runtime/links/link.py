@@ -479,6 +479,7 @@ class Link(Outbound):
             case wire.ITEM:
                 call = calls.get(frame[1])
                 if call is not None and (stream := call.reader()) is not None:
+                    call.source = self
                     stream.feed(frame[2])
                 elif call is not None and type(call) is Call:
                     self._streamed(call)

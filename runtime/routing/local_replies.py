@@ -60,6 +60,7 @@ class LocalSink:
             return
         call = self._router.calls.get(number)
         if call is not None and (stream := call.reader()) is not None:
+            call.source = None
             stream.feed(self._router.isolate(value))
 
     def end(self, number: int) -> None:

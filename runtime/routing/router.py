@@ -456,10 +456,11 @@ class Router:
         call = self.calls.get(number)
         if call is None:
             return
-        if call.link is None:
+        source: Link | None = getattr(call, "source", call.link)
+        if source is None:
             self.local.pull(self.sink, number, count)
         else:
-            call.link.send_frame([wire.PULL, number, count])
+            source.send_frame([wire.PULL, number, count])
 
     def silent_stream(self, ref: ActorRef, message: Message, limit: float) -> CallTimeout:
         """Return the error for a stream that yielded nothing within its timeout."""

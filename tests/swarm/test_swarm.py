@@ -65,6 +65,11 @@ def test_a_seed_that_has_failed_once_passes(seed: int) -> None:
     assert play(seed, drawn(seed)) == {}
 
 
+@pytest.mark.slow
+def test_a_stream_goes_on_whose_items_outrun_the_news_of_its_move() -> None:
+    assert main(["--first", "13", "--count", "1", "--on", "arbiter,takeover"]) == 0
+
+
 def test_every_switch_is_drawn_on_and_off() -> None:
     runs = [drawn(seed) for seed in range(36)]
     assert [name for name in SWITCHES if len({name in on for on in runs}) != 2] == []
