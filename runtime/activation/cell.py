@@ -454,8 +454,8 @@ class Cell(Mailbox):
                 continue
             envelope = mailbox.popleft()
             message = envelope.message
-            if (weight := envelope.weight) is not None:
-                if weight.is_light:
+            if envelope.weight is not None:
+                if (weight := envelope.weight).is_light:
                     weight.account.remove(LIGHT)
                 else:
                     self.charged = envelope
