@@ -35,7 +35,7 @@ CONFIG = NodeConfig(ask_timeout=600, task_slots=0)
 REAL = 1000
 
 requests = Counter[str]()
-"""Those of this process to its store, by method."""
+"""The requests of this process to its store, by method."""
 
 
 class Speaker(DurableActor[list[str]], name="bench.Speaker"):

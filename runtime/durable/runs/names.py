@@ -108,7 +108,7 @@ class Listed(NamedTuple):
 
     @property
     def unique_id(self) -> str:
-        """That of the run."""
+        """The id of the run."""
         return self.place[14:]
 
     @property

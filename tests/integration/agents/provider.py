@@ -44,7 +44,7 @@ class Request(NamedTuple):
 
 @dataclass
 class Provider:
-    """What the server has seen, and what it is to do.
+    """The requests that the server has seen, and its orders.
 
     Attributes:
         failures: For the next requests, a status with headers. Status 0 cuts a stream off after two words.
