@@ -11,14 +11,13 @@ import math
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from email.utils import parsedate_to_datetime
-from typing import Any, Protocol, TypeVar, Unpack
+from typing import Any, TypeVar, Unpack
 
-from . import Actor, Backoff, RunCancelled, current_run
+from . import Backoff, RunCancelled, current_run
 from .errors import NOT_SENT
-from .types import ActorKey, CurrentRun, StepKeywords
+from .types import CurrentRun, Refs, StepKeywords
 
 T = TypeVar("T")
-A = TypeVar("A", bound=Actor)
 
 RETRY_AFTER_MAX = 3600.0
 """The longest wait that a provider can ask for, in seconds."""
@@ -27,12 +26,6 @@ _LOST_CONNECTIONS = frozenset(
     {"APIConnectionError", "ConnectionError", "ModelConnectionError", "TimeoutError", "TransportError"}
 )
 """The names of base classes in Python, httpx and the providers' SDKs, none of which need be installed."""
-
-
-class Refs(Protocol):
-    """A node, a client, or an actor's context."""
-
-    def ref(self, cls: type[A], key: ActorKey, /) -> A: ...
 
 
 def between_steps() -> CurrentRun | None:

@@ -8,31 +8,37 @@ graph stands. A step that finds the graph further than it had expected was cut o
 from __future__ import annotations
 
 import builtins
+import hashlib
 import random
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias, cast
 
-from . import DurableActor, Retry, handler, named, stored_dict
-from .agent_steps import MODEL_STEPS, Refs, between_steps, emit_token, refs_of, take_step
-from .types import StepKeywords
+from . import DurableActor, Retry, current_run, handler, named, stored_dict
+from .agent_steps import MODEL_STEPS, between_steps, emit_token, refs_of, take_step
+from .types import Refs, StepKeywords
 
 try:
     from langchain_core.messages import AIMessage
     from langchain_core.runnables import RunnableConfig
     from langgraph.checkpoint import base
     from langgraph.checkpoint.serde.base import SerializerProtocol
+    from langgraph.checkpoint.serde.types import ERROR, RESUME
+    from langgraph.config import get_config
     from langgraph.errors import GraphRecursionError
     from langgraph.pregel import Pregel
-    from langgraph.types import Command
+    from langgraph.types import Command, Send
 except ImportError as error:
     raise ImportError("ringcast.langgraph needs LangGraph: pip install 'ringcast[langgraph]'") from error
 
-__all__ = ["RingcastSaver", "invoke"]
+__all__ = ["RingcastSaver", "idempotency_key", "invoke"]
 
 _PAGE = 100
 _RECURSION_LIMIT = 10_000
+_NO_TASK = "00000000-0000-0000-0000-000000000000"
+"""The task id under which LangGraph saves the writes of a ``Command``."""
 
 _Typed: TypeAlias = tuple[str, bytes]
 """A value as LangGraph's serializer has written it."""
@@ -229,6 +235,9 @@ class RingcastSaver(base.BaseCheckpointSaver[str]):
     ) -> None:
         """Save what one task of a superstep has written."""
         thread, namespace, id = _place(config)
+        if current_run() is not None and any(channel == ERROR for channel, _ in writes):
+            # The step's next try brings the answer again, and a saved one would pass it on to the next question.
+            writes = [write for write in writes if write[0] != RESUME]
         dumped: builtins.list[_Write] = [
             (task_path, task_id, base.WRITES_IDX_MAP.get(channel, index), channel, self.serde.dumps_typed(value))
             for index, (channel, value) in enumerate(writes)
@@ -291,11 +300,26 @@ def _config(thread: object, namespace: str, id: str) -> RunnableConfig:
 
 
 class _Position(NamedTuple):
-    """Where a graph stands: its newest checkpoint, the nodes that come next, and the interrupts that they wait at."""
+    """Where a graph stands: its checkpoint, the next nodes, their interrupts' ids, and the commands' writes."""
 
     checkpoint: str | None
     next: list[str]
     interrupts: list[str]
+    commanded: int
+
+
+def idempotency_key(tool_call_id: str = "") -> str:
+    """Return an id of the running node, or of one of its tool calls, which stays after a kill and after an interrupt.
+
+    Args:
+        tool_call_id: Tells the calls of one ``ToolNode`` apart. A tool has it in its ``ToolRuntime``.
+
+    Raises:
+        RuntimeError: Outside a graph's node.
+    """
+    task = get_config().get("configurable", {})
+    names = str(task.get("thread_id")), task["checkpoint_ns"], tool_call_id
+    return hashlib.sha256(ascii(names).encode()).hexdigest()[:32]
 
 
 async def invoke(
@@ -317,7 +341,8 @@ async def invoke(
             for an overload or a lost connection, and one with ``once`` a single try.
 
     Raises:
-        ValueError: If `nodes` names a node that the graph lacks, or a run's graph has no checkpointer.
+        ValueError: If `nodes` names a node that the graph lacks, or a run's graph has no checkpointer, or a
+            subgraph with ``checkpointer=True``.
     """
     if unknown := (nodes or {}).keys() - graph.nodes.keys():
         raise ValueError(f"invoke(nodes=…) names {min(unknown)!r}, but the graph has only {', '.join(graph.nodes)}")
@@ -326,19 +351,30 @@ async def invoke(
         return await untyped.ainvoke(input, config, context=context)
     if isinstance(saver := untyped.checkpointer, bool | None):
         raise ValueError("a graph in a run needs checkpoints: compile it with checkpointer=RingcastSaver()")
+    for node, subgraph in untyped.get_subgraphs(recurse=True):
+        if subgraph.checkpointer is True:  # each superstep resumes the graph, and LangGraph then resumes this one too
+            raise ValueError(
+                f"the subgraph {node!r} has checkpointer=True, so in a run it would be skipped from its second use on: "
+                "compile it without, and keep its memory in the outer graph's state"
+            )
     serde, name = saver.serde, run.numbered(graph.get_name())
     limit = config.get("recursion_limit") or (graph.config or {}).get("recursion_limit") or _RECURSION_LIMIT
-    newest: RunnableConfig = {**config, "configurable": {**config.get("configurable", {}), "checkpoint_id": None}}
+    # Even a checkpoint_id of None would hide what the nodes of an unfinished superstep have done.
+    unpinned = {key: value for key, value in config.get("configurable", {}).items() if key != "checkpoint_id"}
+    newest: RunnableConfig = {**config, "configurable": unpinned}
+    chosen = _place(config)[2]
 
-    async def look() -> _Position:
-        state = await graph.aget_state(newest)
-        interrupts = [f"{one.id} {one.value!r:.1000}" for one in state.interrupts]
+    async def look(config: RunnableConfig = newest) -> _Position:
+        state, saved = await graph.aget_state(config), await saver.aget_tuple(config)
+        commanded = sum(write[0] == _NO_TASK for write in saved.pending_writes or ()) if saved else 0
         names = [task.name for task in state.tasks]  # `state.next` lacks a node that waits at its second interrupt
-        return _Position(state.config.get("configurable", {}).get("checkpoint_id"), names, interrupts)
+        return _Position(_place(state.config)[2], names, [one.id for one in state.interrupts], commanded)
 
     async def advance(expected: _Position, input: Any, config: RunnableConfig) -> tuple[Any, ...]:
         now = await look()
         if now.checkpoint == expected.checkpoint and set(now.interrupts) <= set(expected.interrupts):
+            if isinstance(input, Command) and now.commanded > expected.commanded:  # an earlier try has saved the rest
+                input = None if input.resume is None else Command(resume=input.resume)
             options: Any = {"stream_mode": "messages", "subgraphs": True, "interrupt_before": "*", "durability": "sync"}
             async for _, (message, _) in untyped.astream(input, config, context=context, **options):
                 if isinstance(message, AIMessage):
@@ -347,7 +383,8 @@ async def invoke(
         return tuple(now)
 
     async def begin() -> tuple[Any, ...]:
-        return tuple(await look())
+        now = await look()
+        return tuple(now._replace(next=(await look(config)).next) if chosen else now)
 
     async def result() -> _Typed:
         state, wanted = await graph.aget_state(newest), graph.output_channels
@@ -362,7 +399,10 @@ async def invoke(
         return await take_step(run, f"{name}: {what}", call, **options)
 
     at = _Position(*await step("begin", begin))
-    running = at.next if input is None or isinstance(input, Command) else []
+    running = at.next if input is None else []
+    if isinstance(input, Command):
+        running = [*at.next, *_targets(input)]
+        input = _addressed(input, at.interrupts) if chosen in (None, at.checkpoint) else input
     while True:
         if running and (limit := limit - 1) < 0:
             raise GraphRecursionError(f"{graph.get_name()} has reached its recursion_limit without an end")
@@ -372,6 +412,20 @@ async def invoke(
         if not at.next or at.interrupts or has_breakpoint:
             return serde.loads_typed(await step("result", result))
         running, input, config = at.next, None, newest
+
+
+def _targets(command: Command[Any]) -> list[str]:
+    goto: Any = command.goto or ()
+    return [one.node if isinstance(one, Send) else one for one in ([goto] if isinstance(goto, str | Send) else goto)]
+
+
+def _addressed(command: Command[Any], interrupts: list[str]) -> Command[Any]:
+    """Return a command whose answer names its interrupt, or a repeated step would give it to a later one too."""
+    answer: Any = command.resume
+    has_ids = isinstance(command.resume, dict) and all(re.fullmatch("[0-9a-f]{32}", str(key)) for key in answer)
+    if answer is None or has_ids or len(set(interrupts)) != 1:
+        return command
+    return replace(command, resume={interrupts[0]: answer})
 
 
 def _any_in(nodes: Collection[str], chosen: Sequence[str]) -> bool:

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import copy
 import uuid
+import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextvars import ContextVar
 from functools import cache, partial
 from typing import Any, Literal, TypeVar, cast
 
 from . import DurableActor, Retry, RunCancelled, StepInterrupted, handler, stored_dict, using
-from .agent_steps import MODEL_STEPS, Refs, between_steps, check_cancellation, emit_token, refs_of, take_step
-from .types import StepKeywords
+from .agent_steps import MODEL_STEPS, between_steps, check_cancellation, emit_token, refs_of, take_step
+from .types import Refs, StepKeywords
 
 try:
     import agents
@@ -28,6 +30,9 @@ __all__ = ["RingcastSession", "durable"]
 
 T = TypeVar("T")
 AgentT = TypeVar("AgentT", bound=agents.Agent[Any])
+
+_prefix: ContextVar[str] = ContextVar("ringcast_tool_call", default="")
+"""Begins the steps' names within a tool call, so that sub-agents side by side do not take each other's numbers."""
 
 
 def durable(
@@ -77,19 +82,19 @@ class _Wrapper:
         self.tools, self.model_steps, self.stream, self.provider = tools, model_steps, stream, provider
         self.seen: set[str] = set()
         self.knows_all_tools = True
-        self._made: dict[int, tuple[object, Any]] = {}
+        self._made: dict[int, Any] = {}
 
     def agent(self, agent: AgentT) -> AgentT:
         if isinstance(agent, _Durable):
             return agent
         if id(agent) not in self._made:  # handoffs may form a cycle
-            made = copy.copy(agent)
-            self._made[id(agent)] = agent, made
+            made = self._made[id(agent)] = copy.copy(agent)
+            weakref.finalize(agent, self._made.pop, id(agent))
             made.__class__ = self._class(type(agent))
             made.tools = [self._tool(agent.name, tool) for tool in agent.tools]
             made.handoffs = [self._handoff(target) for target in agent.handoffs]
             self.knows_all_tools &= not agent.mcp_servers
-        return cast("AgentT", self._made[id(agent)][1])
+        return cast("AgentT", self._made[id(agent)])
 
     def _class(self, base: Any) -> Any:
         """Return a subclass, because `Agent.clone` keeps only the class and the fields."""
@@ -104,22 +109,40 @@ class _Wrapper:
         async def get_mcp_tools(agent: Any, run_context: Any) -> list[agents.Tool]:
             return [self._tool(agent.name, tool) for tool in await base.get_mcp_tools(agent, run_context)]
 
-        members = {"model": property(get_model, set_model), "get_mcp_tools": get_mcp_tools}
+        def wrapping(field: str, wrap: Callable[[Any, Any], object]) -> property:
+            """Return a list's property, which also wraps the items that a clone or an ``append`` brings later."""
+
+            def get_items(agent: Any) -> list[Any]:
+                items: list[Any] = vars(agent)[field]
+                items[:] = [wrap(agent, item) for item in items]
+                return items
+
+            return property(get_items, lambda agent, items: vars(agent).update({field: list(items)}))
+
+        members = {
+            "model": property(get_model, set_model),
+            "tools": wrapping("tools", lambda agent, tool: self._tool(agent.name, tool)),
+            "handoffs": wrapping("handoffs", lambda _, target: self._handoff(target)),
+            "get_mcp_tools": get_mcp_tools,
+        }
         return type(base.__name__, (base, _Durable), members)
 
     def _handoff(self, target: Any) -> Any:
         if not isinstance(target, agents.Handoff):
             return self.agent(target)
+        if hasattr(cast("Any", target).on_invoke_handoff, "is_durable"):
+            return cast("Any", target)
 
         async def hand_off(context: Any, arguments: str) -> Any:
             return self.agent(await original(context, arguments))
 
+        vars(hand_off)["is_durable"] = True
         made: Any = copy.copy(cast("Any", target))
         original, made.on_invoke_handoff, self.knows_all_tools = made.on_invoke_handoff, hand_off, False
         return made
 
     def _tool(self, agent: str, tool: agents.Tool) -> agents.Tool:
-        if not isinstance(tool, agents.FunctionTool):
+        if not isinstance(tool, agents.FunctionTool) or hasattr(tool.on_invoke_tool, "is_durable"):
             return tool
         has_own_steps = isinstance(getattr(tool, "_agent_instance", None), _Durable)
         options = self.tools.get(tool.name, False if has_own_steps else cast("StepKeywords", {}))
@@ -128,11 +151,12 @@ class _Wrapper:
             call = partial(tool.on_invoke_tool, context, arguments)
             if (run := between_steps()) is None:
                 return await call()
+            name = f"{_prefix.get()}{agent} {context.tool_call_id}"
+            token = _prefix.set(f"{name}/")
             try:
                 with run.self_contained():
                     if options is not False:
-                        name = f"{agent} {context.tool_call_id}: tool {tool.name}"
-                        return await take_step(run, name, call, **options)
+                        return await take_step(run, f"{name}: tool {tool.name}", call, **options)
                     await check_cancellation(run)
                     result = await call()
                     await check_cancellation(run)
@@ -140,8 +164,11 @@ class _Wrapper:
                 # The SDK replaces any exception of a tool that is not one of its own.
                 error.__class__ = _passing(RunCancelled if isinstance(error, RunCancelled) else StepInterrupted)
                 raise
+            finally:
+                _prefix.reset(token)
             return result
 
+        vars(invoke)["is_durable"] = True
         self.seen.add(tool.name)
         made = copy.copy(tool)
         made.on_invoke_tool = invoke
@@ -181,7 +208,8 @@ class _Model(agents.Model):
         if (run := between_steps()) is None:
             return await call()
         with run.self_contained():
-            return await take_step(run, f"{self._agent.name}: model", call, **self._wrapper.model_steps)
+            name = f"{_prefix.get()}{self._agent.name}: model"
+            return await take_step(run, name, call, **self._wrapper.model_steps)
 
     async def _streamed(self, call: dict[str, Any]) -> list[TResponseStreamEvent]:
         """Emit an answer's text, and return the events from which the SDK builds its items."""

@@ -19,14 +19,13 @@ from . import DurableActor, current_run, handler
 from .agent_steps import (
     MODEL_STEPS,
     RETRY_AFTER_MAX,
-    Refs,
     between_steps,
     check_cancellation,
     emit_token,
     is_transient,
     take_step,
 )
-from .types import CurrentRun, StepKeywords
+from .types import CurrentRun, Refs, StepKeywords
 
 try:
     from pydantic import JsonValue

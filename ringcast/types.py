@@ -3,9 +3,9 @@
 Those of stores, of the HTTP gateway and of tests are in `ringcast.stores`, `ringcast.http` and `ringcast.testing`.
 """
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
-from .actors.actor import ClassKeywords
+from .actors.actor import Actor, ClassKeywords
 from .actors.dicts import CacheOptions, SchemaOptions
 from .actors.indexes import DeclaredIndex, Index, Stateful
 from .actors.keys import ActorKey
@@ -58,6 +58,7 @@ __all__ = [
     "Placement",
     "Profile",
     "QueueOptions",
+    "Refs",
     "RetryIf",
     "Role",
     "RunEvent",
@@ -77,3 +78,13 @@ __all__ = [
     "WhenFull",
     "Where",
 ]
+
+_A = TypeVar("_A", bound=Actor)
+
+
+class Refs(Protocol):
+    """A node, a client, or an actor's context."""
+
+    def ref(self, cls: type[_A], key: ActorKey, /) -> _A:
+        """Return a ref to the actor of a class that has this key."""
+        ...

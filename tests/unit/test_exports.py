@@ -16,7 +16,10 @@ from typing import get_args
 
 import pytest
 
-PUBLIC = ("ringcast", *(f"ringcast.{name}" for name in "dask errors http joblib stores testing tracing types".split()))  # noqa: SIM905
+ADAPTERS = tuple(f"ringcast.{name}" for name in ("dask", "joblib", "langgraph", "openai_agents", "pydantic_ai"))
+"""Modules that import another library, which may be missing."""
+
+PUBLIC = ("ringcast", *ADAPTERS, *(f"ringcast.{name}" for name in "errors http stores testing tracing types".split()))  # noqa: SIM905
 
 HANDED_OUT = {
     "ActorRef",
@@ -165,7 +168,7 @@ def test_a_type_without_a_home_is_found() -> None:
     assert {"Store", "Placement", "Middleware", "TaskExecutor"} <= {name for _, name in homeless(("ringcast",))}
 
 
-@pytest.mark.parametrize("module", [module for module in PUBLIC if module not in ("ringcast.dask", "ringcast.joblib")])
+@pytest.mark.parametrize("module", [module for module in PUBLIC if module not in ADAPTERS])
 def test_every_export_can_be_imported(module: str) -> None:
     for name in exports(module):
         assert resolve(module, name) is not None

@@ -18,6 +18,7 @@ import pydantic_ai
 import pytest
 from agents.mcp import MCPServerStdio
 from fastmcp.client.transports import StdioTransport
+from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.errors import GraphRecursionError
 from langgraph.graph import START, StateGraph
 from langgraph.types import Command, Send, interrupt
@@ -28,7 +29,7 @@ from pydantic_ai.models.openai import OpenAIChatModel
 from pydantic_ai.providers.openai import OpenAIProvider
 
 from ringcast import DurableActor, Node, RunHandle, handler, provided, start
-from ringcast.langgraph import RingcastSaver, invoke
+from ringcast.langgraph import RingcastSaver, idempotency_key, invoke
 from ringcast.openai_agents import RingcastSession, durable
 from ringcast.pydantic_ai import RingcastDurability, fail_external_event, resolve_external_event
 from ringcast.testing import cluster, simulated
@@ -269,6 +270,42 @@ async def test_handoffs_and_agents_as_tools_are_durable(node: Node, client: Any,
         durable(agents.Agent[Any]("a"), tools={"mial": {"once": True}})
 
 
+async def test_tools_and_handoffs_that_come_later_are_durable(node: Node, client: Any, provider: Provider) -> None:
+    model, paid = agents.OpenAIResponsesModel("m", client), list[str]()
+
+    @agents.function_tool
+    async def pay() -> str:
+        paid.append("once")
+        return "paid"
+
+    agent, prompt = durable(agents.Agent[Any]("a", model=model)).clone(tools=[pay]), "@pay @transfer_to_b @pay"
+    agent.handoffs.append(agents.Agent[Any]("b", model=model, tools=[pay]))
+
+    async def story() -> Any:
+        return (await agents.Runner.run(agent, prompt)).final_output
+
+    run = await begin(node, story)
+    await run.result(120)
+    assert (len(paid), provider.rounds(prompt), len(await run.steps())) == (2, [0, 1, 2, 3], 6)
+
+
+async def test_sub_agents_that_overtake_each_other_keep_their_answers(node: Node, client: Any) -> None:
+    model, delays = agents.OpenAIResponsesModel("m", client), [100]
+
+    async def instructions(context: Any, agent: Any) -> str:
+        for _turn in range(delays.pop() if delays else 0):
+            await asyncio.sleep(0)
+        return "Be brief."
+
+    helper = durable(agents.Agent[Any]("helper", model=model, instructions=instructions))
+    agent = durable(agents.Agent[Any]("a", model=model, tools=[helper.as_tool("help", "Helps.")]))
+
+    async def story() -> Any:
+        return (await agents.Runner.run(agent, "@help+help")).final_output
+
+    assert await told(node, story) == "You said: @help+help You said: text0 You said: text1"
+
+
 @simulated
 async def test_a_session_does_as_the_sdks_own() -> None:
     async with cluster(2) as c:
@@ -389,3 +426,87 @@ async def test_a_repeated_step_gives_no_input_twice() -> None:
 
             patch.setattr(langgraph, "take_step", take_step)
             assert await told(c, story) == (["start", "a", "b", "b", "a", "b", "b"], ["second?"])
+
+
+def asking(shape: str, failures: list[Exception], keys: list[str]) -> Any:
+    """Return a graph that asks twice, and may fail between the questions."""
+
+    async def first(_: Any) -> Any:
+        return {"seen": [interrupt("first?")]}
+
+    async def work(_: Any) -> None:
+        keys.append(idempotency_key())
+        if failures:
+            raise failures.pop()
+
+    async def second(_: Any) -> Any:
+        return {"seen": [interrupt("second?")]}
+
+    async def both(state: Any) -> Any:
+        answer = await first(state)
+        await work(state)
+        return {"seen": answer["seen"] + (await second(state))["seen"]}
+
+    builder: Any = StateGraph(Trail)
+    if shape == "side by side":
+        return builder.add_node(both).add_node(second).add_edge(START, "both").add_edge(START, "second")
+    if shape == "one node":
+        return builder.add_node(both).add_edge(START, "both")
+    inner: Any = asking("one node", failures, keys) if shape == "nested node" else StateGraph(Trail)
+    if shape == "subgraph":
+        inner.add_sequence([first, work, second]).add_edge(START, "first")
+    return builder.add_node("inner", inner.compile()).add_edge(START, "inner")
+
+
+@pytest.mark.parametrize("shape", ["one node", "subgraph", "nested node", "side by side"])
+@simulated
+async def test_a_command_counts_once_although_its_step_is_tried_again(shape: str) -> None:
+    async def answering(graph: Any) -> list[Any]:
+        config: Any = {"configurable": {"thread_id": "t"}}
+        result, trail = await invoke(graph, {"seen": []}, config), list[Any]()
+        while (asked := sorted(result.get("__interrupt__", []), key=lambda one: one.value)) and len(trail) < 5:
+            trail.append([one.value for one in asked])
+            answer = f"answer {len(trail)}"
+            command: Any = Command(resume={asked[0].id: answer} if asked[1:] else answer, update={"seen": ["note"]})
+            result = await invoke(graph, command, config)
+        return [trail, result["seen"]]
+
+    keys = list[str]()
+    expected = await answering(asking(shape, [], []).compile(checkpointer=InMemorySaver()))
+    graph = asking(shape, [ConnectionError()], keys).compile(checkpointer=RingcastSaver())
+    async with cluster(1, replay=True) as c:
+        assert await told(c, lambda: answering(graph)) == expected
+    assert (len(keys) > 1, len(set(keys))) == (True, 1)
+
+
+@pytest.mark.parametrize("way", ["goto", "send", "earlier checkpoint"])
+@simulated
+async def test_once_holds_however_a_node_is_reached(way: str) -> None:
+    calls = list[str]()
+
+    async def mail(_: Any) -> None:
+        calls.append("mail")
+        if len(calls) > 1:
+            raise ConnectionError
+
+    async with cluster(1) as c:
+        builder: Any = StateGraph(Trail)
+        graph = builder.add_node(mail).add_edge(START, "mail").compile(checkpointer=RingcastSaver(cast("Any", c)))
+        config: Any = {"configurable": {"thread_id": "t"}}
+        await graph.ainvoke({"seen": []}, config)
+        command: Any = Command(goto="mail" if way == "goto" else [Send("mail", {})])
+        if way == "earlier checkpoint":
+            command, config = None, (await graph.aget_state(config)).parent_config
+        with pytest.raises(ConnectionError):
+            await told(c, lambda: invoke(graph, command, config, nodes={"mail": {"once": True}}))
+        assert len(calls) == 2
+
+
+@simulated
+async def test_a_subgraph_that_would_be_skipped_is_refused() -> None:
+    builder: Any = StateGraph(Trail)
+    builder.add_node("inner", graph_of([], checkpointer=True)).add_edge(START, "inner")
+    graph = builder.compile(checkpointer=RingcastSaver())
+    async with cluster(1) as c:
+        with pytest.raises(ValueError, match="'inner' has checkpointer=True"):
+            await told(c, lambda: dialogue(graph, "t"))

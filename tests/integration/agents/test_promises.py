@@ -79,7 +79,7 @@ async def test_each_call_is_made_once(
     assert provider.rounds(prompt) == list(range(len(rounds) + 1))
     keys = [entry.id for entry in setting.entries(library, "look")]
     assert len(keys) == sum(rounds)
-    assert len(set(keys) - {"None"}) == (len(rounds) if library == "langgraph" else sum(rounds))
+    assert len(set(keys) - {"None"}) == sum(rounds)
 
 
 async def test_a_400_is_final(node: Node, library: str, provider: Provider) -> None:

@@ -3,17 +3,23 @@ from typing import Any
 
 from langchain_openai import ChatOpenAI
 from langgraph.graph import START, MessagesState, StateGraph
-from langgraph.prebuilt import ToolNode
+from langgraph.prebuilt import ToolNode, ToolRuntime
 from langgraph.types import Command, interrupt
 from openai import AsyncOpenAI
 
 from ringcast import Node, current_run
-from ringcast.langgraph import RingcastSaver, invoke
+from ringcast.langgraph import RingcastSaver, idempotency_key, invoke
 from tests.integration.agents import chats
 
 
 async def approve(node: Node, asked: chats.Entry) -> None:
     await node.ref(chats.Chat, asked.chat).approve()
+
+
+def look(text: str, runtime: ToolRuntime[Any, Any]) -> str:
+    """Return at once, from a thread."""
+    chats.note("look", idempotency_key(runtime.tool_call_id or ""))
+    return f"saw-{text}"
 
 
 async def pay() -> str:
@@ -23,7 +29,7 @@ async def pay() -> str:
 
 
 def build(client: AsyncOpenAI) -> Callable[[chats.Chat, str], Awaitable[str]]:
-    tools: list[Any] = [chats.look, chats.slow, pay]
+    tools: list[Any] = [look, chats.slow, pay]
     options: Any = {"api_key": "none", "base_url": str(client.base_url), "max_retries": 0}
     model: Any = ChatOpenAI(model="scripted", root_async_client=client, async_client=client.chat.completions, **options)
     bound = model.bind_tools([*tools, chats.mail])
