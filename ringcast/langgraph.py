@@ -400,9 +400,10 @@ async def invoke(
 
     at = _Position(*await step("begin", begin))
     running = at.next if input is None else []
+    command: Any = input
     if isinstance(input, Command):
-        running = [*at.next, *_targets(input)]
-        input = _addressed(input, at.interrupts) if chosen in (None, at.checkpoint) else input
+        running = [*at.next, *_targets(command)]
+        input = _addressed(command, at.interrupts) if chosen in (None, at.checkpoint) else command
     while True:
         if running and (limit := limit - 1) < 0:
             raise GraphRecursionError(f"{graph.get_name()} has reached its recursion_limit without an end")

@@ -113,11 +113,14 @@ class _Wrapper:
             """Return a list's property, which also wraps the items that a clone or an ``append`` brings later."""
 
             def get_items(agent: Any) -> list[Any]:
-                items: list[Any] = vars(agent)[field]
+                items: list[Any] = agent.__dict__[field]
                 items[:] = [wrap(agent, item) for item in items]
                 return items
 
-            return property(get_items, lambda agent, items: vars(agent).update({field: list(items)}))
+            def set_items(agent: Any, items: list[Any]) -> None:
+                agent.__dict__[field] = list(items)
+
+            return property(get_items, set_items)
 
         members = {
             "model": property(get_model, set_model),
