@@ -53,7 +53,7 @@ class Reader(Protocol):
 class Parcel:
     """A packed message that is being sent or is queued in a route."""
 
-    __slots__ = ("buffers", "frame", "is_nested", "is_sent", "limit", "message", "number", "repeats", "taken")
+    __slots__ = ("buffers", "frame", "is_nested", "is_sent", "limit", "message", "number", "repeats", "taken", "view")
 
     def __init__(
         self,
@@ -72,6 +72,8 @@ class Parcel:
         self.is_sent = False
         self.repeats = 0
         """How often the message was sent before. The handler may then have run, or a mailbox may still hold it."""
+        self.view = 0
+        """The number of the view under which the message was queued, or 0 if that is not known."""
         self.limit: float | None = None
         """The call's timeout in seconds, or None for the handler's default."""
         self.is_nested = False

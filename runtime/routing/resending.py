@@ -8,14 +8,17 @@ import msgpack
 
 from ...actors.messages import TIMEOUT_MAX
 from ..links.calls import Call, Parcel
-from ..transport.frames import CALL, FOR_CLIENT, REQUEST, REQUEST_X
+from ..transport.frames import CALL, FOR_CLIENT, REQUEST, REQUEST_X, TELL, TELL_X
 from ..transport.turn_effects import outline
 
 _TTL_AT = {REQUEST: 4, REQUEST_X: 4, FOR_CLIENT: 5, CALL: 6}
 """The place of the time limit in each kind of frame."""
 
+_VIEW_AT = {REQUEST: 5, REQUEST_X: 5, FOR_CLIENT: 6, TELL: 3, TELL_X: 3}
+"""The place of the view number in each kind of frame that has one."""
+
 _HEAD_BYTES = 1 << 16
-"""The bytes at a frame's start that are searched for its time limit. Only a long key can push the limit beyond them."""
+"""The bytes at a frame's start that are searched for a field. Only a long key can push the field beyond them."""
 
 
 def may_run_again(call: Call) -> bool:
@@ -55,15 +58,26 @@ def with_time_left(frame: bytes, seconds: float) -> bytes:
     """Return a call's frame with another time limit, so that a repetition expires together with the first attempt."""
     if seconds > TIMEOUT_MAX:  # a client may name any limit, or none
         return frame
+    return _with_field(frame, _TTL_AT, max(int(seconds * 1000), 1))
+
+
+def with_view(frame: bytes, view: int) -> bytes:
+    """Return a message's frame with another view number, so that its new owner waits for that view."""
+    return _with_field(frame, _VIEW_AT, view)
+
+
+def _with_field(frame: bytes, places: dict[int, int], value: int) -> bytes:
     packing = cast("Any", msgpack)
     head = packing.Unpacker(read_size=256)
     head.feed(frame[:_HEAD_BYTES])
     try:
         head.read_array_header()
-        for _ in range(_TTL_AT[head.unpack()] - 1):
+        if (place := places.get(head.unpack())) is None:
+            return frame
+        for _ in range(place - 1):
             head.skip()
         start = head.tell()
         head.skip()
     except packing.OutOfData:
         return frame
-    return type(frame)(b"".join((frame[:start], packing.packb(max(int(seconds * 1000), 1)), frame[head.tell() :])))
+    return type(frame)(b"".join((frame[:start], packing.packb(value), frame[head.tell() :])))

@@ -36,7 +36,7 @@ from ..transport.turn_effects import outline
 from .deadlines import no_room_in_time, not_in_time
 from .forwarding import ForwardedParcel
 from .node_calls import SYSTEM
-from .resending import may_run_again, queue_again, with_time_left
+from .resending import may_run_again, queue_again, with_time_left, with_view
 
 if TYPE_CHECKING:
     from ..activation.background import Background
@@ -375,6 +375,7 @@ class Routes:
         """Send or queue a message. An ask to an overloaded actor may be refused instead."""
         if route.ask_load is not None and not self._admits(route, route.ask_load, parcel):
             return
+        parcel.view = self.view_number
         route.wait(parcel)
         self._flush(route, parcel)
         if route.waiting:
@@ -487,6 +488,8 @@ class Routes:
                 what = f"{route.name}.{parcel.message.name}: the arguments could not be decoded on node {self._node_id}"
                 self._refuse(parcel, CodecError(f"{what}: {error}"))
             return False
+        if parcel.view != self.view_number:  # a peer that is behind would forward it to the former owner
+            parcel.frame = with_view(parcel.frame, self.view_number)
         if not link.reads_columns:
             parcel.frame = link.readable(parcel.frame)
         if (refused := link.refusal(parcel, route.kind.name)) is not None:

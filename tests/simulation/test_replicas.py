@@ -26,6 +26,8 @@ from ringcast import (
     props,
     using,
 )
+from ringcast.discovery.member import View
+from ringcast.runtime.node.cluster_events import ClusterEvents
 from ringcast.runtime.stores import MemoryStore
 from ringcast.runtime.stores.registers import RowRegister
 from ringcast.security.secret import Key, Secret
@@ -269,6 +271,33 @@ async def test_the_survivors_keep_their_calls_and_streams(size: int, lost: list[
         assert await asyncio.gather(*(stay[0].ref(Room, key).visit() for key in KEYS)) == [1] * len(KEYS)
         assert max(await work) <= 3
         assert await items == list(range(30))
+
+
+@pytest.mark.parametrize("idempotency_key", [None, "once"])
+@simulated
+async def test_a_call_that_waited_for_a_view_is_not_passed_back_to_the_lost_owner(
+    idempotency_key: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    install = ClusterEvents._install
+
+    def install_late(events: ClusterEvents, view: View) -> None:
+        delay = 0 if events._parts.node_id == caller.id else 0.1
+        asyncio.get_running_loop().call_later(delay, install, events, view)
+
+    async with cluster(4, **STORE) as c:
+        caller = c.node(3)
+        keys = [key for key in range(40) if c.owner(c.ref(Room, key)) is c.node(0)]
+        for node in c.nodes:  # every node is connected to those that vanish
+            await asyncio.gather(*(node.ref(Room, key).epoch() for key in range(40)))
+        forwarded = c.node(2).stats()["forwarded"]
+        monkeypatch.setattr(ClusterEvents, "_install", install_late)
+        await c.power_off(0)
+        await c.power_off(1)
+        await asyncio.sleep(3)
+        rooms = [using(caller.ref(Room, key), idempotency_key=idempotency_key) for key in keys]
+        assert await asyncio.gather(*(room.visit() for room in rooms)) == [1] * len(keys)
+        assert any(c.owner(c.ref(Room, key)) is c.node(2) for key in keys)
+        assert c.node(2).stats()["forwarded"] == forwarded
 
 
 @simulated
