@@ -18,9 +18,11 @@ import pydantic_ai
 import pytest
 from agents.mcp import MCPServerStdio
 from fastmcp.client.transports import StdioTransport
+from langchain_core.messages import AIMessage
 from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.errors import GraphRecursionError
-from langgraph.graph import START, StateGraph
+from langgraph.graph import START, MessagesState, StateGraph
+from langgraph.prebuilt import ToolNode
 from langgraph.types import Command, Send, interrupt
 from pydantic_ai.external_events import ExternalEventError, wait_for_external_event
 from pydantic_ai.mcp import MCPToolset
@@ -426,6 +428,38 @@ async def test_a_repeated_step_gives_no_input_twice() -> None:
 
             patch.setattr(langgraph, "take_step", take_step)
             assert await told(c, story) == (["start", "a", "b", "b", "a", "b", "b"], ["second?"])
+
+
+@simulated
+async def test_a_tool_call_that_has_ended_is_not_repeated_with_one_that_was_sent_beside_it() -> None:
+    calls = list[str]()
+
+    async def pay(whom: str) -> str:
+        """Pay somebody."""
+        calls.append(whom)
+        if calls == ["ann", "bob"]:
+            await asyncio.sleep(1)
+            raise ConnectionError("cut")
+        return whom
+
+    async def think(_: Any) -> Any:
+        wanted = [{"name": "pay", "args": {"whom": whom}, "id": whom} for whom in ("ann", "bob")]
+        return {"messages": [AIMessage("", tool_calls=wanted)]}
+
+    def route(state: Any) -> list[Send]:
+        return [Send("tools", [call]) for call in state["messages"][-1].tool_calls]
+
+    builder: Any = StateGraph(MessagesState)
+    builder.add_node(think).add_node("tools", ToolNode([pay])).add_edge(START, "think")
+    graph = builder.add_conditional_edges("think", route).compile(checkpointer=RingcastSaver())
+
+    async def story() -> list[str]:
+        state = await invoke(graph, {"messages": ["pay"]}, {"configurable": {"thread_id": "t"}})
+        return [message.content for message in state["messages"][2:]]
+
+    async with cluster(1) as c:
+        assert await told(c, story) == ["ann", "bob"]
+    assert calls == ["ann", "bob", "bob"]
 
 
 def asking(shape: str, failures: list[Exception], keys: list[str]) -> Any:
