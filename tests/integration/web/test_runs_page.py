@@ -11,7 +11,7 @@ from tests.integration.web.processes import browser_page
 from tests.servers import free_port
 from tests.unit.runtime.places import new_cluster
 
-pytestmark = [pytest.mark.slow, pytest.mark.smoke]
+pytestmark = pytest.mark.slow
 
 MARKUP = "<img src=x onerror=alert(1)>"
 
@@ -28,6 +28,7 @@ class Import(DurableActor[int], name="page.Import"):
         await (self.context.step(MARKUP, refuse, tries=2) if fails else self.context.sleep(3600, name="rest"))
 
 
+@pytest.mark.smoke
 async def test_runs_are_listed_by_status_and_shown_as_text() -> None:
     address, config = f"127.0.0.1:{free_port()}", NodeConfig(task_slots=0, drain_timeout=0.5)
 
