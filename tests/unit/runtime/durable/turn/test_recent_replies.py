@@ -10,6 +10,7 @@ from ringcast import DurableActor, Node, handler, using
 from ringcast.runtime.activation import idempotency
 from ringcast.runtime.durable.turn import recent_replies
 from ringcast.runtime.stores import MemoryStore
+from ringcast.testing import simulated
 
 
 class Till(DurableActor[int], name="recent.Till"):
@@ -28,6 +29,7 @@ class CountingStore(MemoryStore):
 
 
 @pytest.mark.parametrize("at_once", [1, 5])
+@simulated
 async def test_only_retries_are_looked_up(at_once: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(idempotency, "REMEMBERED_MAX", 1)
     monkeypatch.setattr(recent_replies, "_KEPT_MAX", 20)
