@@ -4,12 +4,26 @@ import json
 import logging
 import logging.handlers
 import time
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from ringcast import ConfigError, DurableActor, HandshakeRefused, Node, NotAllowed, RingcastError, Seeds, index, submit
+from ringcast import (
+    ConfigError,
+    DurableActor,
+    HandshakeRefused,
+    Node,
+    NotAllowed,
+    RingcastError,
+    Seeds,
+    handler,
+    index,
+    start,
+    submit,
+    using,
+)
 from ringcast.runtime.durable.retention import stored_actor
 from ringcast.runtime.node.control import AUDITED
 from ringcast.security import audit
@@ -86,6 +100,11 @@ class Account(DurableActor[int], name="audit.Account"):
         if gate is not None:
             await gates.passing(gate)
 
+    @handler(resumable=True, keep=timedelta(days=1))
+    async def rest(self) -> None:
+        await self.context.step("begin", int)
+        await self.context.sleep(3600, name="rest")
+
 
 ACTIONS = {
     "state": "state show Account a",
@@ -94,6 +113,8 @@ ACTIONS = {
     "unsent": "state unsent",
     "retry sent": "state retry --all",
     "drop sent": "state drop --all --yes",
+    "cancel run": "runs cancel nap",
+    "retry run": "runs retry nap --from begin",
     "failed items": "queue failed numbers",
     "retry items": "queue retry numbers 1",
     "drop items": "queue drop numbers 1 --yes",
@@ -107,16 +128,17 @@ ACTIONS = {
 @pytest.mark.slow
 @pytest.mark.smoke
 async def test_an_operators_action_is_audited_before_it_acts(log: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    handler = logging.handlers.BufferingHandler(1000)
-    monkeypatch.setattr(logging.getLogger("ringcast.audit"), "handlers", [handler])
+    kept = logging.handlers.BufferingHandler(1000)
+    monkeypatch.setattr(logging.getLogger("ringcast.audit"), "handlers", [kept])
     assert ACTIONS.keys() == {action for action, event in AUDITED.items() if event is not None}
     async with Node(discovery=[], hosts=[__name__], store="memory:") as node:
         await node.queue("numbers", int).put(1)
         await node.ref(Account, "a").add()
+        await start(using(node.ref(Account, "b"), idempotency_key="nap").rest)
         for action, words in ACTIONS.items():
             before = len(events(log))
             await ringcast(*words.split(), "--node", node.address, "--timeout", 30)
-            begun, ended = (json.loads(record.getMessage()) for record in handler.buffer[-2:])
+            begun, ended = (json.loads(record.getMessage()) for record in kept.buffer[-2:])
             filed = [ended] if words.startswith("queue") else [begun, ended]
             assert events(log)[before:][-2:] == filed
             assert (begun["event"], begun["action"], ended["event"]) == ("action begun", action, AUDITED[action])
