@@ -134,7 +134,7 @@ def values_of(index: Index[Any, Any] | DeclaredIndex[Any], state: object) -> lis
         return [] if found is None else [found]
     if isinstance(found, str | bytes):
         raise TypeError("with many=True the function gives a list or a set of values, and not one text")
-    values: list[object] = list(islice(cast("Any", found), VALUES_MAX + 1))
+    values: list[object] = list(islice(found, VALUES_MAX + 1))
     if len(values) > VALUES_MAX:
         raise ValueError(f"it has more than {VALUES_MAX} values, which is the most with many=True")
     return [value for value in values if value is not None]

@@ -193,8 +193,11 @@ def classes_of(annotation: Any) -> tuple[type[Any], ...]:
         )
     if annotation is Any or getattr(cls, "_is_protocol", False):
         return (object,)
-    is_typed_dict = issubclass(cls, dict) and hasattr(cls, "__total__")  # `typing` does not know typing_extensions'
-    return (dict,) if is_typed_dict else (float, int) if cls is float else (cls,)
+    return (dict,) if _is_typed_dict(cls) else (float, int) if cls is float else (cls,)
+
+
+def _is_typed_dict(cls: type) -> bool:
+    return hasattr(cls, "__total__") and issubclass(cls, dict)  # `typing` does not know typing_extensions'
 
 
 class TopicAccess(SharedAccess):

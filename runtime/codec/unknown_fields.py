@@ -151,8 +151,12 @@ def reveal(record: object) -> None:
 
 def _is_method(cls: type, name: str) -> bool:
     """Return whether a class has a method that an instance's attribute of this name would hide."""
-    member = next((vars(base)[name] for base in cls.__mro__ if name in vars(base)), None)
-    return hasattr(type(member), "__get__") and not hasattr(type(member), "__set__")
+    kind = _class_of(next((vars(base)[name] for base in cls.__mro__ if name in vars(base)), None))
+    return hasattr(kind, "__get__") and not hasattr(kind, "__set__")
+
+
+def _class_of(member: object) -> type[object]:
+    return type(member)
 
 
 class Carried(Fields):
@@ -252,7 +256,7 @@ def _names_in(cls: type) -> Iterator[str]:
         if base.__module__.partition(".")[0] in _LIBRARIES:
             continue
         for name, member in list(vars(base).items()):  # ask only its type: a lazy proxy would build the class's schema
-            if issubclass(kind := type(member), functools.cached_property) or not hasattr(kind, "__get__"):
+            if issubclass(kind := _class_of(member), functools.cached_property) or not hasattr(kind, "__get__"):
                 yield name
             for function in (member.fget, member.fset) if issubclass(kind, property) else (member,):
                 if isinstance(function, FunctionType):
