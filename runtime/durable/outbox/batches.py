@@ -14,7 +14,7 @@ RECENT = 10_000
 
 
 class Outcome(enum.Enum):
-    """What became of the first message of a batch that has not taken effect. The values are on the wire."""
+    """The fate of the first message of a batch that has not taken effect. The values are on the wire."""
 
     GOES_ON = 0
     """There is none, or it is still running: call again at once."""
@@ -27,7 +27,7 @@ class Outcome(enum.Enum):
 
 
 class Try(enum.IntEnum):
-    """What to do with the first message of a batch. On the wire; the first release with `send` takes it for a bool."""
+    """The order for the first message of a batch. On the wire; the first release with `send` takes it for a bool."""
 
     AGAIN = 0
     LAST = 1
