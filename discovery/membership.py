@@ -20,6 +20,7 @@ from typing import Any
 from ringcast.clock import unix_time
 from ringcast.errors import ConfigError, HandshakeRefused
 from ringcast.logger import get_logger, load
+from ringcast.system.machine import machine_name
 
 from ..security.trust import Trust
 from .address import is_wildcard, split_address
@@ -28,7 +29,6 @@ from .agreement.waiting_reason import WaitingReason
 from .cluster_row import OTHER_HOSTS, ROW, RowUse
 from .driver import Driver
 from .lease_gate import Gate
-from .machine import machine_name
 from .member import FORMER, MACHINE, Event, Member, View, ViewChanged
 from .messages.agreement import Charter
 from .messages.fields import ID_BYTES_MAX, LABELS_MAX

@@ -6,7 +6,6 @@ Applications import the public API from this package.
 from __future__ import annotations
 
 import importlib
-import sys
 from typing import TYPE_CHECKING
 
 from .actors.actor import Actor
@@ -137,8 +136,6 @@ _LATER = {
 """The modules of the names that are imported at their first use. A module that only defines actors needs none."""
 
 if not TYPE_CHECKING:
-    if sys.platform == "win32":
-        _LATER |= {"Executor": ".windows", "Node": ".windows"}
 
     def __getattr__(name: str) -> object:
         if name not in _LATER:

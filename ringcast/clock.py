@@ -13,25 +13,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
-from collections.abc import Callable, Iterator
-from importlib.machinery import BuiltinImporter
-from importlib.util import module_from_spec
-from types import MethodType
+from collections.abc import Iterator
+
+from .system.clocks import boot_time, monotonic, unix_time
 
 __all__ = ["boot_time", "keep_real_time", "monotonic", "real_time", "unix_time"]
-
-assert time.__spec__ is not None
-_time = module_from_spec(time.__spec__)
-BuiltinImporter.exec_module(_time)
-
-monotonic: Callable[[], float] = _time.monotonic
-unix_time: Callable[[], float] = _time.time
-
-# macOS has no CLOCK_BOOTTIME. Its CLOCK_MONOTONIC counts sleep, and is not the clock of `time.monotonic`.
-# Every local call reads this clock twice, and a bound method is cheaper than a function or a `partial`.
-boot_time: Callable[[], float] = MethodType(_time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
-"""Seconds since the machine booted, including the time that it has slept."""
 
 
 def keep_real_time(loop: asyncio.AbstractEventLoop) -> None:

@@ -15,7 +15,6 @@ import contextlib
 import inspect
 import os
 import shutil
-import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable, Generator
 from pathlib import Path
@@ -102,8 +101,6 @@ def pytest_configure(config: pytest.Config) -> None:
     from .security.private import INSTEAD, usual_data
 
     _register_asyncio_fixtures(config.pluginmanager)
-    if sys.platform == "win32":  # no node runs there, so no data needs protecting
-        return
     config.stash[_before] = {name: os.environ.get(name) for name in (_FOLDER, _GROUP)}
     folder = Path(tempfile.mkdtemp(prefix="ringcast-tests-"))
     with contextlib.suppress(ConfigError):  # without a home directory there is no data folder to protect

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import sys
 from typing import Any
 
 from .gc_pacing import paced_collections
@@ -26,11 +25,10 @@ def run(main: Any) -> Any:
 
 def run_on_new_loop(main: Any) -> Any:
     """Run a coroutine on a new event loop, using uvloop if it is installed."""
-    if sys.platform != "win32":
-        try:
-            import uvloop
-        except ImportError:
-            pass
-        else:
-            return uvloop.run(main)
+    try:
+        import uvloop
+    except ImportError:
+        pass
+    else:
+        return uvloop.run(main)
     return asyncio.run(main)

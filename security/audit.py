@@ -18,6 +18,8 @@ from time import monotonic
 
 from ringcast.errors import ConfigError
 from ringcast.logger import get_logger
+from ringcast.system.files import append
+from ringcast.system.private import user_name
 
 from .variables import variable
 
@@ -100,8 +102,7 @@ def check_audit_log() -> None:
 
 def operator() -> str:
     """Return ``user@host`` for the person who runs a command, as the environment states it."""
-    user = os.environ.get("SUDO_USER") or os.environ.get("USER") or f"uid {os.getuid()}"
-    return f"{user}@{socket.gethostname()}"
+    return f"{user_name()}@{socket.gethostname()}"
 
 
 def _append(path: str | None, text: str) -> None:
@@ -109,8 +110,4 @@ def _append(path: str | None, text: str) -> None:
     if path == "-":
         sys.stderr.write(text)
     elif path is not None:
-        file = os.open(os.path.expanduser(path), os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o600)
-        try:
-            os.write(file, text.encode())
-        finally:
-            os.close(file)
+        append(os.path.expanduser(path), text.encode())

@@ -6,9 +6,9 @@ certificate identifies a node, and `Trust.peer` checks that URI.
 
 from __future__ import annotations
 
-import os
 import ssl
-import tempfile
+
+from ringcast.system.private import temporary_file
 
 from .leaf import Leaf
 
@@ -41,16 +41,6 @@ def _configure(context: ssl.SSLContext, leaf: Leaf, trusted_cas: bytes, alpn: st
 
 
 def _load(context: ssl.SSLContext, pem: bytes) -> None:
-    """Load a certificate and key. The ssl module needs a file, so use an in-memory file where possible."""
-    if hasattr(os, "memfd_create"):
-        handle = os.memfd_create("ringcast", os.MFD_CLOEXEC)
-        try:
-            os.write(handle, pem)
-            context.load_cert_chain(f"/proc/self/fd/{handle}")
-        finally:
-            os.close(handle)
-        return
-    with tempfile.NamedTemporaryFile(prefix="ringcast-") as file:  # mode 0600
-        file.write(pem)
-        file.flush()
-        context.load_cert_chain(file.name)
+    """Load a certificate and key. The ssl module needs a file."""
+    with temporary_file(pem) as path:
+        context.load_cert_chain(path)

@@ -5,11 +5,11 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
-import sys
-import tempfile
+from collections.abc import Callable
 from pathlib import Path
 
 from ringcast.errors import ConfigError
+from ringcast.system import files, private
 
 from .redaction import holds_secret
 from .text_files import normalised
@@ -62,17 +62,13 @@ def read_verbatim(path: Path, what: str) -> bytes:
         )
     try:
         with path.open("rb") as file:
-            found = os.fstat(file.fileno())
-            if not stat.S_ISREG(found.st_mode):
+            if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
                 raise ConfigError(f"{what} {path} is not a regular file; `ringcast secret new` makes one")
-            if os.name == "posix":
-                _check_private(path, what, found)
+            if why := private.why_exposed(file.fileno(), path):
+                raise ConfigError(f"{what} {path} {why}")
             data = file.read(_BYTES_MAX + 1)
     except PermissionError as error:
-        raise ConfigError(
-            f"{what} {path} cannot be read by user {os.geteuid()}: {error.strerror}; it has to belong to that user, or "
-            "to root and a group of that user which may read it (mode 0440)"
-        ) from error
+        raise ConfigError(f"{what} {path} {private.why_unreadable(error)}") from error
     except (OSError, ValueError) as error:
         raise ConfigError(f"{what} {path} cannot be read: {getattr(error, 'strerror', None) or error}") from error
     if len(data) > _BYTES_MAX:
@@ -80,58 +76,34 @@ def read_verbatim(path: Path, what: str) -> bytes:
     return data
 
 
-def _check_private(path: Path, what: str, found: os.stat_result) -> None:
-    mode = stat.S_IMODE(found.st_mode)
-    if mode & 0o077 and not _is_mounted(found, mode):
-        raise ConfigError(
-            f"{what} {path} is open to others (mode {mode:04o}): chmod 600 {path}; where a platform mounts it, have it "
-            "belong to root and to the group of the service, with mode 0440"
-        )
-    if found.st_uid not in (os.geteuid(), 0):
-        raise ConfigError(f"{what} {path} belongs to user {found.st_uid}, not to user {os.geteuid()} who runs this")
-
-
-def _is_mounted(found: os.stat_result, mode: int) -> bool:
-    """Return whether the file is owned by root and readable by this process's group, like a Kubernetes secret.
-
-    Such a mount is read-only, so its mode cannot be tightened. The exception does not apply if this process is root and
-    the file is writable, because root can then fix the mode.
-
-    A systemd credential belongs to root's group. An ACL lets the service read it, which shows as mode 0440.
-    """
-    is_ours = found.st_gid in (0, os.getegid(), *os.getgroups())
-    return found.st_uid == 0 and is_ours and not mode & 0o037 and (os.geteuid() != 0 or not mode & 0o200)
-
-
 def write_private(path: Path, text: str) -> None:
-    """Replace a file atomically, with mode 0600.
+    """Replace a file atomically with a private one.
 
     Raises:
         ConfigError: If the file cannot be written.
     """
-    _put(path, text, os.replace)
+    _put(path, text, files.replace)
 
 
 def create_private(path: Path, text: str) -> bool:
-    """Create a file atomically, with mode 0600; return False if it already exists.
+    """Create a private file atomically; return False if it already exists.
 
     Raises:
         ConfigError: If the file cannot be written.
     """
     try:
-        _put(path, text, os.link if hasattr(os, "link") else os.rename)
+        _put(path, text, files.rename_new)
     except FileExistsError:
         return False
     return True
 
 
-def _put(path: Path, text: str, move: object) -> None:
-    assert callable(move)
+def _put(path: Path, text: str, move: Callable[[Path, Path], None]) -> None:
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        handle, name = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")  # mode 0600
+        handle, name = private.new_file(path.parent, f".{path.name}.")
         try:
-            with os.fdopen(handle, "w", encoding="utf-8") as file:
+            with os.fdopen(handle, "w", encoding="utf-8", newline="\n") as file:
                 file.write(text)
                 file.flush()
                 os.fsync(file.fileno())
@@ -163,12 +135,9 @@ def user_data() -> Path:
 
 def usual_data() -> Path:
     """Return the user's data folder, ignoring the override for tests."""
-    if named := os.environ.get("XDG_DATA_HOME"):
-        return Path(named) / "ringcast"
     try:
-        home = Path.home()
+        return private.data_home() / "ringcast"
     except RuntimeError as error:
         raise ConfigError(
             "this user has no home folder for a secret: name a file with RINGCAST_SECRET_FILE or Node(secret=…)"
         ) from error
-    return home / ("Library/Application Support" if sys.platform == "darwin" else ".local/share") / "ringcast"

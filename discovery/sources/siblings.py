@@ -17,7 +17,8 @@ import os
 import re
 import socket
 from collections.abc import Callable, Sequence
-from pathlib import Path
+
+from ringcast.system.sockets import abstract_names, bind_abstract
 
 from ..address import ListenOn, is_loopback, join_address, split_address
 from .multicast import Zeroconf
@@ -25,7 +26,6 @@ from .source import Announcement, Source
 
 __all__ = ["Siblings", "with_siblings"]
 
-_NAMES = Path("/proc/net/unix")
 _NAME = re.compile(rb" @ringcast-([0-9a-f]{16})-[0-9a-f]{8}-([1-9][0-9]{0,4})$", re.MULTILINE)
 _FOUND_MAX = 256
 
@@ -72,9 +72,8 @@ class Siblings:
     def _meet(self, name: str, keys: Sequence[str]) -> list[int]:
         """Bind the name, and return the ports in the other names that have one of the keys."""
         try:
-            self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-            self._socket.bind(f"\0{name}")
-            others = _NAME.findall(_NAMES.read_bytes().replace(name.encode(), b""))
+            self._socket = bind_abstract(name)
+            others = _NAME.findall(abstract_names().replace(name.encode(), b""))
         except (OSError, ValueError):  # this system has no abstract sockets, or does not list them
             return []
         return sorted({int(port) for key, port in others if key.decode() in keys and int(port) < 65536})

@@ -9,12 +9,11 @@ Paths are relative to the node's directory, with ``/`` as the separator.
 
 from __future__ import annotations
 
-import fcntl
 import os
 from pathlib import Path
 from typing import Protocol
 
-from ringcast.fsync import flush_to_disk
+from ringcast.system import files, locks
 
 from ..forks import notify_after_fork
 
@@ -119,11 +118,11 @@ class Folder:
     def sync(self, path: str) -> None:
         """See `Disk`."""
         with (self._path / path).open("rb+") as file:
-            flush_to_disk(file.fileno())
+            files.flush_to_disk(file.fileno())
 
     def rename(self, path: str, name: str) -> None:
         """See `Disk`."""
-        os.replace(self._path / path, self._path / name)
+        files.replace(self._path / path, self._path / name)
 
     def remove(self, path: str) -> None:
         """See `Disk`."""
@@ -131,11 +130,7 @@ class Folder:
 
     def sync_folder(self) -> None:
         """See `Disk`."""
-        folder = os.open(self._path, os.O_RDONLY)
-        try:
-            flush_to_disk(folder)
-        finally:
-            os.close(folder)
+        files.flush_folder(self._path)
 
     def names(self) -> list[str]:
         """See `Disk`."""
@@ -143,9 +138,9 @@ class Folder:
 
     def lock(self) -> None:
         """See `Disk`."""
-        lock = os.open(self._path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        lock = files.open_file(self._path / "lock")
         try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            locks.lock(lock)
         except BaseException:
             os.close(lock)
             raise

@@ -13,10 +13,10 @@ from dataclasses import replace
 from typing import Any
 
 from ringcast.errors import StoreError
+from ringcast.system.machine import has_ended, process_name
 
 from ...security.trust import Trust
 from ..cluster_row import Register, Row
-from ..machine import has_ended, process_name
 from .row_json import counted_on, decode_row, encode_row
 
 __all__ = ["RowRequests", "count_on"]

@@ -15,6 +15,8 @@ from __future__ import annotations
 import socket
 import struct
 
+from ringcast.system.sockets import tcp_info
+
 __all__ = ["GONE_AFTER", "AckMonitor", "tcp_info_of"]
 
 GONE_AFTER = 5.0
@@ -56,9 +58,4 @@ class AckMonitor:
 
 def tcp_info_of(connection: socket.socket) -> bytes:
     """Return the connection's ``struct tcp_info`` for `AckMonitor.is_gone`, or empty bytes if unavailable."""
-    if not hasattr(socket, "TCP_INFO"):
-        return b""
-    try:
-        return connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_ACK.size)
-    except (AttributeError, OSError):  # closed, or not a real TCP socket, as in a simulation
-        return b""
+    return tcp_info(connection, _LAST_ACK.size)

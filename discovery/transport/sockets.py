@@ -10,8 +10,9 @@ from dataclasses import dataclass, replace
 from ipaddress import ip_address
 
 from ringcast.errors import ConfigError
+from ringcast.system.sockets import believe_refusal, claim_port, set_timeouts
 
-from ..address import ListenOn, is_wildcard, join_address, split_address
+from ..address import ListenOn, is_loopback, is_wildcard, join_address, split_address
 
 __all__ = [
     "UNREAD_SECONDS",
@@ -97,12 +98,14 @@ def bind(listen: str, *, may_add_ipv6: bool = False) -> Bound:
         raise ConfigError(f"listen={listen!r}: the host cannot be resolved ({error})") from error
     family, host = found[0][0], str(found[0][4][0])
     is_dual = may_add_ipv6 and host == "0.0.0.0" and any(":" in one for one in private_hosts())
-    # The kernel picks a free TCP port, which may be in use for UDP, so try several times.
+    if is_dual:
+        family = socket.AF_INET6
+    # A port that is free for TCP may be in use for UDP. Windows reserves long ranges for either, so they pick in turns.
     ports = [0] * _FREE_PORT_TRIES if where.first_port == 0 else where.ports
     reason = ""
-    for port in ports:
+    for number, port in enumerate(ports):
         try:
-            bound = _bind_both(socket.AF_INET6, "::", port) if is_dual else _bind_both(family, host, port)
+            bound = _bind_both(family, "::" if is_dual else host, port, udp_picks=port == 0 and number % 2 == 1)
             return replace(bound, host=host, has_first_port=port == where.first_port != 0)
         except OSError as error:
             if error.errno not in (errno.EADDRINUSE, errno.EACCES):
@@ -115,17 +118,16 @@ def bind(listen: str, *, may_add_ipv6: bool = False) -> Bound:
     )
 
 
-def _bind_both(family: socket.AddressFamily, host: str, port: int) -> Bound:
+def _bind_both(family: socket.AddressFamily, host: str, port: int, *, udp_picks: bool = False) -> Bound:
     with contextlib.ExitStack() as undo:
         tcp = undo.enter_context(socket.socket(family, socket.SOCK_STREAM))
-        # Allows binding while old connections are in TIME_WAIT; it does not allow a second listener.
-        tcp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        claim_port(tcp)
         udp = undo.enter_context(socket.socket(family, socket.SOCK_DGRAM))
         for one in (tcp, udp) if host == "::" else ():  # IPv4 too, whatever the system's default
             one.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-        tcp.bind((host, port))
-        port = int(tcp.getsockname()[1])
-        udp.bind((host, port))
+        for one in (udp, tcp) if udp_picks else (tcp, udp):
+            one.bind((host, port))
+            port = int(one.getsockname()[1])
         tcp.listen(_BACKLOG)
         tcp.setblocking(False)
         udp.setblocking(False)
@@ -232,6 +234,8 @@ async def connected(address: str) -> socket.socket:
         connection = socket.socket(family, kind, protocol)
         try:
             connection.setblocking(False)
+            if is_loopback(str(where[0])):
+                believe_refusal(connection)
             await loop.sock_connect(connection, where)
         except OSError as error:
             connection.close()
@@ -264,13 +268,6 @@ def tolerate_outages(connection: socket.socket) -> None:
 
 
 def _set_limits(connection: socket.socket, unacknowledged_ms: int, idle: int, interval: int) -> None:
-    options = [(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)]
-    if hasattr(socket, "TCP_USER_TIMEOUT"):  # Linux; the option also limits unanswered keepalive probes
-        options += [
-            (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, unacknowledged_ms),
-            (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle),
-            (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, interval),
-        ]
-    for level, name, value in [*options, (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)]:
-        with contextlib.suppress(OSError):  # the connection may already be reset; the next read reports that
-            connection.setsockopt(level, name, value)
+    with contextlib.suppress(OSError):  # the connection may already be reset; the next read reports that
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    set_timeouts(connection, unacknowledged_ms, idle, interval)

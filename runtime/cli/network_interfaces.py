@@ -18,6 +18,7 @@ from ipaddress import IPv4Address, IPv4Network
 import ifaddr
 
 from ringcast.errors import ConfigError
+from ringcast.system.sockets import share_multicast_port
 
 from ...discovery.address import ListenOn, split_address
 from ...discovery.sources.multicast import SERVICE_TYPE
@@ -113,9 +114,7 @@ async def multicast_fails(address: str) -> str | None:
 def _join_group(listener: socket.socket, address: str) -> None:
     """Make a socket join the group on one interface, and share the port with other processes."""
     listener.setblocking(False)
-    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    if hasattr(socket, "SO_REUSEPORT"):
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+    share_multicast_port(listener)
     listener.bind(("", PORT))
     group = struct.pack("4s4s", socket.inet_aton(GROUP), socket.inet_aton(address))
     listener.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, group)

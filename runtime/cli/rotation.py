@@ -14,14 +14,13 @@ that does not answer counts as lagging.
 from __future__ import annotations
 
 import enum
-import fcntl
-import os
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from ringcast.errors import ConfigError
+from ringcast.system.locks import replacing
 
 from ...security.private import write_private
 from ...security.secret import Key, Secret, new_key
@@ -103,8 +102,7 @@ def replace_secret(path: Path, old: Secret, new: Secret) -> None:
     Raises:
         ConfigError: If the file was changed concurrently, or cannot be written.
     """
-    with path.open("rb") as file:
-        fcntl.flock(file, fcntl.LOCK_EX)  # a second writer waits here, then fails the check below
-        if not os.path.samestat(os.fstat(file.fileno()), path.stat()) or Secret.read(path) != old:
+    with replacing(path) as has_turn:  # a second writer waits here, then fails the check below
+        if not has_turn or Secret.read(path) != old:
             raise ConfigError(f"{path} was changed meanwhile; look at it with `ringcast secret show {path}`")
         write_private(path, new.render())

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import os
-import socket
 from collections.abc import Callable, Iterator, MutableMapping
 from contextlib import contextmanager
 
 from ringcast.logger import get_logger
+from ringcast.system.sockets import local_datagrams
 
 from ...discovery.threads import TickThread
 from ..node.node import Node
@@ -36,7 +36,7 @@ class Systemd:
         if not self._address:
             return
         try:
-            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
+            with local_datagrams() as sender:
                 # A ping must not delay the membership thread, and another one follows. The rest is said only once.
                 sender.settimeout(0 if lines == ("WATCHDOG=1",) else SEND_TIMEOUT)
                 sender.connect(self._address)

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import re
 import signal
 import sys
-import termios
-import tty
-from collections.abc import Callable, Iterator
 
 import click
 from rich.live import Live
+
+from ringcast.system import signals, terminal
 
 from ..reports.observer import Observer
 from ..reports.shared_result import KEPT
@@ -61,7 +59,7 @@ async def _print(observer: Observer, as_json: bool, every: float | None) -> int:
 
 
 async def _watch(observer: Observer, every: float) -> None:
-    screen, loop = Screen(await observer.overview()), asyncio.get_running_loop()
+    screen = Screen(await observer.overview())
     live = Live(screen, console=console(), screen=True, auto_refresh=False)
 
     async def update() -> None:
@@ -82,21 +80,7 @@ async def _watch(observer: Observer, every: float) -> None:
         live.refresh()
 
     updating = asyncio.create_task(update())
-    loop.add_signal_handler(signal.SIGTERM, updating.cancel)  # so that the terminal is restored
-    loop.add_signal_handler(signal.SIGWINCH, live.refresh)
-    with _keyboard(loop, pressed), live, contextlib.suppress(asyncio.CancelledError):
+    signals.handle(signal.SIGTERM, updating.cancel)  # so that the terminal is restored
+    terminal.on_resize(live.refresh)
+    with terminal.keyboard(pressed), live, contextlib.suppress(asyncio.CancelledError):
         await updating
-
-
-@contextlib.contextmanager
-def _keyboard(loop: asyncio.AbstractEventLoop, pressed: Callable[[bytes], None]) -> Iterator[None]:
-    """Pass key presses to `pressed` at once and without echo."""
-    terminal = sys.stdin.fileno()
-    settings = termios.tcgetattr(terminal)
-    tty.setcbreak(terminal)
-    loop.add_reader(terminal, lambda: pressed(os.read(terminal, 64)))
-    try:
-        yield
-    finally:
-        loop.remove_reader(terminal)
-        termios.tcsetattr(terminal, termios.TCSADRAIN, settings)

@@ -13,7 +13,6 @@ import importlib
 import json
 import os
 import re
-import signal
 import socket
 import sys
 import traceback
@@ -27,6 +26,7 @@ from click.core import ParameterSource
 
 import ringcast
 from ringcast.errors import ConfigError, RingcastError
+from ringcast.system import signals
 
 from ...actors.props import props
 from ...actors.supervisor import Supervisor
@@ -53,8 +53,6 @@ from .options import (
 )
 from .systemd import Systemd
 from .workers import READY, Workers
-
-STOPPING = (signal.SIGTERM, signal.SIGINT)
 
 HTTP_TOKEN = http_token_option(
     "File with the token that the dashboard asks for. Beyond the loopback, the dashboard is off without one."
@@ -377,16 +375,14 @@ async def _start(node: Node, supervisors: Sequence[NamedSupervisor]) -> None:
 
 def on_stop(stop: Callable[[], None]) -> None:
     """Call `stop` at the first SIGTERM or SIGINT; the next one ends the process at once."""
-    loop = asyncio.get_running_loop()
 
     def first() -> None:
-        for number in STOPPING:
-            loop.remove_signal_handler(number)
-            signal.signal(number, signal.SIG_DFL)  # without it SIGINT would be a KeyboardInterrupt
+        for number in signals.STOPPING:
+            signals.reset(number)
         stop()
 
-    for number in STOPPING:
-        loop.add_signal_handler(number, first)
+    for number in signals.STOPPING:
+        signals.handle(number, first)
 
 
 def on_end(lifeline: socket.socket, stop: Callable[[], None]) -> None:

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import hashlib
 import multiprocessing
 import os
 import socket
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 from ringcast.errors import ConfigError
+from ringcast.system.locks import lock
+from ringcast.system.machine import network_name
+from ringcast.system.sockets import server
 
 from ...discovery.address import join_address
 from ...security.private import user_data
@@ -45,9 +46,8 @@ def listen(host: str, port: int, *, is_shared: bool = False) -> socket.socket:
     Raises:
         ConfigError: If the port is in use, or the host is not an address of this machine.
     """
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
-        listener = socket.create_server((host, port), family=family, reuse_port=is_shared, dualstack_ipv6=host == "::")
+        listener = server(host, port, is_shared=is_shared)
     except (OSError, ValueError) as error:
         why = str(getattr(error, "strerror", None) or error).partition(" (while")[0]
         raise ConfigError(
@@ -74,11 +74,11 @@ def reserved(host: str, port: int, cluster: str) -> Iterator[None]:
                 part.mkdir(0o700, parents=True, exist_ok=True)
             own = folder / hashlib.sha256(cluster.encode()).hexdigest()[:16]
             with (folder / ".turn").open("a") as turn:
-                fcntl.flock(turn, fcntl.LOCK_EX)
+                lock(turn.fileno(), waits=True)
                 for other in set(folder.glob("[!.]*")) - {own}:
                     with other.open("a") as file:
-                        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                fcntl.flock(held.enter_context(own.open("a")), fcntl.LOCK_SH)
+                        lock(file.fileno())
+                lock(held.enter_context(own.open("a")).fileno(), is_shared=True, waits=True)
         except BlockingIOError:
             why = "the port is in use by workers of another cluster; give another port"
             raise ConfigError(f"cannot serve HTTP on {join_address(host, port)}: {why}") from None
@@ -89,7 +89,5 @@ def reserved(host: str, port: int, cluster: str) -> Iterator[None]:
 
 def port_identity(host: str, port: int) -> str:
     """Return a text that is equal only for processes to which this address means the same port."""
-    parts = [socket.gethostname(), join_address(host, port)]
-    with contextlib.suppress(OSError):
-        parts += [Path("/proc/sys/kernel/random/boot_id").read_text(), os.readlink("/proc/self/ns/net")]
+    parts = [socket.gethostname(), join_address(host, port), *network_name()]
     return hashlib.sha256(repr(parts).encode()).hexdigest()[:16]

@@ -7,10 +7,10 @@ turn the exit code into 120.
 from __future__ import annotations
 
 import contextlib
-import os
-import select
 import sys
 import threading
+
+from ringcast.system.terminal import CAN_WRITE_WITHOUT_BLOCKING, write_some
 
 PIPE_TIMEOUT = 0.25
 """Seconds to wait for the reader of a full pipe; well below the length of a lease."""
@@ -32,7 +32,7 @@ class StderrLogger:
     def msg(self, line: str) -> None:
         """Write one line."""
         stream = sys.stderr
-        is_own = stream is sys.__stderr__ and os.name == "posix"
+        is_own = stream is sys.__stderr__ and CAN_WRITE_WITHOUT_BLOCKING
         with self._lock, contextlib.suppress(OSError, ValueError, AttributeError):  # broken, closed, or None
             if is_own:
                 self._write(stream.fileno(), f"{line}\n".encode(stream.encoding, "backslashreplace"))
@@ -46,9 +46,9 @@ class StderrLogger:
         if self._is_mid_line:
             data = b"\n" + data
         while data:
-            _, writable, _ = select.select([], [descriptor], [], 0 if self._is_stalled else PIPE_TIMEOUT)
-            self._is_stalled = not writable
+            written = write_some(descriptor, data, 0 if self._is_stalled else PIPE_TIMEOUT)
+            self._is_stalled = not written
             if self._is_stalled:
                 return
-            data = data[os.write(descriptor, data[: select.PIPE_BUF]) :]  # a larger write could block
+            data = data[written:]
             self._is_mid_line = bool(data)

@@ -19,6 +19,7 @@ from types import ModuleType, TracebackType
 from typing import TYPE_CHECKING, Any, Never, NoReturn, Self, TypeVar, cast
 
 from ringcast.errors import NOT_SENT, ConfigError, NodeStopped
+from ringcast.system.signals import ask_self_to_stop
 
 from ...actors.dicts import DictAccess
 from ...actors.durable import DurableActor
@@ -289,7 +290,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         # Some servers, such as Hypercorn, give their workers no handler. They notice when one ends.
         if callable(handler) or (handler == signal.SIG_DFL and multiprocessing.parent_process() is not None):
             self._run.log.warning("the node has ended, so the server is told to stop: start the process again")
-            os.kill(os.getpid(), signal.SIGTERM)
+            ask_self_to_stop()
         else:  # the signal would kill a process that is no server, such as a test run
             self._run.log.critical("the node has ended, and every call will fail: start the application again")
 

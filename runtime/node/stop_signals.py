@@ -13,6 +13,8 @@ import threading
 from collections.abc import Callable, Generator
 from types import FrameType
 
+from ringcast.system.signals import STOPPING
+
 __all__ = ["on_stop_signal"]
 
 GRACE = 5.0
@@ -54,8 +56,7 @@ def on_stop_signal(give_up: Callable[[], object]) -> Generator[None]:
     def listener() -> None:
         loop.call_soon_threadsafe(loop.call_later, GRACE, expire)
 
-    numbers = signal.SIGTERM, signal.SIGINT
-    for number in numbers:
+    for number in STOPPING:
         if signal.getsignal(number) == handler and not isinstance(handler, _Relay):
             signal.signal(number, _Relay(handler))
     _listeners.append(listener)
@@ -65,6 +66,6 @@ def on_stop_signal(give_up: Callable[[], object]) -> Generator[None]:
         yield
     finally:
         _listeners.remove(listener)
-        for number in numbers:
+        for number in STOPPING:
             if not _listeners and isinstance(relay := signal.getsignal(number), _Relay):
                 signal.signal(number, relay.handler)

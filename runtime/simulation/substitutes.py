@@ -64,7 +64,13 @@ PATCHED_PREFIX = "ringcast."
 LAZY_MODULES = (archive, authority, engine, membership, observer, reporter, sqlite)
 """Modules that a node imports lazily. They are imported here so that they are patched from the start."""
 
-UNPATCHED_PREFIXES = ("ringcast.clock", "ringcast.runtime.simulation", "ringcast.testing", "ringcast.pytest_plugin")
+UNPATCHED_PREFIXES = (
+    "ringcast.clock",
+    "ringcast.system.clocks",
+    "ringcast.runtime.simulation",
+    "ringcast.testing",
+    "ringcast.pytest_plugin",
+)
 
 SIMULATED_MODULES = (time, os, uuid, secrets, socket, random, structlog)
 
@@ -191,7 +197,6 @@ class Substitutes:
             time.time: wall,
             time.time_ns: lambda: int(wall() * 1e9),
             time.monotonic_ns: lambda: int(monotonic() * 1e9),
-            time.clock_gettime: clock_gettime,
             time.sleep: sleep,
             os.urandom: entropy.randbytes,
             os.getpid: number,
@@ -213,6 +218,8 @@ class Substitutes:
             repeated_lines: RepeatedLines(),
             set_up_logs: lambda: None,
         }
+        if real := getattr(time, "clock_gettime", None):
+            functions[real] = clock_gettime
         for name in (
             "random",
             "randint",

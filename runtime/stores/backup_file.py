@@ -14,7 +14,6 @@ import asyncio
 import contextlib
 import os
 import struct
-import tempfile
 from collections.abc import AsyncGenerator, Callable, Generator, Iterator
 from pathlib import Path
 from typing import IO, Any, cast
@@ -22,7 +21,7 @@ from zlib import crc32
 
 import msgpack
 
-from ringcast.fsync import flush_to_disk
+from ringcast.system import files, private
 
 from .transfer import Batch, Table, not_empty, pack, refusal
 
@@ -86,8 +85,7 @@ class BackupTarget:
         """See `Target`."""
         with _refusing(self.name, "written"):
             self._require_free()
-            handle, name = tempfile.mkstemp(".partial", f"{self._path.name[:50]}.", self._path.parent)
-            self._partial = Path(name)
+            handle, self._partial = private.new_file(self._path.parent, f"{self._path.name[:50]}.", ".partial")
             self._cleanup.callback(self._partial.unlink, missing_ok=True)
             self._file = self._cleanup.enter_context(os.fdopen(handle, "w+b"))
             self._file.write(_MAGIC + _FORMAT)
@@ -119,7 +117,7 @@ class BackupTarget:
         self._append(b"")
         with _refusing(self.name, "written"):
             self._file.flush()
-            flush_to_disk(self._file.fileno())
+            files.flush_to_disk(self._file.fileno())
         for batch in _batches(self._file, self.name):
             yield batch
 
@@ -127,11 +125,10 @@ class BackupTarget:
         """See `Target`."""
         with _refusing(self.name, "written"):
             self._require_free()
-            self._partial.replace(self._path)
+            self._file.close()
+            files.replace(self._partial, self._path)
         with contextlib.suppress(OSError):  # not every file system can sync a folder
-            folder = os.open(self._path.parent, os.O_RDONLY)
-            self._cleanup.callback(os.close, folder)
-            flush_to_disk(folder)
+            files.flush_folder(self._path.parent)
 
     async def aclose(self) -> None:
         """See `Target`. An unfinished file is deleted."""

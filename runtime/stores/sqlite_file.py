@@ -15,7 +15,6 @@ References:
 from __future__ import annotations
 
 import contextlib
-import os
 import random
 import sqlite3
 import struct
@@ -32,6 +31,7 @@ from typing import TypeVar
 
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, StoreError
+from ringcast.system.files import read_at
 
 from .interfaces import Write, Written
 from .sqlite_errors import advice
@@ -288,7 +288,7 @@ def _log_is_short(path: Path) -> bool:
     try:
         with open(f"{path}-wal", "rb", buffering=0) as log:  # SQLite holds no lock on it that closing would release
             page_size, salt = _LOG_HEADER.unpack(log.read(_LOG_HEADER.size))
-            frame = os.pread(log.fileno(), _FRAME_HEADER, _LOG_HEADER.size + SHORT_LOG * (_FRAME_HEADER + page_size))
+            frame = read_at(log.fileno(), _FRAME_HEADER, _LOG_HEADER.size + SHORT_LOG * (_FRAME_HEADER + page_size))
     except (OSError, struct.error):
         return False
     return bool(frame[8:16] != salt)

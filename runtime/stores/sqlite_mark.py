@@ -22,13 +22,12 @@ never marked, because many applications track their migrations in ``user_version
 References:
     SQLite documentation, "Database File Format", 1.3 (the header) and 4 (the WAL); "How To Corrupt An SQLite Database
     File", 2.2: closing any descriptor of a file releases all of the process's locks on it. This module therefore reads
-    through an existing descriptor if there is one.
+    with `read_start`.
 """
 
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import random
 import sqlite3
@@ -36,6 +35,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from time import sleep
 from typing import NamedTuple
+
+from ringcast.system.files import read_start
+from ringcast.system.locks import lock
 
 __all__ = ["PADDING_TABLE", "Header", "is_same_file", "is_settled", "mark", "read_header", "why_incomplete"]
 
@@ -46,9 +48,6 @@ _PAGE_MOST = 1 << 16
 """Maximum page size in bytes."""
 
 _MOST = (1 << 31) - 1
-
-_descriptors: dict[Path, int] = {}
-"""The descriptor that each file was last read through."""
 
 PADDING_TABLE = (
     "CREATE TABLE IF NOT EXISTS ringcast_log (one INTEGER PRIMARY KEY CHECK (one = 1), begins BLOB NOT NULL)"
@@ -89,33 +88,12 @@ NONE = Header(0, -1, 0)
 def read_header(path: Path) -> Header | None:
     """Return the main file's header, ignoring the WAL, or None if it cannot be read."""
     try:
-        header = _first(path, _LENGTH)
+        header = read_start(path, _LENGTH)
     except OSError:
         return None
     if len(header) < _LENGTH or not header.startswith(b"SQLite format 3\0"):
         return NONE
     return Header(*(int.from_bytes(header[at : at + 4], "big") for at in (60, 68, 40)))
-
-
-def _first(path: Path, length: int) -> bytes:
-    """Read the start of a file without releasing this process's locks on it; see the module docstring."""
-    there = os.stat(path)
-    found = _descriptors.get(path)
-    if found is None or not _leads_to(found, there):
-        found = next((fd for fd in map(int, os.listdir("/dev/fd")) if _leads_to(fd, there)), None)
-    if found is None:
-        _descriptors.pop(path, None)
-        with path.open("rb") as file:
-            return file.read(length)
-    _descriptors[path] = found
-    return os.pread(found, length, 0)
-
-
-def _leads_to(descriptor: int, there: os.stat_result) -> bool:
-    try:
-        return os.path.samestat(os.fstat(descriptor), there)
-    except OSError:
-        return False
 
 
 def _seen_by(connection: sqlite3.Connection) -> Header:
@@ -199,7 +177,7 @@ def _with_log(path: Path, log: Path) -> Header | None:
     try:
         with tempfile.TemporaryDirectory(prefix=".ringcast-", dir=path.parent) as folder:
             copy = Path(folder) / "file"
-            copy.write_bytes(_first(path, _PAGE_MOST))
+            copy.write_bytes(read_start(path, _PAGE_MOST))
             os.truncate(copy, path.stat().st_size)
             shutil.copyfile(log, f"{copy}-wal")
             with contextlib.closing(sqlite3.connect(copy)) as connection:
@@ -282,7 +260,7 @@ def _checkpoint_lock(path: Path) -> Iterator[bool]:
     """Try to take the cross-process checkpoint lock, and yield whether it was acquired."""
     with open(f"{path}-wal", "rb") as log:
         try:
-            fcntl.flock(log, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            lock(log.fileno())
         except BlockingIOError:
             yield False
         else:

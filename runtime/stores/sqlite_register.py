@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import hashlib
 import os
 from pathlib import Path
 
 from ringcast.errors import NOT_SENT, StoreError
-from ringcast.fsync import flush_to_disk
+from ringcast.system import files, locks
 
 __all__ = ["FileRegister"]
 
@@ -41,18 +40,18 @@ class FileRegister:
 
     def _swap(self, expected: bytes | None, new: bytes | None) -> tuple[bool, bytes | None]:
         database = self._database.resolve()  # nodes may name it through different links
-        file = os.open(f"{database}{self._suffix}", os.O_RDWR | os.O_CREAT, database.stat().st_mode & 0o666)
+        file = files.open_file(f"{database}{self._suffix}", database.stat().st_mode & 0o666)
         try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            stored = os.pread(file, _BYTES_MAX, 0)
+            locks.lock(file)
+            stored = files.read_at(file, _BYTES_MAX, 0)
             found = stored.rstrip() or None
             if new is None or found != expected:
                 return False, found
-            os.pwrite(file, new.ljust(len(stored)), 0)
-            flush_to_disk(file)
+            files.write_at(file, new.ljust(len(stored)), 0)
+            files.flush_to_disk(file)
             return True, found
         finally:
-            fcntl.flock(file, fcntl.LOCK_UN)  # a child that was forked meanwhile would keep the lock
+            locks.unlock(file)  # a child that was forked meanwhile would keep the lock
             os.close(file)
 
     async def close(self) -> None:

@@ -10,8 +10,9 @@ idle connection has no buffer.
 from __future__ import annotations
 
 import asyncio
-import mmap
 from typing import Protocol, cast
+
+from ringcast.system.files import private_memory
 
 from .large_messages import JOINED
 
@@ -125,4 +126,4 @@ def _acquire_buffer() -> memoryview:
     try:
         return _spare.pop()
     except IndexError:
-        return memoryview(mmap.mmap(-1, BUFFER_BYTES, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS))
+        return memoryview(private_memory(BUFFER_BYTES))

@@ -1,20 +1,17 @@
-"""Tracks which nodes of this machine use a store file, by means of POSIX locks.
+"""Tracks which nodes of this machine use a store file, by means of file locks.
 
 A companion file, ``….db-use``, has one slot per node and durable class. A slot holds the node's description and a
 one-byte lock. The system releases locks when a process ends, so a locked slot means a live node: nothing needs
 renewing, and a killed node blocks no successor. The lock on the first byte guards reading and taking slots. The last
 node to leave deletes the file.
 
-POSIX locks belong to a process, and a forked child does not inherit them. Closing any descriptor of a file releases all
-of the process's locks on it, so the nodes of one process share one descriptor.
+The nodes of one process share one descriptor, as `lock_byte` demands.
 """
 
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
-import stat
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -22,6 +19,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from ringcast.clock import monotonic
+from ringcast.system import files, locks
 
 from .store_user import StoreUser
 
@@ -49,12 +47,9 @@ class _SlotFile:
         self.process = os.getpid()
         self.mine: dict[int, tuple[StoreUser, Callable[[], bool]]] = {}
         """This process's slots by number: the node's description and its liveness check."""
-        self.handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        self.handle = files.open_file(path)
         with contextlib.suppress(OSError):  # copy the database's permissions, as SQLite does for its log
-            found = os.stat(like)
-            os.fchmod(self.handle, stat.S_IMODE(found.st_mode) & 0o666)
-            if os.geteuid() == 0:
-                os.fchown(self.handle, found.st_uid, found.st_gid)
+            files.copy_permissions(self.handle, like)
 
     def is_there(self) -> bool:
         """Return whether the path still refers to the open file. The last node to leave deletes it."""
@@ -93,10 +88,10 @@ class _SlotFile:
         if self._lock(number):
             self._unlock(number)
             return None
-        return StoreUser.unpacked(os.pread(self.handle, SIZE, number * SIZE))
+        return StoreUser.unpacked(files.read_at(self.handle, SIZE, number * SIZE))
 
     def occupy(self, number: int, user: StoreUser, is_alive: Callable[[], bool]) -> None:
-        os.pwrite(self.handle, user.packed()[:SIZE].ljust(SIZE), number * SIZE)
+        files.write_at(self.handle, user.packed()[:SIZE].ljust(SIZE), number * SIZE)
         self._lock(number)
         self.mine[number] = user, is_alive
 
@@ -105,14 +100,10 @@ class _SlotFile:
             self._unlock(number)
 
     def _lock(self, number: int) -> bool:
-        try:
-            fcntl.lockf(self.handle, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, number * SIZE)
-        except (BlockingIOError, PermissionError):
-            return False
-        return True
+        return locks.lock_byte(self.handle, number * SIZE)
 
     def _unlock(self, number: int) -> None:
-        fcntl.lockf(self.handle, fcntl.LOCK_UN, 1, number * SIZE)
+        locks.unlock_byte(self.handle, number * SIZE)
 
 
 _files: dict[Path, _SlotFile] = {}
@@ -125,15 +116,19 @@ def _locked(file: Path) -> Iterator[_SlotFile]:
     path = _beside(file)
     with _changing:
         table = _opened(path, file)
+        is_unused = False
         try:
             yield table
-            if not table.is_held():
-                os.unlink(path)
+            is_unused = not table.is_held()
         finally:
-            table.unlock_all()
-            if not table.mine:
-                os.close(table.handle)
+            if is_unused or not table.mine:
                 del _files[path]
+            if is_unused:
+                files.close_and_remove(table.handle, path)
+            else:
+                table.unlock_all()
+                if not table.mine:
+                    os.close(table.handle)
 
 
 def _opened(path: Path, file: Path) -> _SlotFile:

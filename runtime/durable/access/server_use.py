@@ -22,6 +22,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from ringcast.errors import StoreError
+from ringcast.system.machine import boot_id
 
 from ...stores import Claim, Claimed, Outcome, Reply, Store, Write
 from ...stores.versions import INTERVAL, versions_of
@@ -43,7 +44,6 @@ ROW = "ringcast:use"
 
 _QUESTION, _ANSWER = "question", "answer"
 _FOREVER = 4_000_000_000.0
-_BOOT = Path("/proc/sys/kernel/random/boot_id")
 
 
 class ServerUse:
@@ -178,10 +178,9 @@ class ServerUse:
         """Take a lock that shows this node is alive; return the boot id and the lock's path, or "" on failure."""
         self._unlock_life()
         with contextlib.suppress(OSError, InUseError):
-            boot = _BOOT.read_text().strip()
             file = Path(tempfile.gettempdir()) / f"ringcast-{node}"
             self._slot = take_slot(file, self._user(), self._is_alive)
-            return f"{boot} {file}"
+            return f"{boot_id()} {file}"
         return ""
 
     def _unlock_life(self) -> None:
@@ -194,7 +193,7 @@ def _is_gone(other: StoreUser) -> bool:
     """Return whether `other` is known to have been a sole user on this machine whose process has ended."""
     boot, _, file = other.life.partition(" ")
     try:
-        is_here = bool(file) and boot == _BOOT.read_text().strip() and os.path.lexists(f"{file}-use")
+        is_here = bool(file) and boot == boot_id() and os.path.lexists(f"{file}-use")
         return is_here and not is_used(Path(file))
     except OSError:
         return False

@@ -15,11 +15,11 @@ import pytest_asyncio
 
 from ringcast import Actor, DurableActor, Node, Seeds, StoreError
 from ringcast.discovery.cluster_row import Register
-from ringcast.discovery.machine import has_ended, process_name
 from ringcast.runtime.cli.store import _store_at
 from ringcast.runtime.stores import Claim, Store, store_at
 from ringcast.runtime.stores.registers import RowRegister
 from ringcast.runtime.stores.transfer import transfer
+from ringcast.system.machine import has_ended, process_name
 from tests.postgresql_pair import said
 from tests.servers import free_port, postgresql_server, redis_server
 from tests.unit.runtime.stores.conftest import address, empty
@@ -192,7 +192,7 @@ async def test_nodes_find_each_other_by_the_store_alone(
 
 
 def test_the_end_of_a_process_is_known_only_in_its_own_container() -> None:
-    code = "from ringcast.discovery.machine import process_name; print(process_name())"
+    code = "from ringcast.system.machine import process_name; print(process_name())"
     ended = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.strip()
     assert has_ended(ended) == (sys.platform == "linux")
     assert not any(map(has_ended, (process_name(), f"elsewhere{ended}", "", "a b c")))

@@ -7,13 +7,31 @@ import os
 import socket
 from pathlib import Path
 
-__all__ = ["has_ended", "machine_name", "process_name"]
+__all__ = ["boot_id", "has_ended", "machine_name", "network_name", "process_name"]
+
+_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
-def machine_name(boot_id: Path = Path("/proc/sys/kernel/random/boot_id")) -> str:
+def boot_id() -> str:
+    """Return a word that is equal for all processes of one running kernel. Off Linux, it is `machine_name`."""
+    try:
+        return _BOOT_ID.read_text().strip()
+    except OSError:
+        return machine_name()
+
+
+def network_name() -> list[str]:
+    """Return texts that tell this machine's network namespace from all others; none off Linux."""
+    try:
+        return [_BOOT_ID.read_text(), os.readlink("/proc/self/ns/net")]
+    except OSError:
+        return []
+
+
+def machine_name(boot_id: Path = _BOOT_ID) -> str:
     """Return a short name that is equal for all processes of one running kernel, in whichever container.
 
-    A system without a boot id, such as macOS, is known by its host name.
+    A system without a boot id, such as macOS or Windows, is known by its host name.
     """
     try:
         known_by = boot_id.read_bytes()

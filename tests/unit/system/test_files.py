@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ringcast.fsync import flush_to_disk
+from ringcast.system.files import flush_to_disk
 
 
 def test_a_full_flush_is_asked_for_and_may_be_refused(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from ringcast.discovery.machine import machine_name
+from ringcast.system.machine import machine_name
 
 
 def test_a_machine_is_known_by_its_boot_id_or_else_its_host_name(
