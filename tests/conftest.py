@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import functools
 import gc
 import importlib
@@ -22,6 +21,7 @@ from ringcast.actors import actor as actors
 from ringcast.logger import load
 from ringcast.runtime.logs.setup import set_up_logs
 from ringcast.security import secret
+from tests.servers import turn
 
 # The time that an example takes depends on the machine's load.
 settings.register_profile("ringcast", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -140,8 +140,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
     """Hold a lock across workers during each test: exclusive for a test marked `alone`, otherwise shared."""
     if not _IS_WORKER:
         return (yield)
-    with Path(__file__).open() as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX if _runs_alone(item) else fcntl.LOCK_SH)
+    with turn(__file__, shared=not _runs_alone(item)):
         return (yield)
 
 

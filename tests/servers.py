@@ -4,16 +4,17 @@ The servers and their data are removed when the block ends. A missing package is
 tests that need it are skipped, or fail if ``TESTS_NEED_PROGRAMS`` is set, as it is in CI.
 ``python -m tests.servers [PROGRAM ...]`` installs ahead of time, so that this counts against no test's time limit.
 
+Nothing is installed or started on Windows. There, ``TESTS_POSTGRESQL`` may give the address of a server, on which the
+tests create and drop databases.
+
 The benchmarks use this module too, so it imports only the standard library.
 """
 
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import itertools
 import os
-import pwd
 import shutil
 import signal
 import socket
@@ -21,11 +22,17 @@ import subprocess
 import sys
 import tempfile
 import time
+import uuid
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from unittest import SkipTest
+from urllib.parse import urlsplit
+
+if sys.platform != "win32":
+    import fcntl
+    import pwd
 
 PROGRAMS = {
     "chromium": "chromium",
@@ -53,6 +60,16 @@ _PORTS = range(12_000, 32_000)
 _ports = itertools.islice(itertools.cycle(_PORTS), os.getpid() * 397 % len(_PORTS), None)
 """The ports to try next. Processes that were started together begin far apart."""
 
+_EXECUTE = """
+import asyncio, sys, asyncpg
+async def execute(address, statement):
+    connection = await asyncpg.connect(address)
+    await connection.execute(statement)
+    await connection.close()
+asyncio.run(execute(*sys.argv[1:]))
+"""
+"""A program that runs one statement. The caller may be inside an event loop."""
+
 
 class NoServer(SkipTest):
     """The server is not available on this machine, which skips a test. The text gives the reason and the remedy."""
@@ -65,6 +82,7 @@ class Server:
     Attributes:
         address: The value for ``store=``.
         port: The listening port.
+        command: The command that starts it. Empty for a server that was given, which tests cannot stop.
     """
 
     address: str
@@ -89,6 +107,7 @@ class Server:
 
     def kill(self) -> None:
         """Kill the server, losing its unwritten data."""
+        self._need_control()
         if self.process is not None:
             self.process.kill()
             self.process.wait()
@@ -96,6 +115,7 @@ class Server:
 
     def stop(self) -> None:
         """Stop the server cleanly."""
+        self._need_control()
         if self.process is not None:
             self.process.send_signal(self.stop_signal)
             try:
@@ -103,6 +123,10 @@ class Server:
             except subprocess.TimeoutExpired:
                 self.kill()
             self.process = None
+
+    def _need_control(self) -> None:
+        if not self.command:
+            raise NoServer("this test stops its server, and TESTS_POSTGRESQL names one that is not ours")
 
 
 @contextmanager
@@ -133,6 +157,10 @@ def postgresql_server(*, install: bool = True) -> Iterator[Server]:
     Raises:
         NoServer: If PostgreSQL is not installed.
     """
+    if sys.platform == "win32":
+        with _database_on(os.environ.get("TESTS_POSTGRESQL")) as given:
+            yield given
+        return
     found = sorted(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda path: int(path.parent.name))
     programs = found[-1] if found else Path("/usr/lib/postgresql/15/bin")
     postgres = program("postgres", "postgresql", folder=programs, install=install)
@@ -160,6 +188,20 @@ def postgresql_server(*, install: bool = True) -> Iterator[Server]:
             server.stop()
 
 
+@contextmanager
+def _database_on(address: str | None) -> Iterator[Server]:
+    """Create an empty database on a running PostgreSQL, and drop it at the end."""
+    if not address:
+        raise NoServer("no PostgreSQL is started on Windows: put the address of one into TESTS_POSTGRESQL")
+    name, parts = f"ringcast_test_{uuid.uuid4().hex}", urlsplit(address)
+    execute = [sys.executable, "-c", _EXECUTE, address]
+    subprocess.run([*execute, f"CREATE DATABASE {name}"], check=True, timeout=START)
+    try:
+        yield Server(parts._replace(path=f"/{name}").geturl(), parts.port or 5432, [], Path(os.devnull))
+    finally:
+        subprocess.run([*execute, f"DROP DATABASE {name} WITH (FORCE)"], check=True, timeout=START)
+
+
 def wait_until_ready(programs: Path, port: int) -> None:
     ask = [str(programs / "pg_isready"), "-q", "-h", "127.0.0.1", "-p", str(port), "-t", "10"]
     end = time.monotonic() + START
@@ -175,8 +217,10 @@ def program(name: str, package: str | None = None, *, folder: Path = Path("/usr/
         NoServer: If the program is missing, and `install` is false or the package cannot be installed.
         FileNotFoundError: In place of `NoServer`, if it was to be installed and ``TESTS_NEED_PROGRAMS`` is set.
     """
+    if sys.platform == "win32":
+        raise NoServer(f"this test runs Debian's {name}")
     package = package or PROGRAMS.get(name, name)
-    with _turn():
+    with turn(__file__):  # apt refuses to run twice, and a half-installed package must not be used
         errors = _install([package]) if install and _find(name, folder) is None else "it was not tried"
         if (found := _find(name, folder)) is not None:
             return found
@@ -185,10 +229,11 @@ def program(name: str, package: str | None = None, *, folder: Path = Path("/usr/
 
 
 @contextmanager
-def _turn() -> Iterator[None]:
-    """Let test workers take turns: apt refuses to run twice, and a half-installed package must not be used."""
-    with Path(__file__).open() as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+def turn(file: str, *, shared: bool = False) -> Iterator[None]:
+    """Let test workers take turns, by a lock on a file. No test that needs its turn runs on Windows."""
+    with Path(file).open() as lock:
+        if sys.platform != "win32":
+            fcntl.flock(lock, fcntl.LOCK_SH if shared else fcntl.LOCK_EX)
         yield
 
 
@@ -238,7 +283,7 @@ def free_port() -> int:
 
 def main(names: Sequence[str]) -> None:
     """Install the named programs if they are missing, and print where they are."""
-    with _turn():
+    with turn(__file__):
         if missing := {PROGRAMS.get(name, name) for name in names if _find(name) is None}:
             _install(sorted(missing))  # one run of apt is faster than one for each
     for name in names:

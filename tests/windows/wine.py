@@ -48,7 +48,7 @@ def on_windows(path: Path) -> str:
 def install() -> None:
     """Install whatever is missing. The libraries are installed again when pyproject.toml asks for others."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
-    libraries = "\n".join([*project["dependencies"], *project["optional-dependencies"]["test"], "fastapi", "tzdata"])
+    libraries = "\n".join([*project["dependencies"], *project["optional-dependencies"]["test"], "fastapi"])
     HOME.mkdir(parents=True, exist_ok=True)
     with (HOME / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -145,7 +145,7 @@ def _own_prefix() -> Path:
 
 def _run(arguments: Sequence[str]) -> int:
     environment = os.environ | _settings(_own_prefix()) | {"PYTHONPATH": on_windows(Path.cwd())}
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # at the time limit, too, the database's files are removed
+    signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(1))  # to remove the database at the time limit, too
     with contextlib.ExitStack() as stack:
         if os.environ.get("WINDOWS_POSTGRESQL"):
             environment["TESTS_POSTGRESQL"] = stack.enter_context(servers.postgresql_server()).address
