@@ -6,7 +6,11 @@ Applications import the public API from this package.
 from __future__ import annotations
 
 import importlib
+import os
 from typing import TYPE_CHECKING
+
+if os.path.isfile(os.path.join(__path__[0], "actors")):  # a checkout in which git made plain files of the links
+    __path__.append(os.path.dirname(__path__[0]))
 
 from .actors.actor import Actor
 from .actors.context import Context, Timer

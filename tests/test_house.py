@@ -36,8 +36,15 @@ def test_every_package_on_disk_is_in_the_wheel() -> None:
 @pytest.mark.parametrize("part", PARTS)
 def test_checkout_shows_the_same_names_as_the_wheel(part: str) -> None:
     link = ROOT / "ringcast" / part
-    assert link.is_symlink()
-    assert link.resolve() == ROOT / part
+    assert (link.readlink() if link.is_symlink() else Path(link.read_text())) == Path("..", part)
+    assert Path(str(importlib.import_module(f"ringcast.{part}").__file__)).resolve() == ROOT / part / "__init__.py"
+
+
+def test_windows_can_have_every_file() -> None:
+    names = [file.relative_to(ROOT).as_posix() for file in tracked()]
+    refused = r'[<>:"|?*\\]|[. ](/|$)|(^|/)(con|prn|aux|nul|com\d|lpt\d)(\.|/|$)'
+    assert [name for name in names if re.search(refused, name, re.IGNORECASE)] == []
+    assert len({name.lower() for name in names}) == len(names)
 
 
 def test_everything_exported_is_documented() -> None:

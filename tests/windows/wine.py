@@ -104,8 +104,10 @@ def _install_libraries(libraries: str) -> None:
     command = [_tool("uv"), "pip", "install", "--quiet", "--python", sys.executable, "--target", str(packages)]
     command += ["--python-platform", "x86_64-pc-windows-msvc", "--python-version", VERSION, "--only-binary", ":all:"]
     subprocess.run([*command, "pip", "--requirements", "-"], input=libraries, text=True, check=True, timeout=600)
-    subprocess.run([*command, "--no-deps", str(ROOT)], check=True, timeout=600)
-    shutil.rmtree(packages / "ringcast")  # its entry points stay, and the current folder gives the code
+    plugin = packages / "ringcast-0.dist-info"  # tells pytest of the plug-in, whose code the current folder has
+    plugin.mkdir(exist_ok=True)
+    (plugin / "METADATA").write_text("Metadata-Version: 2.1\nName: ringcast\nVersion: 0\n")
+    (plugin / "entry_points.txt").write_text("[pytest11]\nringcast = ringcast.pytest_plugin\n")
 
 
 def _tool(name: str) -> str:
