@@ -23,14 +23,14 @@ References:
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import accumulate
 from typing import NamedTuple
 
 from ..address import split_address
 from ..member import MACHINE, Member
 
-__all__ = ["ZONE", "Domains", "domains_of", "spread_voters"]
+__all__ = ["ZONE", "Domains", "domains_of", "far_apart", "spread_voters"]
 
 ZONE = "zone"
 """The label that names a member's zone."""
@@ -49,6 +49,20 @@ def domains_of(member: Member) -> Domains:
     host, _ = split_address(member.address)
     machine = member.features.get(MACHINE, host)
     return Domains(member.labels.get(ZONE, ""), machine, f"{machine} {host}")
+
+
+def far_apart(nodes: Sequence[str], domains: Mapping[str, Domains], count: int) -> list[str]:
+    """Return the first of some nodes, and after it each time the first that shares least with those before."""
+    chosen, rest = list(nodes[:1]), list(nodes[1:])
+
+    def shared(node: str) -> list[int]:
+        own = domains[node]
+        return [sum(bool(name) and name == domains[one][kind] for one in chosen) for kind, name in enumerate(own)]
+
+    while rest and len(chosen) < count:
+        chosen.append(min(rest, key=shared))
+        rest.remove(chosen[-1])
+    return chosen
 
 
 def spread_voters(hosts: Sequence[Member], callers: Sequence[Member], most: int) -> tuple[Member, ...]:

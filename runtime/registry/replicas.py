@@ -1,10 +1,10 @@
 """One member's replicas of the registry, and the protocol that keeps replicas in sync. No I/O and no clock.
 
-Rows are replicated by partition. The ring consists of the members that host actors and are not leaving. The first
-three members for a partition are its *holders*: the leader, which alone writes, and two followers. If any members have
-the cluster's secret, only they are on the ring, because rows contain actors' arguments and limited nodes are not
-trusted. Each replica records the last view in which it was complete. Of two replicas the later one wins, also for the
-rows that it lacks. The rules:
+Rows are replicated by partition. The ring consists of the members that host actors and are not leaving. Three members
+are a partition's *holders*: the first on the ring is the leader, which alone writes, and the followers are the next two
+in other zones, machines or containers, as far as there are any. If any members have the cluster's secret, only they are
+on the ring, because rows contain actors' arguments and limited nodes are not trusted. Each replica records the last
+view in which it was complete. Of two replicas the later one wins, also for the rows that it lacks. The rules:
 
 * A leader starts from a replica that was complete in the previous view, either its own or an offered one. If there is
   none, it waits for offers from all members and takes the latest. The partition is then *settled*.
@@ -30,8 +30,10 @@ from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from ...discovery.member import View
+from ...discovery.agreement.spread import Domains, domains_of, far_apart
+from ...discovery.member import MACHINE, View
 from ...discovery.partitions.ring import Ring
+from ...discovery.partitions.table import PARTITIONS
 from .messages import Digests, Fetch, Forget, InSync, Message, Offer, OfferAck, Put, PutAck, Rows, Safe
 from .rows import Row, RowId, Version, partition_of_path
 
@@ -148,6 +150,8 @@ class Replicas:
         self._discarded += self.partitions.values()
         self.partitions = {}
         self._ring: Ring | None = None
+        self._domains: dict[str, Domains] = {}
+        """Where each member runs. Empty beside a node of 0.3 or earlier, which takes the next two as followers."""
         self._early: dict[str, deque[Message]] = {}
         self._repeat_at = NEVER
         self._answered_at: dict[str, float] = {}
@@ -180,8 +184,20 @@ class Replicas:
         found = self._holders.get(partition)
         if found is None:
             assert self._ring is not None, "the ring needs a view"
-            found = self._holders[partition] = tuple(self._ring.successors(partition, REPLICAS))
+            lined_up = self._ring.successors(partition, len(self._ring.nodes))
+            chosen = far_apart(lined_up, self._domains, REPLICAS) if self._domains else lined_up[:REPLICAS]
+            found = self._holders[partition] = tuple(chosen)
         return found
+
+    def lost_in(self, view: View) -> frozenset[int]:
+        """Return the partitions of which the next view has no holder left. Call this before `install`."""
+        if self.view is None or self._ring is None or self.view.lineage != view.lineage:
+            return frozenset()
+        staying = {member.identity for member in view.members}
+        gone = {member.id for member in self.view.members if member.identity not in staying}
+        if len(gone.intersection(self._ring.nodes)) < min(REPLICAS, len(self._ring.nodes)):
+            return frozenset()
+        return frozenset(partition for partition in range(PARTITIONS) if gone.issuperset(self.holders(partition)))
 
     def leads(self, partition: int) -> bool:
         """Return whether this member leads a partition."""
@@ -224,6 +240,8 @@ class Replicas:
         eligible = trusted or hosting
         ids = sorted({member.id for member in (*hosting, *eligible)})
         self._ring = Ring([member.id for member in eligible if not member.leaving] or [one.id for one in eligible])
+        are_placed = all(MACHINE in member.features for member in view.members)
+        self._domains = {member.id: domains_of(member) for member in eligible} if are_placed else {}
         # Members that neither host actors nor hold replicas take no part in the protocol.
         others = tuple(node for node in ids if node != self._me) if self._me in ids else ()
         self._discarded += [replica for _, replica in self._arriving.values()]

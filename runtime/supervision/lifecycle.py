@@ -19,6 +19,7 @@ from .row_notes import RowNotes
 from .spawn_state import children_of, require_spawn_state, spawn_state_of
 from .spawning import Spawner
 from .supervisor_side import SupervisorSide, leave_out
+from .survivors import Survivors
 from .watch_handover import WatchHandover
 from .watched_side import WatchedSide
 from .watcher_side import WatcherSide
@@ -55,6 +56,7 @@ class Lifecycle:
         self.registry = Registry(host, system)
         self.locator = Locator(host, router, system, self.registry)
         self.lost_trees = LostTrees(host, system, self.registry)
+        self.survivors = Survivors(host, system, self.registry)
         self.notes = RowNotes(host, self.registry)
         self.supervisors = SupervisorSide(host, system, self, root, host.rng)
         self.spawner = self.registry.starts.starter = Spawner(host, router, system, self)

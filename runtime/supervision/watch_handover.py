@@ -1,7 +1,7 @@
 """Backs up the watches of keyed actors, so they survive the loss of the watcher's node.
 
 A spawned watcher's watches are stored in its row. A keyed actor has no row, so its node sends a `WatchRecord` for each
-watch to two *backups*: the first other members on the registry's ring. When that node leaves the view, a backup hands
+watch to two *backups*: the first other holders of its partition in the registry. When that node is gone, a backup hands
 the watch to the watcher's new owner, which backs it up again before acknowledging. A watch is therefore lost only if
 three nodes fail at once, whether or not the watched actor's node is among them.
 

@@ -581,3 +581,30 @@ async def test_a_node_starts_at_once_although_its_takeover_takes_long() -> None:
         node = await c.add()
         assert (c.now - began < 10, node.has_lease) == (True, False)
         await c.settled(within=35)
+
+
+class Street(Supervisor, name="replicas.Street"):
+    def children(self) -> list[ChildSpec]:
+        return [ChildSpec(props(Room), name=f"room{number}") for number in range(4)]
+
+
+@pytest.mark.parametrize("survivor", [0, 3])
+@simulated
+async def test_a_tree_that_outlives_all_its_records_is_whole_and_runs_once(survivor: int) -> None:
+    async with cluster(6, **STORE) as c:
+        node, names = c.node(survivor), [f"street{number}" for number in range(40)]
+        streets = {name: await node.supervise(Street, name) for name in names}
+        here = [name for name, street in streets.items() if c.owner(street) is node]
+        rooms = [await node.spawn(props(Room), name=f"lone{number}", on=LeastLoaded()) for number in range(30)]
+        kept = {number: room for number, room in enumerate(rooms) if c.owner(room) is node and await room.visit()}
+        for other in c.running:
+            if other is not node:
+                await c.power_off(other)
+        await asyncio.sleep(20)
+        assert logged(c, "all nodes that knew its tree were lost at once")
+        for name in here:
+            assert all([await (await streets[name].child(f"room{number}")).visit() for number in range(4)])
+        await c.add()
+        assert kept
+        for number in kept:
+            assert await (await node.spawn(props(Room), name=f"lone{number}")).visit() == 2

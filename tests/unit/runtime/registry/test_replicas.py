@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
+from ringcast.discovery.member import MACHINE, View
 from ringcast.discovery.partitions.ring import Ring
 from ringcast.runtime.registry.messages import Digests, Forget, InSync, Offer, OfferAck, Put, PutAck, Rows
 from ringcast.runtime.registry.replicas import REPEAT, Replicas, Send, Settled
@@ -75,3 +78,33 @@ def test_digests_from_a_member_that_does_not_lead_the_partition_are_ignored() ->
     leader = member(LEADER)
     assert leader.receive(Digests(1, {PARTITION: 0}), FOLLOWER, 0.0) == []
     assert PARTITION not in leader.partitions
+
+
+def placed(*machines: str) -> View:
+    """Return a view with a member for each letter, on the machine of that name."""
+    plain = view(1, *(f"{machine}{number}" for number, machine in enumerate(machines)))
+    members = [replace(one, address="10.0.0.1:1", features={MACHINE: one.id[0]}) for one in plain.members]
+    return replace(plain, members=tuple(members))
+
+
+@pytest.mark.parametrize("machines", ["aaaabbbb", "aaaab", "aaaabbbbcccc", "abcde"])
+def test_the_holders_of_a_partition_are_on_as_many_machines_as_there_can_be(machines: str) -> None:
+    replicas, whole = Replicas("a0"), placed(*machines)
+    replicas.install(whole, 0.0)
+    ring = Ring([one.id for one in whole.members])
+    for partition in range(0, 1024, 7):
+        holders = replicas.holders(partition)
+        assert (holders[0], len(set(holders))) == (ring.owners[partition], 3)
+        assert len({holder[0] for holder in holders}) == min(len(set(machines)), 3)
+    assert not replicas.lost_in(replace(whole, members=tuple(one for one in whole.members if one.id[0] != "b")))
+
+
+def test_beside_an_earlier_release_the_holders_follow_the_ring_and_can_be_lost_together() -> None:
+    replicas, whole = Replicas("a0"), placed(*"aaaabbbb")
+    whole = replace(whole, members=(replace(whole.members[0], features={}), *whole.members[1:]))
+    assert not replicas.lost_in(whole)
+    replicas.install(whole, 0.0)
+    ring = Ring([one.id for one in whole.members])
+    assert all(list(replicas.holders(partition)) == ring.successors(partition, 3) for partition in range(1024))
+    on_b = {partition for partition in range(1024) if all(one[0] == "b" for one in replicas.holders(partition))}
+    assert replicas.lost_in(replace(whole, members=whole.members[:4])) == on_b != set()

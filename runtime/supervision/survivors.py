@@ -1,0 +1,64 @@
+"""Registers the spawned actors again that have outlived every replica of their rows.
+
+Without a row, such an actor would not be found by its name, a second one of that name could start, and it would not
+return after the loss of its own node. The actors that were lost together with the rows are known only to their
+supervisors' code. So each supervisor of such a tree restarts, which creates its missing children.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from ..routing.node_calls import Again, NodeCalls
+from .spawn_state import require_spawn_state, spawn_state_of
+
+if TYPE_CHECKING:
+    from ..activation.cell import Cell
+    from ..activation.host import Host
+    from ..registry.registry import Registry
+
+RETRY_DELAY = 0.5
+"""Seconds until a claim is repeated, or a supervisor is looked at again that was still starting."""
+
+
+class RecordsLost(Exception):
+    """The failure of a supervisor whose children may have been lost without a trace."""
+
+
+class Survivors:
+    """Gives the registry the rows of one node's actors, after it has lost their partitions."""
+
+    def __init__(self, host: Host, system: NodeCalls, registry: Registry) -> None:
+        """Have the registry report each such loss."""
+        self._host = host
+        self._system = system
+        self._registry = registry
+        registry.on_rows_lost = self._note
+
+    def _note(self, partitions: frozenset[int]) -> None:
+        for cell in self._host.walk():
+            if (state := spawn_state_of(cell)) and state.row and state.row.partition in partitions:
+                self._host.background(self._restore(cell))
+
+    async def _restore(self, cell: Cell) -> None:
+        state, me = require_spawn_state(cell), self._registry.me
+
+        def is_here() -> bool:
+            return cell.is_registered and not cell.life.is_going and self._registry.me == me
+
+        async def claim() -> None:
+            assert state.row is not None, "only an actor with a row is restored"
+            host, _ = await self._registry.claim(replace(state.row, host=me, version=(0, 0)), is_held=False)
+            if host != me and is_here():  # its name was spawned again meanwhile, and this one yields as in a move
+                cell.retire("leaving")
+
+        async def restart() -> Again | None:
+            if cell.actor is None or state.is_declaring:
+                return Again()
+            cell.fail(RecordsLost(f"{cell.name} restarts, because all nodes that knew its tree were lost at once"))
+            return None
+
+        await self._system.repeat(claim, RETRY_DELAY, while_=is_here)
+        if cell.kind.supervises:
+            await self._system.repeat(restart, RETRY_DELAY, while_=is_here)
