@@ -54,6 +54,8 @@ if TYPE_CHECKING:
     from .keyed_queue import Queue
     from .kinds import Kind
 
+AFTER_SAVE = 0.02
+"""Seconds until a cancellation is tried again that has met a save."""
 INLINE_WINDOW = 0.004
 """Seconds per loop iteration during which local calls may start their turns inline."""
 INLINE_DEPTH = 8
@@ -71,7 +73,7 @@ class Cell(Mailbox):
 
     Attributes:
         transaction: The running turn of a durable actor; None for other actors.
-        is_saving: Whether the running turn is being saved, and can no longer be cancelled.
+        is_saving: Whether the running turn is being saved, which no cancellation may interrupt.
         shared: The commit that the running turn shares with others, if it does.
         is_dormant: Whether only the store's leftovers have activated it. Its hooks then wait for a first message,
             because what `on_stop` leaves over would cause the next activation, for ever.
@@ -628,8 +630,10 @@ class Cell(Mailbox):
             self._note_miss()
             place = f"running for {monotonic() - since:.1f} s on node {self.host.node_id}"
             sink.fail(envelope.number, timed_out(self, message, MAYBE_EXECUTED, place))
-        if task is not None and (message.options.cancellable or message.streams) and not self.is_saving:
-            if task is self.task:
+        if task is not None and sink is not None and (message.options.cancellable or message.streams):
+            if self.is_saving and (task is self.task or not message.streams):  # the save need not be the call's last
+                self.host.loop.call_later(AFTER_SAVE, self.cancel_call, sink, envelope.number, False)
+            elif task is self.task:
                 self.cancelling = turn
                 task.cancel()
             elif self.side:

@@ -56,6 +56,8 @@ FOUND = {
     "a gateway is blocked while the answers to forwarded tells wait for it": 527142342,
     "a stream without a limit begins after its reader has gone": 681000006,
     "such a stream is forwarded to its reader's own node": 681000147,
+    "a tree's supervisor outlives all its records": 681000223,
+    "a stream's reader leaves during a save": 681000235,
 }
 
 
