@@ -6,15 +6,19 @@ import contextlib
 import mmap
 import os
 import re
-import resource
 import sys
 import weakref
 from collections.abc import Callable, Iterable, Sequence
+
+from ringcast.system.shared_files import allocate, allow_descriptors
 
 from .kept import size_of
 
 MAPPED_BYTES = 1 << 20
 """Smaller files are read instead of mapped, because each mapping holds a file descriptor."""
+
+TRIED_AGAIN = 8
+"""How many lingering files are tried each time that a file is created or removed."""
 
 _mappings: weakref.WeakSet[mmap.mmap] = weakref.WeakSet()
 
@@ -28,10 +32,15 @@ class Files:
         """Use the first of `folders` that has room. `prepare` is called before a file is created."""
         self._folders = folders
         self._prepare = prepare
+        self._lingering: dict[str, None] = {}
+        """The removed files that are still there, because Windows keeps one that is open or mapped."""
 
     def create(self, handle: str) -> None:
         """Allocate a file, or raise `OSError` if no folder has room."""
         self._prepare()
+        if self._lingering:
+            self._lingering.pop(self._path(handle), None)
+            self._unlink()
         *preferred, last = self._paths(handle)
         for path in preferred:
             with contextlib.suppress(OSError):
@@ -54,7 +63,7 @@ class Files:
 
     def view(self, handle: str) -> memoryview:
         """Return a file's content, read-only. The view stays valid after `remove`."""
-        if size_of(handle) < MAPPED_BYTES or not _can_map():
+        if size_of(handle) < MAPPED_BYTES or not allow_descriptors(2 * len(_mappings)):  # half are for other uses
             return memoryview(self.read(handle)).toreadonly()
         with open(self._path(handle), "rb") as file:
             _mappings.add(mapping := mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
@@ -62,12 +71,21 @@ class Files:
 
     def has(self, handle: str) -> bool:
         """Return whether the file exists."""
-        return os.path.exists(self._path(handle))
+        path = self._path(handle)
+        return bool(path) and path not in self._lingering
 
     def remove(self, handle: str) -> None:
         """Remove a file if it exists."""
-        with contextlib.suppress(OSError):
-            os.unlink(self._path(handle))
+        self._unlink(self._path(handle))
+
+    def _unlink(self, *paths: str) -> None:
+        """Remove files, and try a few of the lingering ones again, in turn."""
+        for path in (*paths, *list(self._lingering)[:TRIED_AGAIN]):
+            with contextlib.suppress(OSError):
+                os.unlink(path)
+            self._lingering.pop(path, None)
+            if os.path.exists(path):
+                self._lingering[path] = None
 
     def _paths(self, handle: str) -> list[str]:
         name = _NAME.match(handle)
@@ -80,23 +98,11 @@ class Files:
         return next(filter(os.path.exists, paths), "")
 
 
-def _can_map() -> bool:
-    """Return whether half of the descriptors would remain for other uses. The limit is raised if that is allowed."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft == resource.RLIM_INFINITY or 2 * len(_mappings) < soft:
-        return True
-    try:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (2 * soft, hard))
-    except (OSError, ValueError):
-        return False
-    return True
-
-
 def _allocate(path: str, size: int) -> None:
-    with open(path, "wb") as file:
-        try:
-            if hasattr(os, "posix_fallocate"):
-                os.posix_fallocate(file.fileno(), 0, size)
-        except OSError:
+    try:
+        with open(path, "wb") as file:
+            allocate(file.fileno(), size)
+    except OSError:
+        with contextlib.suppress(OSError):
             os.unlink(path)
-            raise
+        raise

@@ -1,19 +1,19 @@
 """The folders that a node shares with its workers, and their removal however the node ends.
 
-A node holds a lock on each of its folders. One that nobody has locked was left by a node that was killed together with
-its fork server, and the next node removes it.
+A node holds each of its folders. One that nobody holds was left by a node that was killed on Windows, or together with
+the server of its workers, and the next node removes it.
 """
 
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import shutil
 import sys
 import tempfile
+from pathlib import Path
 
-MEMORY_FOLDER = "/dev/shm"
+from ringcast.system.shared_files import MEMORY_FOLDER, hold_folder, take_abandoned
 
 _PREFIX, _SUFFIX = "ringcast-tasks-", ".held"
 """A folder gets the suffix when it has been locked. Nodes of earlier releases lock none."""
@@ -21,12 +21,11 @@ _PREFIX, _SUFFIX = "ringcast-tasks-", ".held"
 _SHUFFLE = ".partd"
 
 
-def make_folder(parent: str | None) -> tuple[str, int]:
-    """Create a folder in `parent`, or in the temporary folder. Return its path and the descriptor that locks it."""
-    path = os.path.abspath(tempfile.mkdtemp(prefix=_PREFIX, dir=parent))
-    lock = os.open(path, os.O_RDONLY)
+def make_folder(parent: str | None) -> tuple[str, int | None]:
+    """Create a folder in `parent`, or in the temporary folder. Return its path and the descriptor that holds it."""
+    path, lock = os.path.abspath(tempfile.mkdtemp(prefix=_PREFIX, dir=parent)), None
     with contextlib.suppress(OSError):  # some network file systems cannot lock a folder
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        lock = hold_folder(path)
         os.rename(path, path + _SUFFIX)
         path += _SUFFIX
     return path, lock
@@ -36,21 +35,20 @@ def remove_folder(path: str) -> None:
     """Remove a folder, and the shuffles that were left to it."""
     for name in _names_in(path):
         if name.endswith(_SHUFFLE):
-            with contextlib.suppress(OSError):
-                shutil.rmtree(os.readlink(os.path.join(path, name)))
+            note = Path(path, name)
+            with contextlib.suppress(OSError):  # earlier releases left a link
+                shutil.rmtree(note.readlink() if note.is_symlink() else os.fsdecode(note.read_bytes()))
     shutil.rmtree(path, ignore_errors=True)
 
 
-def remove_abandoned(parent: str = MEMORY_FOLDER) -> None:
-    """Remove the folders in `parent` that killed nodes of this user have left."""
+def remove_abandoned(parent: str | None = MEMORY_FOLDER) -> None:
+    """Remove the folders that killed nodes of this user have left in `parent`, or in the temporary folder."""
+    parent = parent or tempfile.gettempdir()
     for name in _names_in(parent):
         if name.startswith(_PREFIX) and name.endswith(_SUFFIX):
             with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
-                lock = os.open(path := os.path.join(parent, name), os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
-                stack.callback(os.close, lock)
-                if os.fstat(lock).st_uid == os.getuid():
-                    fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                    remove_folder(path)
+                stack.callback(os.close, take_abandoned(path := os.path.join(parent, name)))
+                remove_folder(path)
 
 
 def leave_shuffles_to(folder: str) -> None:
@@ -62,7 +60,7 @@ def leave_shuffles_to(folder: str) -> None:
     while paths:
         path = os.path.abspath(paths.pop())
         with contextlib.suppress(OSError):
-            os.symlink(path, os.path.join(folder, os.path.basename(path)))
+            Path(folder, os.path.basename(path)).write_bytes(os.fsencode(path))
 
 
 def _names_in(folder: str) -> list[str]:

@@ -6,19 +6,17 @@ Redirecting the descriptors also catches subprocesses and C libraries, and loses
 
 from __future__ import annotations
 
-import asyncio
 import codecs
 import contextlib
 import functools
 import json
 import logging
-import os
-import select
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, cast
+from typing import Any
 
 from ringcast.clock import monotonic
+from ringcast.system.pipes import PipeReader
 
 STDOUT, STDERR, RECORDS = STREAMS = "stdout", "stderr", "records"
 
@@ -29,7 +27,6 @@ LINE_BYTES = 1 << 16
 """A longer line is broken, and a longer text in a record is cut."""
 
 _MARK_BYTES = 32
-_READ_BYTES = 1 << 16
 _PLAIN = (str, int, float, bool, type(None))
 _PROBE = -7191
 """A level that nobody uses. A logger remembers whether it is enabled, until any logger's level is set."""
@@ -113,20 +110,15 @@ class Pipes:
         """Read these descriptors, which are in the order of `STREAMS`."""
         self.deliver: Callable[[str, str], None] = functools.partial(show, None)
         self.is_bounded = False
-        self._loop, self._poll = asyncio.get_running_loop(), select.poll()
         self._streams = dict(zip(descriptors, STREAMS, strict=True))
         self._decoders = {stream: codecs.getincrementaldecoder("utf-8")("replace") for stream in STREAMS}
         self._unfinished: dict[str, bytes] = {}
         self._allowance = Allowance()
-        for descriptor in descriptors:
-            os.set_blocking(descriptor, False)
-            self._poll.register(descriptor, select.POLLIN)
-            self._loop.add_reader(descriptor, self._read, descriptor)
+        self._reader = PipeReader(descriptors, self._on_data)
 
     def drain(self) -> None:
         """Deliver what has been written so far, so that it arrives before the result."""
-        for descriptor, _ in self._poll.poll(0):
-            self._read(descriptor)
+        self._reader.drain()
         for stream in (STDOUT, STDERR) if self._unfinished else ():
             self._pass_on(stream, self._unfinished.pop(stream, b""))
         self._allowance.tell_dropped(self.deliver)
@@ -134,16 +126,9 @@ class Pipes:
     def close(self) -> None:
         """Deliver the rest, and stop reading."""
         self.drain()
-        for descriptor in list(self._streams):
-            self._close(descriptor)
+        self._reader.close()
 
-    def _read(self, descriptor: int) -> None:
-        try:
-            data = os.read(descriptor, _READ_BYTES)
-        except BlockingIOError:
-            return
-        if not data:
-            return self._close(descriptor)
+    def _on_data(self, descriptor: int, data: bytes) -> None:
         stream = self._streams[descriptor]
         data = self._unfinished.pop(stream, b"") + data
         end = data.rfind(b"\n") + 1
@@ -151,7 +136,7 @@ class Pipes:
             end = len(data)
         if end < len(data):
             self._unfinished[stream] = data[end:]
-        return self._pass_on(stream, data[:end])
+        self._pass_on(stream, data[:end])
 
     def _pass_on(self, stream: str, data: bytes) -> None:
         if self.is_bounded and data:
@@ -161,36 +146,15 @@ class Pipes:
         if text := self._decoders[stream].decode(data):
             self.deliver(stream, text)
 
-    def _close(self, descriptor: int) -> None:
-        del self._streams[descriptor]
-        self._poll.unregister(descriptor)
-        self._loop.remove_reader(descriptor)
-        os.close(descriptor)
-
 
 class Outlet(logging.Handler):
-    """The worker's end of the pipes, and the handler of the records that the worker has no other handler for."""
+    """The handler of the records that the worker has no other handler for."""
 
-    def __init__(self, descriptors: Sequence[int]) -> None:
-        """Change nothing yet."""
+    def __init__(self, pipe: int) -> None:
+        """Write to this descriptor, from the first `follow` on."""
         super().__init__()
-        *self._pipes, records = descriptors
-        self._records = open(records, "w", encoding="ascii", closefd=False)  # noqa: SIM115
-        self._inherited: list[int] = []
+        self._records = open(pipe, "w", encoding="ascii", closefd=False)  # noqa: SIM115
         self._levels: Mapping[str, int] | None = None
-
-    def redirect(self, is_redirected: bool) -> None:
-        """Write standard output and error to the pipes, or to where the node writes its own."""
-        if is_redirected == bool(self._inherited):
-            return
-        with contextlib.suppress(Exception):  # a task may have replaced or closed it
-            cast("Any", sys.stdout).reconfigure(line_buffering=True)
-        if is_redirected:
-            self._inherited = [os.dup(1), os.dup(2)]
-        for number, descriptor in enumerate(self._pipes if is_redirected else self._inherited, 1):
-            os.dup2(descriptor, number)
-        while self._inherited and not is_redirected:
-            os.close(self._inherited.pop())
 
     def follow(self, levels: Mapping[str, int]) -> None:
         """Send the records that the submitter's levels let through."""

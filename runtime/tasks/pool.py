@@ -1,7 +1,7 @@
-"""`WorkerPool`: a node's worker processes, their fork servers, and the folders that they share.
+"""`WorkerPool`: a node's worker processes, their starters, and the folders that they share.
 
-A worker inherits the hash seed of its fork server, so there is a server for each seed in use. A simulation substitutes
-the pool as a whole.
+A worker inherits the hash seed of its starter, so there is a starter for each seed in use. A simulation substitutes the
+pool as a whole.
 """
 
 from __future__ import annotations
@@ -10,18 +10,19 @@ import asyncio
 import contextlib
 import multiprocessing
 import os
-import socket
-import subprocess
 import sys
-import tempfile
 import threading
 import zlib
+from collections.abc import Callable
+
+from ringcast.system.processes import Entry, Starter, new_starter
+from ringcast.system.shared_files import MEMORY_FOLDER
 
 from .execution import Scope, Worker
 from .files import Files
-from .folders import MEMORY_FOLDER, make_folder, remove_abandoned, remove_folder
+from .folders import make_folder, remove_abandoned, remove_folder
 from .process_worker import ProcessWorker
-from .worker_main import Setup
+from .worker_main import Setup, work
 
 IDLE_SECONDS = 60.0
 EXIT_SECONDS = 2.0
@@ -55,7 +56,7 @@ class WorkerPool:
         self._folder_locks: list[int] = []
         self.files = Files(self._folders, lambda: self._serving(_hash_seed(self.lineage)))
         self._lock = threading.Lock()
-        self._servers: dict[int, tuple[subprocess.Popen[bytes], socket.socket]] = {}
+        self._servers: dict[int, Starter] = {}
         self._workers: set[ProcessWorker] = set()
         self._idle: dict[ProcessWorker, asyncio.TimerHandle] = {}
         self._is_stopped = False
@@ -128,11 +129,8 @@ class WorkerPool:
             await asyncio.wait(exits, timeout=EXIT_SECONDS)
         for worker in list(self._workers):
             worker.forget("was stopped")
-        for process, connection in self._servers.values():
-            with connection, contextlib.suppress(OSError):
-                connection.shutdown(socket.SHUT_RDWR)
-            while process.poll() is None:  # noqa: ASYNC110 (no thread can be started while the interpreter exits)
-                await asyncio.sleep(0.005)
+        for starter in self._servers.values():
+            await starter.stop()
         for folder in self._folders:
             remove_folder(folder)
         while self._folder_locks:
@@ -151,56 +149,39 @@ class WorkerPool:
             asyncio.get_running_loop().call_later(EXIT_SECONDS, worker.close)
 
     def _end_unused_servers(self) -> None:
-        """Kill the servers of former seeds. One that ended in the usual way would remove the node's files."""
+        """Kill the starters of former seeds. One that was stopped could remove the node's files."""
         used = {_hash_seed(self.lineage), *(worker.seed for worker in self._workers)}
         with self._lock:
-            for process, connection in map(self._servers.pop, self._servers.keys() - used):
-                process.kill()
-                process.wait()
-                connection.close()
+            for seed in self._servers.keys() - used:
+                self._servers.pop(seed).kill()
 
-    def _serving(self, seed: int) -> socket.socket:
-        """Return the connection to a fork server, starting it if need be. May be called from any thread."""
+    def _serving(self, seed: int) -> Starter:
+        """Return the starter for a seed, creating it if need be. May be called from any thread."""
         with self._lock:
             if self._is_stopped:
                 raise ChildProcessError(f"node {self._node} has stopped")
             if not self._folders:
                 self._make_folders()
-            if seed in self._servers and self._servers[seed][0].poll() is not None:
-                self._servers.pop(seed)[1].close()
+            if seed in self._servers and not self._servers[seed].is_alive():
+                self._servers.pop(seed).kill()
             if seed not in self._servers:
-                self._servers[seed] = self._start_server(seed)
-            return self._servers[seed][1]
+                entry = Entry(_name_of(work), _name_of(remove_folder), self._folders)
+                self._servers[seed] = new_starter(entry, {**os.environ, "PYTHONHASHSEED": str(seed)})
+            return self._servers[seed]
 
     def _make_folders(self) -> None:
-        for parent in (MEMORY_FOLDER, self._data_dir):
+        for parent in dict.fromkeys((MEMORY_FOLDER, self._data_dir)):
             with contextlib.suppress(OSError):
-                remove_abandoned(parent or tempfile.gettempdir())
+                remove_abandoned(parent)
                 folder, lock = make_folder(parent)
                 self._folders.append(folder)
-                self._folder_locks.append(lock)
+                self._folder_locks += [] if lock is None else [lock]
         if not self._folders:
             raise PermissionError("tasks need a writable folder: set TMPDIR, or give the node a data_dir")
 
-    def _start_server(self, seed: int) -> tuple[subprocess.Popen[bytes], socket.socket]:
-        ours, theirs = socket.socketpair()
-        program = (
-            f"import sys; sys.path[:] = sys.argv[1:]; from {__package__}.forkserver import main; "
-            f"main({theirs.fileno()}, {os.getpid()}, {self._folders!a})"
-        )
-        with theirs, contextlib.ExitStack() as on_error:
-            on_error.enter_context(ours)
-            process = subprocess.Popen(
-                [sys.executable, "-c", program, *map(str, sys.path)],
-                stdin=subprocess.DEVNULL,
-                stdout=None if sys.__stdout__ else subprocess.DEVNULL,  # workers redirect these, so they must exist
-                stderr=None if sys.__stderr__ else subprocess.DEVNULL,
-                env={**os.environ, "PYTHONHASHSEED": str(seed)},
-                pass_fds=[theirs.fileno()],
-                start_new_session=True,  # Ctrl-C and signals to the node's group must leave it to clean up
-            )
-            on_error.pop_all()
-        return process, ours
+
+def _name_of(function: Callable[..., object]) -> str:
+    return f"{function.__module__}:{function.__name__}"
 
 
 def _hash_seed(default: str) -> int:

@@ -4,23 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import mmap
 import os
 import pickle
 import re
-import signal
-import socket
 import sys
-import tempfile
 from typing import Any, cast
+
+from ringcast.system.processes import Exit, Starter
 
 from .execution import Death, Event, Order, Program, Report, Scope
 from .importer import Sent
 from .jobs import PAYLOAD_BYTES
-from .output import STREAMS, Pipes
-from .subprocesses import groups_below, kill_group
+from .output import Pipes
 from .worker_main import (
-    INTERRUPT,
     INTERRUPTED,
     LENGTH_BYTES,
     POSITIONS_BYTES,
@@ -32,7 +28,7 @@ from .worker_main import (
     framed,
 )
 
-_BELOW_THE_TASK = re.compile(r"\n(?:.*tasks/worker_main\.py|Extension modules:)")
+_BELOW_THE_TASK = re.compile(r"\n(?:.*tasks[/\\]worker_main\.py|Extension modules:)")
 
 
 class ProcessWorker:
@@ -46,49 +42,31 @@ class ProcessWorker:
         ended: Completes with a description of how the process ended.
     """
 
-    def __init__(self, server: socket.socket, folder: str, slots: int, seed: int) -> None:
-        """Ask the fork server for a process. `connect` must be awaited next."""
+    def __init__(self, starter: Starter, folder: str, slots: int, seed: int) -> None:
+        """Start the process. `connect` must be awaited next."""
         self.slots, self.seed = slots, seed
-        self._loop = asyncio.get_running_loop()
-        self.ended: asyncio.Future[str] = self._loop.create_future()
-        self._pid = 0
+        self.ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self.owner: str | None = None
         self.group: str | None = None
         self.is_spent = False
         self._scope: Scope | None = None
         self._modules: dict[str, Sent] = {}
         self._orders = 0
-        self._doomed: set[int] | None = None
-        """After an interrupt, the process groups of the subprocesses that were running then."""
+        self._is_interrupted = False
         self._place: list[str] = []
         self._writer: asyncio.StreamWriter | None = None
-        with contextlib.ExitStack() as on_error, tempfile.TemporaryFile(dir=folder, buffering=0) as shared:
-            self._data, data = map(on_error.enter_context, socket.socketpair())
-            self._control, control = map(on_error.enter_context, socket.socketpair())
-            shared.write(bytes(SHARED_BYTES))
-            self._memory = memoryview(mmap.mmap(shared.fileno(), SHARED_BYTES))
-            self._shared = self._memory[:POSITIONS_BYTES].cast("q")
-            with data, control, contextlib.ExitStack() as theirs:
-                ours, descriptors = list[int](), [data.fileno(), control.fileno(), shared.fileno()]
-                for reading, writing in (os.pipe() for _ in STREAMS):
-                    on_error.callback(os.close, reading)
-                    theirs.callback(os.close, writing)
-                    ours.append(reading)
-                    descriptors.append(writing)
-                socket.send_fds(server, [b"w"], descriptors)
-            on_error.pop_all()
-        self._pipes = Pipes(ours)
-        self._control.setblocking(False)
-        self._loop.add_reader(self._control.fileno(), self._on_exit)
+        self._child = starter.start(folder, SHARED_BYTES, self._on_exit)
+        self._shared = memoryview(self._child.memory)[:POSITIONS_BYTES].cast("q")
+        self._pipes = Pipes(self._child.pipes)
 
     async def connect(self, setup: Setup) -> None:
         """Wait until the process is ready, or raise `OSError`."""
-        self._reader, self._writer = await asyncio.open_unix_connection(sock=self._data, limit=1 << 20)
+        self._reader, self._writer = await asyncio.open_connection(sock=self._child.data, limit=1 << 20)
         self._writer.write(framed(setup))
         ready = await self._receive()
         if isinstance(ready, Death):
             raise ChildProcessError(f"the worker process {ready.how}")
-        self._pid = ready
+        self._child.is_ready_as(ready)
 
     @property
     def position(self) -> int:
@@ -134,45 +112,41 @@ class ProcessWorker:
         while type(event := await self._receive()) is str and event in (PRIVATE, SPENT):
             self.owner, self.is_spent = self._scope.submitter, self.is_spent or event == SPENT
         self._pipes.drain()
-        if self._doomed is not None and type(event) is Report and not event.remaining:
-            if self._pid and (self._doomed or groups_below(self._pid)):
+        if self._is_interrupted and type(event) is Report and not event.remaining:
+            self._is_interrupted = False
+            if self._child.has_descendants():
                 self.kill()  # a worker whose tasks have left nothing running keeps its state
-            self._doomed = None
         return cast("Event", event)
 
     def cut(self) -> None:
         """Ask for the results so far, and for the tasks that have not begun."""
-        with contextlib.suppress(OSError):
-            self._control.send(b"c")
+        self._child.nudge()
 
     def interrupt(self, position: int) -> None:
         """Raise `CancelledError` in the task at `position`."""
         self._shared[INTERRUPTED] = position
-        if self._pid:
-            if self._doomed is None:
-                self._doomed = groups_below(self._pid) - {self._pid}
-            with contextlib.suppress(OSError):
-                os.kill(self._pid, INTERRUPT)
+        if not self._is_interrupted:
+            self._is_interrupted = True
+            self._child.track_descendants()
+        self._child.interrupt()
 
     def kill(self) -> None:
         """Kill the process and its children."""
         self.is_spent = True
-        for group in (self._pid, *(self._doomed or ())) if self._pid else ():
-            kill_group(group)
+        self._child.kill()
 
     def close(self) -> None:
         """Close the data socket. An idle worker then exits."""
         if self._writer is None:
-            self._data.close()
+            self._child.data.close()
         elif not self._writer.is_closing():
             self._writer.transport.abort()
 
     def forget(self, how: str) -> None:
         """Stop watching the process."""
         if not self.ended.done():
-            self._pid = 0
-            self._loop.remove_reader(self._control.fileno())
-            self._control.close()
+            self._shared = memoryview(bytearray(self._shared)).cast("q")
+            self._child.close()
             self._pipes.close()
             self.ended.set_result(how)
 
@@ -194,15 +168,7 @@ class ProcessWorker:
             return Report(results, max(size, length + PAYLOAD_BYTES * len(results)), seconds, remaining)
         return event
 
-    def _on_exit(self) -> None:
-        try:
-            code = int(self._control.recv(64))
-        except (OSError, ValueError):
-            self.kill()
-            self.forget("ended together with its fork server")
-        else:
-            names = {-number: number.name for number in signal.Signals}
-            killed = f"was killed by signal {-code} ({names.get(code, 'unnamed')})"
-            crash = bytes(self._memory[POSITIONS_BYTES:]).rstrip(b"\0").decode(errors="replace")
-            traceback = _BELOW_THE_TASK.split(crash)[0].replace("\n\n", "\n")
-            self.forget(f"{killed}\n{traceback}".strip() if code < 0 else f"ended with exit code {code}")
+    def _on_exit(self, exit: Exit) -> None:
+        crash = self._child.memory[POSITIONS_BYTES:].rstrip(b"\0").decode(errors="replace") if exit.is_crash else ""
+        traceback = _BELOW_THE_TASK.split(crash)[0].replace("\n\n", "\n")
+        self.forget(f"{exit.how}\n{traceback}".strip())

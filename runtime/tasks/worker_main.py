@@ -1,6 +1,6 @@
 """The program of a worker process.
 
-The main thread reads orders from the data socket and runs them. A second thread waits on the control socket, so that
+The main thread reads orders from the data socket and runs them. A second thread answers the node's nudges, so that
 results leave and unstarted tasks go back while a long task runs. Two integers are shared with the node: the position of
 the running task, which shows the culprit after a crash, and the position that an interrupt is meant for. Behind
 them in the same file, a crash leaves its Python traceback.
@@ -17,14 +17,13 @@ import mmap
 import multiprocessing
 import os
 import pickle
-import signal
-import socket
 import sys
 import threading
 from collections import deque
 from typing import Any, NamedTuple, cast
 
 from ringcast.clock import monotonic
+from ringcast.system.processes import Parent
 
 from .execution import (
     BEGUN,
@@ -45,15 +44,13 @@ from .folders import leave_shuffles_to
 from .functions import differs
 from .importer import Importer, SentLoader
 from .jobs import CHUNK_BYTES, ERROR_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Payload
-from .output import STREAMS, Outlet
+from .output import Outlet
 from .packing import Packer
 from .script_state import ScriptState
 from .sources import survey
 
 RUNNING, INTERRUPTED = 0, 1
 POSITIONS_BYTES, SHARED_BYTES = 16, 1 << 14
-DESCRIPTORS = 3 + len(STREAMS)
-INTERRUPT = signal.SIGUSR1
 LENGTH_BYTES = 8
 
 PRIVATE = "private"
@@ -78,19 +75,25 @@ def framed(message: object) -> bytes:
     return len(pickled).to_bytes(LENGTH_BYTES) + pickled
 
 
+def work(parent: Parent) -> None:
+    """Be a worker until the node closes the data socket."""
+    WorkerMain.is_this_process = True
+    WorkerMain(parent).serve()
+
+
 class WorkerMain:
     """The state of a worker process."""
 
     is_this_process = False
 
-    def __init__(self, data: int, control: int, shared: int, *pipes: int) -> None:
-        """Take over these file descriptors."""
-        self._data, self._control = socket.socket(fileno=data), control
+    def __init__(self, parent: Parent) -> None:
+        """Take over the connections to the node."""
+        self._parent, self._data, shared = parent, parent.data, parent.shared
         self._input = self._data.makefile("rb")
         self._shared = memoryview(mmap.mmap(shared, POSITIONS_BYTES)).cast("q")
         os.lseek(shared, POSITIONS_BYTES, os.SEEK_SET)
         faulthandler.enable(shared, all_threads=False)
-        self._outlet, self._importer, self._scripts = Outlet(pipes), Importer(is_first=True), ScriptState()
+        self._outlet, self._importer, self._scripts = Outlet(parent.pipes[-1]), Importer(is_first=True), ScriptState()
         self._program = Program({}, {}, None)
         self._told: set[str] = set()
         """The replaced modules of which the current submitter has been told."""
@@ -115,12 +118,10 @@ class WorkerMain:
             sys.argv = setup.argv
             self._packer = Packer(setup.node, Files(setup.folders), detached_ref)
             self._packer.scripts = self._scripts
-            vars(sys.modules["__main__"]).pop("main", None)
             self._scripts.stand_in_for(sys.modules["__main__"])
             multiprocessing.current_process().authkey = setup.authkey
             self._watch_folder()
-            signal.signal(INTERRUPT, self._on_interrupt)
-            threading.Thread(target=self._serve_cuts, name="ringcast-worker", daemon=True).start()
+            self._parent.listen(self._report, self._on_interrupt)
             self._data.sendall(framed(os.getpid()))
             while True:
                 self._serve(self._receive())
@@ -141,7 +142,7 @@ class WorkerMain:
             self._folder, sys.path[:] = place[0], place[1:]
             self._return_to_folder()
         self._importer.update(program.modules)
-        self._outlet.redirect(is_redirected)
+        self._parent.redirect(is_redirected)
         if program.levels is not None:
             self._outlet.follow(program.levels)
         if program.versions != self._program.versions:
@@ -280,12 +281,6 @@ class WorkerMain:
         if self._is_calling and self._shared[INTERRUPTED] == len(self._results):
             self._is_calling = False
             raise asyncio.CancelledError
-
-    def _serve_cuts(self) -> None:
-        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # they must wake the main thread
-        with contextlib.suppress(OSError):
-            while os.read(self._control, 64):
-                self._report()
 
     def _give_back(self) -> None:
         """Drop the unstarted tasks from the back, while the main thread may be taking one from the front."""

@@ -22,6 +22,7 @@ import pytest
 
 from ringcast import CodecError, Executor, Labels, NodeConfig, Seeds
 from ringcast.runtime.tasks import folders, run
+from ringcast.system.shared_files import MEMORY_FOLDER
 from tests.unit.runtime.places import new_cluster
 from tests.unit.runtime.tasks import work
 from tests.unit.runtime.tasks.machines import has_ended
@@ -189,12 +190,14 @@ def test_a_worker_is_killed_before_its_node_when_memory_runs_out(pool: Executor)
 @pytest.mark.slow
 @pytest.mark.smoke
 def test_a_start_removes_the_folders_of_killed_nodes_only(tmp_path: Path) -> None:
-    parent = folders.MEMORY_FOLDER if os.path.isdir(folders.MEMORY_FOLDER) else str(tmp_path)
+    parent = MEMORY_FOLDER if MEMORY_FOLDER and os.path.isdir(MEMORY_FOLDER) else str(tmp_path)
     (abandoned, lock), (held, other_lock) = folders.make_folder(parent), folders.make_folder(parent)
+    assert lock is not None
+    assert other_lock is not None
     Path(abandoned, "value").touch()
     os.close(lock)
     with Executor(cluster=new_cluster(), discovery=[], data_dir=tmp_path) as executor:
-        if parent != folders.MEMORY_FOLDER:
+        if parent != MEMORY_FOLDER:
             executor.put(1)
         assert (os.path.exists(abandoned), os.path.exists(held)) == (False, True)
     folders.remove_folder(held)

@@ -1,0 +1,224 @@
+"""The connections between a process and its worker, which are the same on every system; see `processes`.
+
+They are a data socket, a control socket, a file that both map, and `PIPES` pipes from the worker. The first two pipes
+can take the place of its standard output and error.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import mmap
+import os
+import signal
+import socket
+import sys
+import tempfile
+import threading
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple, Protocol, cast
+
+from .pipes import new_pipe
+
+PIPES = 3
+NUDGE, INTERRUPT = b"n", b"i"
+"""The bytes on the control socket. Only Windows sends the second."""
+
+if sys.platform == "win32":
+    INTERRUPTING = signal.SIGINT  # no other signal ends a `time.sleep` there
+else:
+    INTERRUPTING = signal.SIGUSR1
+
+
+class Entry(NamedTuple):
+    """The code that a starter runs. Functions are named as ``module:function``.
+
+    Attributes:
+        work: The program of a worker, which takes its `Parent`.
+        remove: Takes each of `folders` after the starter's process has ended. On Windows nobody is left to call it.
+    """
+
+    work: str
+    remove: str
+    folders: list[str]
+
+
+class Exit(NamedTuple):
+    """How a worker has ended. `how` continues the sentence "the worker ..."."""
+
+    how: str
+    is_crash: bool = False
+
+
+class Ends(NamedTuple):
+    """The worker's ends of the connections. `shared` and `pipes` are file descriptors."""
+
+    data: socket.socket
+    control: socket.socket
+    shared: int
+    pipes: Sequence[int]
+
+
+class Starter(Protocol):
+    """Starts workers with one environment. It may be created, asked whether it lives, and killed on any thread."""
+
+    def start(self, folder: str, shared_bytes: int, on_exit: Callable[[Exit], None]) -> Child:
+        """Start a worker, whose shared file is in `folder`, or raise `OSError`."""
+        ...
+
+    def is_alive(self) -> bool:
+        """Return whether it can still start workers."""
+        ...
+
+    def kill(self) -> None:
+        """End a starter that has no workers, and leave the folders."""
+        ...
+
+    async def stop(self) -> None:
+        """Kill the workers, and wait until they have ended. The folders may be removed."""
+        ...
+
+
+class Child(ABC):
+    """A worker, as the event loop that has started it sees it.
+
+    Attributes:
+        data: The data socket, which the caller closes.
+        pipes: The descriptors for a `PipeReader`, which closes them.
+        memory: The content of the shared file.
+    """
+
+    def __init__(self, folder: str, shared_bytes: int, on_exit: Callable[[Exit], None]) -> None:
+        """Start the process, or raise `OSError`. `on_exit` is called on the running loop, unless `close` was."""
+        self._loop, self._on_exit = asyncio.get_running_loop(), on_exit
+        self._theirs = theirs = contextlib.ExitStack()
+        self.pipes: list[int] = []
+        with contextlib.ExitStack() as on_error:
+            on_error.push(theirs)
+            self.data, data = _socket_pair(on_error, theirs)
+            self._control, control = _socket_pair(on_error, theirs)
+            self._control.setblocking(False)
+            shared = theirs.enter_context(tempfile.TemporaryFile(dir=folder, buffering=0))  # noqa: SIM115
+            shared.write(bytes(shared_bytes))
+            self.memory = on_error.enter_context(mmap.mmap(shared.fileno(), shared_bytes))
+            pipes: list[int] = []
+            for reading, writing in (new_pipe() for _ in range(PIPES)):
+                on_error.callback(os.close, reading)
+                theirs.callback(os.close, writing)
+                self.pipes.append(reading)
+                pipes.append(writing)
+            self._start(Ends(data, control, shared.fileno(), pipes))
+            on_error.pop_all()
+
+    @abstractmethod
+    def _start(self, ends: Ends) -> None:
+        """Start the process and watch for its exit. The ends stay open here until `handed_over`."""
+
+    def handed_over(self) -> None:
+        """Close this process's copies of the worker's ends. macOS and Windows may lose one that is closed in flight."""
+        self._theirs.close()
+
+    @abstractmethod
+    def is_ready_as(self, pid: int) -> None:
+        """Take note that the worker has called `Parent.listen`, and has started no process yet."""
+
+    def nudge(self) -> None:
+        """Make the worker call the `on_nudge` of `Parent.listen`."""
+        with contextlib.suppress(OSError):
+            self._control.send(NUDGE)
+
+    @abstractmethod
+    def interrupt(self) -> None:
+        """Make the worker call the `on_interrupt` of `Parent.listen`."""
+
+    @abstractmethod
+    def track_descendants(self) -> None:
+        """Remember the descendants that have detached themselves, which are not found once their parent has ended."""
+
+    @abstractmethod
+    def has_descendants(self) -> bool:
+        """Return whether the worker has living descendants, or has had detached ones that were tracked."""
+
+    @abstractmethod
+    def kill(self) -> None:
+        """Kill the worker and its descendants. On Unix, a detached one is spared unless it was tracked."""
+
+    def close(self) -> None:
+        """Stop watching the worker, and unmap `memory`, of which no view may be left."""
+        self.handed_over()
+        self._control.close()
+        self.memory.close()
+
+
+class Parent:
+    """The process that has started this one, as a worker sees it."""
+
+    def __init__(self, ends: Ends) -> None:
+        """Take over the ends."""
+        self.data, self._control, self.shared, self.pipes = ends
+        self._inherited: list[int] = []
+
+    def listen(self, on_nudge: Callable[[], None], on_interrupt: Callable[..., None]) -> None:
+        """Call `on_nudge` on a thread of its own, and `on_interrupt` as a signal handler."""
+
+        def serve() -> None:
+            with contextlib.suppress(OSError):
+                while asked := self._control.recv(64):
+                    if INTERRUPT in asked:
+                        signal.raise_signal(INTERRUPTING)
+                    if NUDGE in asked:
+                        on_nudge()
+
+        signal.signal(INTERRUPTING, on_interrupt)
+        in_background(serve)
+
+    def redirect(self, is_redirected: bool) -> None:
+        """Write standard output and error to the pipes, or to where the parent writes its own.
+
+        On Windows they always go to the pipes, because Python's streams cannot change between a console and a pipe.
+        """
+        if sys.platform != "win32" and is_redirected != bool(self._inherited):
+            with contextlib.suppress(Exception):  # a task may have replaced or closed it
+                cast("Any", sys.stdout).reconfigure(line_buffering=True)
+            if is_redirected:
+                self._inherited = [os.dup(1), os.dup(2)]
+            for number, descriptor in enumerate(self.pipes[:2] if is_redirected else self._inherited, 1):
+                os.dup2(descriptor, number)
+            while self._inherited and not is_redirected:
+                os.close(self._inherited.pop())
+
+
+def in_background(function: Callable[[], None]) -> None:
+    """Call a function on a thread that takes no signals, because they must wake the main thread."""
+
+    def run() -> None:
+        if sys.platform != "win32":
+            signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        function()
+
+    threading.Thread(target=run, name="ringcast-worker", daemon=True).start()
+
+
+def calling(function: Callable[..., None], *args: object) -> list[str]:
+    """Return the arguments with which Python calls a function with these literals, on this process's import path."""
+    module = f"__import__({function.__module__!r}, fromlist=['_'])"
+    program = f"import sys; sys.path[:] = sys.argv[1:]; {module}.{function.__name__}(*{args!a})"
+    return ["-c", program, *map(str, sys.path)]
+
+
+class _Socket(socket.socket):
+    def shutdown(self, how: int, /) -> None:
+        """Ignore that the worker is gone. asyncio's loop for Windows would log that, and leave the socket open."""
+        with contextlib.suppress(OSError):
+            super().shutdown(how)
+
+
+def _socket_pair(ours: contextlib.ExitStack, theirs: contextlib.ExitStack) -> tuple[socket.socket, socket.socket]:
+    one, other = socket.socketpair()
+    pair = ours.enter_context(_Socket(fileno=one.detach())), theirs.enter_context(other)
+    other.setblocking(True)  # whatever `socket.setdefaulttimeout` says
+    if sys.platform == "win32":  # where a pair is a TCP connection
+        for end in pair:
+            end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return pair

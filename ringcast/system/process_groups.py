@@ -1,0 +1,54 @@
+"""Finds and ends the processes that a worker has started, on Unix."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+
+assert sys.platform != "win32"
+
+_PS = "/bin/ps", "-A", "-o", "pid=", "-o", "stat=", "-o", "ppid=", "-o", "pgid="
+_PS_SECONDS = 2.0
+
+
+def kill_group(pid: int) -> None:
+    """Kill the process group of which `pid` is or was the leader."""
+    with contextlib.suppress(OSError):
+        os.killpg(pid, signal.SIGKILL)
+
+
+def groups_below(worker: int) -> set[int]:
+    """Return the process groups of a worker's living subprocesses, which may include its own.
+
+    If the processes cannot be listed, assume that there are some in its own.
+    """
+    groups: dict[int, int] = {}
+    children: dict[int, list[int]] = {}
+    try:
+        for number, state, parent, group in _processes():
+            if not state.startswith(b"Z"):
+                groups[int(number)] = int(group)
+                children.setdefault(int(parent), []).append(int(number))
+    except (OSError, ValueError, subprocess.SubprocessError):
+        return {worker}
+    family = [pid for pid, group in groups.items() if group == worker]
+    for pid in family:  # grows while it is read
+        family += children.pop(pid, ())
+    relatives = {worker, *family}
+    return {groups[pid] for pid in family if pid != worker and (groups[pid] in relatives or groups[pid] not in groups)}
+
+
+def _processes() -> Iterator[list[bytes]]:
+    """Yield the id, state, parent and group of each process."""
+    if not os.path.exists("/proc/self/stat"):
+        listed = subprocess.run(_PS, stdin=subprocess.DEVNULL, capture_output=True, check=True, timeout=_PS_SECONDS)
+        yield from map(bytes.split, listed.stdout.splitlines())
+        return
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        with contextlib.suppress(OSError), open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
+            if fields := file.read().rpartition(b")")[2].split()[:3]:
+                yield [pid.encode(), *fields]

@@ -1,0 +1,38 @@
+"""Starts worker processes, interrupts them, and ends them together with their descendants.
+
+A `Starter` makes workers. Its process holds a `Child` for each, and the worker holds a `Parent`; see `child`.
+
+======= ======================== ================== =========================================
+System  A worker is              It is interrupted  When the starter's process is killed
+======= ======================== ================== =========================================
+Linux   forked by a server       by SIGUSR1         the server kills it, and cleans up
+macOS   spawned by a server      by SIGUSR1         the server kills it, and cleans up
+Windows spawned in a job object  through a socket   Windows closes the job, which kills it
+======= ======================== ================== =========================================
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+
+from .child import Child, Entry, Exit, Parent, Starter
+
+__all__ = ["Child", "Entry", "Exit", "Parent", "Starter", "new_starter"]
+
+FORKS = sys.platform not in ("darwin", "win32")
+"""Whether workers are forked. On macOS, the system's libraries may crash in a child that has not called ``exec``."""
+
+if sys.platform == "win32":
+    from .worker_jobs import Jobs
+
+    def new_starter(entry: Entry, environment: Mapping[str, str]) -> Starter:
+        """Return a starter whose workers begin with this environment, or raise `OSError`."""
+        return Jobs(entry, environment)
+
+else:
+    from .worker_server import Server
+
+    def new_starter(entry: Entry, environment: Mapping[str, str]) -> Starter:
+        """Return a starter whose workers begin with this environment, or raise `OSError`."""
+        return Server(entry, environment, forks=FORKS)
