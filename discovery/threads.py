@@ -13,8 +13,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from ringcast.clock import keep_real_time
-
-from .forks import close_inherited
+from ringcast.system.forks import close_inherited_loop
 
 __all__ = ["LoopThread", "TickThread"]
 
@@ -61,11 +60,8 @@ class LoopThread:
 
     def forked(self) -> None:
         """In a forked child, close the loop's selector, its registered descriptors and its wakeup socket."""
-        if self.loop.is_closed():
-            return
-        inside: Any = self.loop
-        selector = inside._selector
-        close_inherited([*selector.get_map(), inside._csock.fileno(), selector.fileno()])
+        if not self.loop.is_closed():
+            close_inherited_loop(self.loop)
 
     def join(self) -> None:
         """Wait for the thread, which ends soon after it has called `on_end`."""

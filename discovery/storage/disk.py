@@ -14,8 +14,7 @@ from pathlib import Path
 from typing import Protocol
 
 from ringcast.system import files, locks
-
-from ..forks import notify_after_fork
+from ringcast.system.forks import notify_after_fork
 
 __all__ = ["Disk", "Folder", "replace_file"]
 

@@ -99,7 +99,7 @@ class Child(ABC):
             self.data, data = _socket_pair(on_error, theirs)
             self._control, control = _socket_pair(on_error, theirs)
             self._control.setblocking(False)
-            shared = theirs.enter_context(tempfile.TemporaryFile(dir=folder, buffering=0))  # noqa: SIM115
+            shared = theirs.enter_context(tempfile.TemporaryFile(dir=folder, buffering=0))
             shared.write(bytes(shared_bytes))
             self.memory = on_error.enter_context(mmap.mmap(shared.fileno(), shared_bytes))
             pipes: list[int] = []

@@ -66,7 +66,7 @@ class PipeReader:
 
         def _read(self, descriptor: int) -> bool:
             try:
-                waiting = _winapi.PeekNamedPipe(msvcrt.get_osfhandle(descriptor))[0]
+                waiting = int(_winapi.PeekNamedPipe(msvcrt.get_osfhandle(descriptor))[0])
             except OSError:
                 self._close(descriptor)
                 return False

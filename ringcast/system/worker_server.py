@@ -24,8 +24,8 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping
 
+from . import process_groups
 from .child import INTERRUPTING, PIPES, Child, Ends, Entry, Exit, Parent, calling, in_background
-from .process_groups import groups_below, kill_group
 
 assert sys.platform != "win32"
 
@@ -124,14 +124,14 @@ class _Served(Child):
 
     def track_descendants(self) -> None:
         if self._pid:
-            self._detached = groups_below(self._pid) - {self._pid}
+            self._detached = process_groups.groups_below(self._pid) - {self._pid}
 
     def has_descendants(self) -> bool:
-        return bool(self._pid and (self._detached or groups_below(self._pid)))
+        return bool(self._pid and (self._detached or process_groups.groups_below(self._pid)))
 
     def kill(self) -> None:
         for group in (self._pid, *self._detached) if self._pid else ():
-            kill_group(group)
+            process_groups.kill_group(group)
 
     def close(self) -> None:
         self._pid = 0
@@ -175,7 +175,7 @@ def serve(descriptor: int, parent: int, fields: tuple[str, str, list[str]], fork
         work(entry.work, descriptors, os.getppid())
         return
     for pid in workers:
-        kill_group(pid)
+        process_groups.kill_group(pid)
     for pid in workers:
         os.waitpid(pid, 0)
     for folder in entry.folders:
@@ -233,7 +233,7 @@ def _spawn(name: str, descriptors: list[int]) -> int:
 def _reap(workers: dict[int, int]) -> None:
     while workers and (ended := os.waitpid(-1, os.WNOHANG))[0]:
         pid, status = ended
-        kill_group(pid)
+        process_groups.kill_group(pid)
         control = workers.pop(pid)
         with contextlib.suppress(OSError):
             os.write(control, b"%d" % os.waitstatus_to_exitcode(status))
@@ -261,4 +261,4 @@ def work(name: str, descriptors: list[int], server: int) -> None:
 def _end_with(server: int) -> None:
     while os.getppid() == server:
         time.sleep(PARENT_SECONDS)
-    kill_group(os.getpid())
+    process_groups.kill_group(os.getpid())

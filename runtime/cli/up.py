@@ -27,6 +27,7 @@ from click.core import ParameterSource
 import ringcast
 from ringcast.errors import ConfigError, RingcastError
 from ringcast.system import signals
+from ringcast.system.lifelines import take_lifeline, until_closed
 
 from ...actors.props import props
 from ...actors.supervisor import Supervisor
@@ -226,7 +227,7 @@ def up(workers: int | None, lifeline: bool, **options: object) -> None:
         set_up_logs(whole_process=True)
         if workers is not None:
             sys.exit(_supervise(settings, workers))
-        stdin = _take_lifeline() if lifeline else None
+        stdin = take_lifeline() if lifeline else None
         node = _node(settings)
         import_modules(settings.modules)
         supervisors = [_import_supervisor(given) for given in settings.supervise]
@@ -312,7 +313,7 @@ def _supervise(settings: Up, count: int) -> int:
     if settings.application is None:
         _node(settings)  # report invalid options once, rather than in each worker
     # -P keeps the current directory off sys.path until ringcast itself is imported.
-    command = [sys.executable, "-P", "-m", "ringcast", "up", "--lifeline", *settings.arguments()]
+    command = ["-P", "-m", "ringcast", "up", "--lifeline", *settings.arguments()]
     secret = take_secret()
     with contextlib.nullcontext() if secret is None or settings.secret is not None else secret_file(secret) as path:
         given = {} if path is None else {"RINGCAST_SECRET_FILE": str(path)}
@@ -332,8 +333,7 @@ async def serve(
     systemd.notify("STATUS=joining the cluster")
     stop_requested = asyncio.Event()
     on_stop(stop_requested.set)
-    if lifeline is not None:
-        on_end(lifeline, stop_requested.set)
+    orphaned = lifeline and asyncio.create_task(_stop_when_closed(lifeline, stop_requested.set))
     stopping = asyncio.create_task(stop_requested.wait())
     starting = asyncio.create_task(_start(node, supervisors))
     watching: list[asyncio.Task[object]] = [stopping]
@@ -349,7 +349,7 @@ async def serve(
         watching += [ending, asyncio.create_task(systemd.follow(node))]
         _print_ready(node, settings)
         if lifeline is not None:
-            with contextlib.suppress(OSError):  # the supervisor has exited, which `on_end` handles
+            with contextlib.suppress(OSError):  # the supervisor has exited, which stops the node
                 lifeline.send(READY)
         await asyncio.wait({ending, stopping}, return_when=asyncio.FIRST_COMPLETED)
         systemd.notify("STOPPING=1")
@@ -358,9 +358,10 @@ async def serve(
     finally:
         for task in watching:
             task.cancel()
-        if lifeline is not None:
-            asyncio.get_running_loop().remove_reader(lifeline)
-            lifeline.close()
+        if lifeline and orphaned:
+            with lifeline:
+                orphaned.cancel()
+                await asyncio.wait({orphaned})
 
 
 async def _start(node: Node, supervisors: Sequence[NamedSupervisor]) -> None:
@@ -385,15 +386,9 @@ def on_stop(stop: Callable[[], None]) -> None:
         signals.handle(number, first)
 
 
-def on_end(lifeline: socket.socket, stop: Callable[[], None]) -> None:
-    """Call `stop` when the supervisor closes the lifeline. The supervisor never writes, so readable means closed."""
-    loop = asyncio.get_running_loop()
-
-    def gone() -> None:
-        loop.remove_reader(lifeline)
-        stop()
-
-    loop.add_reader(lifeline, gone)
+async def _stop_when_closed(lifeline: socket.socket, stop: Callable[[], None]) -> None:
+    await until_closed(lifeline)
+    stop()
 
 
 async def _end_of(node: Node) -> None:
@@ -424,16 +419,3 @@ def _print_ready(node: Node, settings: Up) -> None:
     with contextlib.suppress(OSError):  # a closed or full stdout must not stop the node
         sys.stdout.write(f"{text}\n")  # a single write, because the workers share stdout
         sys.stdout.flush()
-
-
-def _take_lifeline() -> socket.socket:
-    """Take the lifeline socket from standard input, and redirect standard input to the null device.
-
-    Otherwise subprocesses of the user's code would inherit the socket and hold it open.
-    """
-    lifeline = socket.socket(fileno=os.dup(0))
-    lifeline.setblocking(False)
-    nothing = os.open(os.devnull, os.O_RDONLY)
-    os.dup2(nothing, 0)
-    os.close(nothing)
-    return lifeline

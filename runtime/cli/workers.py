@@ -6,20 +6,20 @@ the cluster when it closes. So no worker outlives its supervisor, even if the su
 A worker that exits for any reason is restarted with exponential backoff. If `ATTEMPTS` workers in a row exit before
 they are ready, the supervisor stops all workers.
 
-Each worker has its own process group, so Ctrl-C reaches only the supervisor, which signals each worker once. The
-supervisor signals only its own children.
+Ctrl-C reaches only the supervisor, which signals each worker once. The supervisor signals only its own children.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import signal
 import socket
 from collections.abc import Mapping, Sequence
 
 from ringcast.delays import delays
 from ringcast.logger import get_logger
+from ringcast.system import signals
+from ringcast.system.lifelines import Supervised, supervised
 
 from .systemd import Systemd
 
@@ -34,14 +34,14 @@ STEADY = 30.0
 
 
 class Workers:
-    """Keeps `count` processes of one command running."""
+    """Keeps `count` processes of one Python program running."""
 
-    def __init__(self, command: Sequence[str], count: int, environment: Mapping[str, str], systemd: Systemd) -> None:
-        """Take the command, which must accept a lifeline as its standard input, and its environment."""
-        self._command = command
+    def __init__(self, program: Sequence[str], count: int, environment: Mapping[str, str], systemd: Systemd) -> None:
+        """Take Python's arguments for a program that takes a lifeline, and its environment."""
+        self._program = program
         self._count = count
         self._environment = environment
-        self._processes: set[asyncio.subprocess.Process] = set()
+        self._processes: set[Supervised] = set()
         self._systemd = systemd
         self._serving: set[asyncio.Task[bool]] = set()
         self._stopping = asyncio.Event()
@@ -52,18 +52,18 @@ class Workers:
     async def run(self) -> int:
         """Run until told to stop; return the exit code: 0, or 1 if the workers cannot start."""
         loop = asyncio.get_running_loop()
-        for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, self._stop)
+        for number in signals.STOPPING:
+            signals.handle(number, self._stop)
         with self._systemd.watchdog(loop.call_soon_threadsafe):
             await asyncio.gather(*(self._supervise() for _ in range(self._count)))
         return 1 if self._gave_up else 0
 
     def _stop(self) -> None:
-        """Send SIGTERM to every worker. The first call makes them leave gracefully; a second call kills them."""
+        """Tell every worker to stop. The first call makes them leave gracefully; a second call kills them."""
         self._stopping.set()
         self._systemd.notify("STOPPING=1")
-        for process in self._processes:
-            _terminate(process)
+        for worker in self._processes:
+            worker.stop()
 
     async def _supervise(self) -> None:
         pauses = delays(FIRST_DELAY, LAST_DELAY)
@@ -89,25 +89,19 @@ class Workers:
 
     async def _run_one(self) -> tuple[int, bool, int]:
         """Run one worker until it exits; return its exit code, whether it became ready, and its pid."""
-        lifeline, worker_end = socket.socketpair()
-        with lifeline:
-            lifeline.setblocking(False)
-            with worker_end:
-                process = await asyncio.create_subprocess_exec(
-                    *self._command, stdin=worker_end.fileno(), process_group=0, env=self._environment
-                )
-            self._processes.add(process)
+        async with supervised(self._program, self._environment) as worker:
+            self._processes.add(worker)
             if self._stopping.is_set():  # a stop was requested while the process was starting
-                _terminate(process)
-            ready = asyncio.create_task(_wait_ready(lifeline))
+                worker.stop()
+            ready = asyncio.create_task(_wait_ready(worker.lifeline))
             ready.add_done_callback(self._ready)
-            code = await process.wait()
-            self._processes.discard(process)
+            code = await worker.process.wait()
+            self._processes.discard(worker)
             ready.cancel()
             await asyncio.wait({ready})
             self._serving.discard(ready)
             self._notify()
-            return code, not ready.cancelled() and ready.result(), process.pid
+            return code, not ready.cancelled() and ready.result(), worker.process.pid
 
     def _ready(self, report: asyncio.Task[bool]) -> None:
         if not report.cancelled() and report.result():
@@ -119,11 +113,6 @@ class Workers:
         self._systemd.notify(f"STATUS={len(self._serving)} of {self._count} workers have joined")
         if len(self._serving) == self._count and not self._stopping.is_set():
             self._systemd.notify("READY=1")
-
-
-def _terminate(process: asyncio.subprocess.Process) -> None:
-    with contextlib.suppress(ProcessLookupError):
-        process.send_signal(signal.SIGTERM)
 
 
 async def _wait_ready(lifeline: socket.socket) -> bool:

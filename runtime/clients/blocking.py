@@ -24,6 +24,7 @@ from types import TracebackType
 from typing import Any, Generic, NoReturn, ParamSpec, Self, TypeVar, cast, overload
 
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallTimeout, NodeStopped, Unreachable
+from ringcast.system.forks import notify_after_fork
 
 from ...actors.durable import DurableActor
 from ...actors.indexes import Found, Index
@@ -35,7 +36,6 @@ from ...actors.run_handle import RunHandle, start
 from ...actors.topics import TopicAccess
 from ...actors.turn import current_turn
 from ...actors.verbs import message_parts, tell
-from ...discovery.forks import notify_after_fork
 from ...discovery.sources.dns import Dns
 from ...discovery.threads import LoopThread
 from .client import Client

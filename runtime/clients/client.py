@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, overload
 from ringcast.clock import real_time
 from ringcast.errors import NOT_SENT, ConfigError, HandshakeRefused, NodeStopped, NotAllowed, Unreachable
 from ringcast.repeated_lines import repeated_lines
+from ringcast.system.forks import leave_to_parent, notify_after_fork
 
 from ...actors.actor import Actor
 from ...actors.indexes import IndexAccess
@@ -31,7 +32,6 @@ from ...actors.queues import QueueWriterAccess
 from ...actors.ref import ActorRef
 from ...actors.topics import TopicAccess
 from ...actors.unpickled import serve_unpickled_refs
-from ...discovery.forks import leave_to_parent, notify_after_fork
 from ...discovery.lease_gate import Gate
 from ...discovery.partitions.ring import check_key
 from ...discovery.sources.multicast import Zeroconf

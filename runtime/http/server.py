@@ -11,9 +11,9 @@ import uvicorn
 from starlette.types import ASGIApp
 
 from ringcast.logger import get_logger
+from ringcast.system.forks import close_inherited, notify_after_fork
 
 from ...discovery.address import join_address
-from ...discovery.forks import close_inherited, notify_after_fork
 from ...discovery.threads import LoopThread
 
 GRACE = 6

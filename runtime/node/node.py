@@ -19,6 +19,7 @@ from types import ModuleType, TracebackType
 from typing import TYPE_CHECKING, Any, Never, NoReturn, Self, TypeVar, cast
 
 from ringcast.errors import NOT_SENT, ConfigError, NodeStopped
+from ringcast.system.forks import notify_after_fork
 from ringcast.system.signals import ask_self_to_stop
 
 from ...actors.dicts import DictAccess
@@ -37,7 +38,6 @@ from ...actors.supervision import PERMANENT, Restart
 from ...actors.supervisor import SupervisorT
 from ...actors.topics import TopicAccess
 from ...actors.turn import refuse_between_steps
-from ...discovery.forks import notify_after_fork
 from ...discovery.member import Event, Member, View
 from ...discovery.sources.source import Source
 from ...security.audit import check_audit_log

@@ -24,11 +24,11 @@ from ringcast.clock import real_time
 from ringcast.errors import NOT_SENT, NodeStopped, StoreError
 from ringcast.logger import get_logger
 from ringcast.repeated_lines import repeated_lines
+from ringcast.system.forks import leave_to_parent
 
 from ...actors.actor import on_defined
 from ...actors.unpickled import serve_unpickled_refs
 from ...discovery.address import split_address
-from ...discovery.forks import leave_to_parent
 from ...discovery.lease_gate import NEVER
 from ...discovery.member import Event, ViewChanged
 from ...security.channels import CLIENTS, CONTROL, LINKS

@@ -31,6 +31,7 @@ import structlog
 from ringcast import clock as real_clock
 from ringcast import logger
 from ringcast.repeated_lines import RepeatedLines, repeated_lines
+from ringcast.system.hardware import Hardware, hardware
 
 from ...actors.actor import defined_modules
 from ...discovery import membership
@@ -47,7 +48,6 @@ from ..reports import observer, reporter
 from ..shared import catalog
 from ..stores import sqlite
 from ..tasks import engine
-from ..tasks.hardware import Hardware, hardware
 from ..tasks.pool import WorkerPool
 from .dates import date_classes
 from .disk import VirtualFolder

@@ -16,8 +16,8 @@ from collections.abc import AsyncIterator, Awaitable
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
+from ringcast.system.forks import notify_after_fork
 
-from ...discovery.forks import notify_after_fork
 from .capacity import Hello
 from .channels import Channels
 from .dask_host import DaskHost

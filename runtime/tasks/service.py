@@ -8,11 +8,11 @@ from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import NOT_SENT, ConfigError, NodeStopped, NotAllowed
+from ringcast.system.hardware import hardware
 
 from ..transport import verbs
 from .capacity import REVISION, Hello
 from .folders import remove_abandoned
-from .hardware import hardware
 from .kept import fetchers
 from .relay import Relay, through_members
 

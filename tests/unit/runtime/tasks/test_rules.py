@@ -10,9 +10,9 @@ import pytest
 from ringcast.runtime.tasks.backlog import Backlog
 from ringcast.runtime.tasks.capacity import Capacity, Demand, Hello, Quota, Resources, divide
 from ringcast.runtime.tasks.files import Files
-from ringcast.runtime.tasks.hardware import hardware
 from ringcast.runtime.tasks.jobs import Job, Span, TaskOptions
 from ringcast.runtime.tasks.slots import Slots
+from ringcast.system.hardware import hardware
 
 ONE = Resources(1)
 

@@ -6,11 +6,12 @@ affects the parent. A socket that the child merely holds stays open after the pa
 connections close and the port would stay in use.
 
 Objects that own such resources register with `notify_after_fork`. In the child, before other code runs, they release
-their descriptors (`leave_to_parent`) and refuse further use. The parent is not affected.
+their descriptors (`leave_to_parent`) and refuse further use. The parent is not affected. Windows has no fork.
 
 References:
     fork(2): "the child inherits copies of the parent's set of open file descriptors", which "refer to the same open
-    file description". epoll(7): the interest list is shared as well.
+    file description". epoll(7): the interest list is shared as well. kqueue(2): "the queue is not
+    inherited by a child"; from Python 3.12.1, its object is closed there.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ import asyncio
 import contextlib
 import os
 import select
+import selectors
 import signal
 import socket
 import threading
@@ -26,7 +28,7 @@ import weakref
 from collections.abc import Collection, Iterable
 from typing import Any, Protocol, cast
 
-__all__ = ["Inherited", "close_inherited", "leave_to_parent", "notify_after_fork"]
+__all__ = ["Inherited", "close_inherited", "close_inherited_loop", "leave_to_parent", "notify_after_fork"]
 
 _FD_DIRECTORY = "/dev/fd"
 """Directory that lists the open file descriptors, on Linux and macOS."""
@@ -57,12 +59,22 @@ def close_inherited(descriptors: Iterable[int]) -> None:
     Each descriptor is redirected to the null device so that its number stays taken. Otherwise the next opened file
     would get the number, and an object that still holds the number would write to that file or close it.
     """
-    devnull = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
-    for descriptor in descriptors:
-        if descriptor >= 0:
-            with contextlib.suppress(OSError):
-                os.dup2(devnull, descriptor, inheritable=False)
-    os.close(devnull)
+    devnull = os.open(os.devnull, os.O_RDWR)
+    wanted = {descriptor for descriptor in descriptors if descriptor >= 0}
+    for descriptor in wanted - {devnull}:
+        with contextlib.suppress(OSError):
+            os.dup2(devnull, descriptor, inheritable=False)
+    if devnull not in wanted:  # else it has got the number of a kqueue
+        os.close(devnull)
+
+
+def close_inherited_loop(loop: asyncio.SelectorEventLoop) -> None:
+    """Close the selector, the registered descriptors and the wakeup socket of a loop that the child never runs."""
+    inside: Any = loop
+    descriptors = [*inside._selector.get_map(), inside._csock.fileno()]
+    with contextlib.suppress(AttributeError, ValueError):  # `poll` has no descriptor, and a kqueue is closed
+        descriptors.append(inside._selector.fileno())
+    close_inherited(descriptors)
 
 
 def leave_to_parent(loop: asyncio.AbstractEventLoop, port: int | None, peers: Collection[tuple[str, int]]) -> None:
@@ -76,9 +88,17 @@ def leave_to_parent(loop: asyncio.AbstractEventLoop, port: int | None, peers: Co
     close_inherited(_sockets_between(port, peers))
     if threading.current_thread() is threading.main_thread():
         signal.set_wakeup_fd(-1)  # otherwise the child's signals would be delivered to the parent's loop
-    if isinstance(loop, asyncio.SelectorEventLoop) and hasattr(select, "epoll"):  # a kqueue is not inherited
-        with select.epoll() as fresh:  # so that unregistering in the child does not change the parent's epoll set
-            os.dup2(fresh.fileno(), cast("Any", loop)._selector.fileno(), inheritable=False)
+    if isinstance(loop, asyncio.SelectorEventLoop):
+        _renew(cast("Any", loop)._selector)
+
+
+def _renew(selector: Any) -> None:
+    """Give a selector an empty kernel object, so that unregistering neither changes the parent's nor fails."""
+    for name, kind in (("EpollSelector", "epoll"), ("KqueueSelector", "kqueue")):
+        if getattr(selectors, name, None) in type(selector).__mro__:
+            with contextlib.suppress(OSError):
+                selector._selector.close()
+            selector._selector = getattr(select, kind)()
 
 
 def _sockets_between(port: int | None, peers: Collection[tuple[str, int]]) -> list[int]:
@@ -101,8 +121,15 @@ def _sockets_between(port: int | None, peers: Collection[tuple[str, int]]) -> li
 
 
 def _in_child() -> None:
+    """Tell every object, even if one fails. Python prints what is raised here, and goes on."""
+    errors: list[Exception] = []
     for one in tuple(_known):
-        one.forked()
+        try:
+            one.forked()
+        except Exception as error:
+            errors.append(error)
+    if errors:
+        raise errors[0]
 
 
 if hasattr(os, "register_at_fork"):

@@ -6,8 +6,21 @@ import hashlib
 import math
 import os
 import socket
+import sys
 from pathlib import Path
 from typing import NamedTuple
+
+if sys.platform == "win32":
+    import ctypes
+    from ctypes.wintypes import DWORD
+
+    from .win32 import check, function
+
+    class _MemoryStatus(ctypes.Structure):
+        _fields_ = (("length", DWORD), ("load", DWORD), ("physical", ctypes.c_uint64), ("others", ctypes.c_uint64 * 6))
+
+
+__all__ = ["Hardware", "hardware"]
 
 
 class Hardware(NamedTuple):
@@ -21,7 +34,7 @@ class Hardware(NamedTuple):
 def hardware(root: Path = Path("/")) -> Hardware:
     """Return what the processor affinity and the cgroups (version 1 or 2) under `root` allow."""
     allowed = sorted(os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else range(os.cpu_count() or 1))
-    cores, memory = len(allowed), os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    cores, memory = len(allowed), _physical_memory()
     machine = f"{_words(root / 'proc/sys/kernel/random/boot_id') or socket.gethostname()} {allowed}"
     for group in _groups(root):
         quota = _words(group / "cpu.max", group / "cpu.cfs_quota_us", group / "cpu.cfs_period_us")
@@ -30,6 +43,15 @@ def hardware(root: Path = Path("/")) -> Hardware:
         limits = _words(group / "memory.max", group / "memory.high", group / "memory.limit_in_bytes")
         memory = min([memory, *(int(word) for word in limits if word.isdigit())])
     return Hardware(hashlib.sha256(machine.encode()).hexdigest()[:8], cores, memory)
+
+
+def _physical_memory() -> int:
+    if sys.platform == "win32":
+        status = _MemoryStatus(ctypes.sizeof(_MemoryStatus))
+        check(function("kernel32", "GlobalMemoryStatusEx", ctypes.c_void_p)(ctypes.byref(status)))
+        return int(status.physical)
+    else:
+        return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 
 def _groups(root: Path) -> list[Path]:
