@@ -20,16 +20,19 @@ if sys.platform == "win32":
     _control = win32.function("ws2_32", "WSAIoctl", ctypes.c_size_t, DWORD, *_BUFFER * 2, *[ctypes.c_void_p] * 3)
 
 __all__ = [
+    "CAN_SHARE_PORTS",
     "abstract_names",
     "believe_refusal",
     "bind_abstract",
     "claim_port",
     "local_datagrams",
-    "server",
     "set_timeouts",
     "share_multicast_port",
     "tcp_info",
 ]
+
+CAN_SHARE_PORTS = sys.platform != "win32"
+"""Whether several processes can listen on one TCP port, with ``reuse_port``."""
 
 
 def claim_port(listener: socket.socket) -> None:
@@ -38,22 +41,6 @@ def claim_port(listener: socket.socket) -> None:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_EXCLUSIVEADDRUSE, 1)
     else:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-
-
-def server(host: str, port: int, *, is_shared: bool) -> socket.socket:
-    """Return a listening socket. Others may open a shared port too, though only Linux spreads the connections."""
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    if sys.platform == "win32" and is_shared:
-        with contextlib.ExitStack() as undo:
-            listener = undo.enter_context(socket.socket(family))
-            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            if host == "::":
-                listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-            listener.bind((host, port))
-            listener.listen()
-            undo.pop_all()
-            return listener
-    return socket.create_server((host, port), family=family, reuse_port=is_shared, dualstack_ipv6=host == "::")
 
 
 def share_multicast_port(listener: socket.socket) -> None:

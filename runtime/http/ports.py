@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import hashlib
 import multiprocessing
 import os
@@ -13,7 +14,6 @@ from collections.abc import Iterator
 from ringcast.errors import ConfigError
 from ringcast.system.locks import lock
 from ringcast.system.machine import network_name
-from ringcast.system.sockets import server
 
 from ...discovery.address import join_address
 from ...security.private import user_data
@@ -23,6 +23,10 @@ FEATURE = "http"
 """The feature under which a member announces its `port_identity`."""
 
 _IMPORTED_IN = os.getpid()
+
+
+class PortInUse(ConfigError):
+    """Another socket listens on the port."""
 
 
 def is_worker() -> bool:
@@ -46,11 +50,13 @@ def listen(host: str, port: int, *, is_shared: bool = False) -> socket.socket:
     Raises:
         ConfigError: If the port is in use, or the host is not an address of this machine.
     """
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
-        listener = server(host, port, is_shared=is_shared)
+        listener = socket.create_server((host, port), family=family, reuse_port=is_shared, dualstack_ipv6=host == "::")
     except (OSError, ValueError) as error:
         why = str(getattr(error, "strerror", None) or error).partition(" (while")[0]
-        raise ConfigError(
+        refusal = PortInUse if getattr(error, "errno", None) == errno.EADDRINUSE else ConfigError
+        raise refusal(
             f"cannot serve HTTP on {join_address(host, port)}: {why}; give another address, or port 0 for a free port"
         ) from None
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # accepted connections inherit it

@@ -6,9 +6,11 @@ from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING
 
+from ringcast.system.sockets import CAN_SHARE_PORTS
+
 from ...discovery.address import is_loopback
 from ..http.extras import require_extra
-from ..http.ports import FEATURE, is_worker, listen, port_identity, reachable_host, reserved
+from ..http.ports import FEATURE, PortInUse, is_worker, listen, port_identity, reachable_host, reserved
 from ..http.settings import TokenFile, parse_address, read_token
 from ..http.vitals import Vitals
 
@@ -82,7 +84,14 @@ class HttpPort:
         if is_shared := option.port != 0 and is_worker():
             self._reservation.enter_context(reserved(option.host, option.port, run.options.cluster))
         host = reachable_host(option.host, run.options.advertise)
-        self._server = Server(app, listen(host, option.port, is_shared=is_shared))
+        try:
+            self._server = Server(app, listen(host, option.port, is_shared=is_shared and CAN_SHARE_PORTS))
+        except PortInUse:
+            if CAN_SHARE_PORTS or not is_shared:
+                raise
+            what = "this worker serves no HTTP: the port is in use, and on Windows only one worker can have it"
+            run.log.warning(what, port=option.port)
+            return
         run.log.info("serving HTTP", url=f"http://{self.address}/", dashboard=access.audience)
 
     async def close(self) -> None:

@@ -1,16 +1,17 @@
-"""A flush reaches the disk on macOS too."""
+"""A flush reaches the disk on macOS too, and appends from several writers stay whole on every system."""
 
 from __future__ import annotations
 
-import fcntl
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from ringcast.system.files import flush_to_disk
+from ringcast.system.files import append, flush_to_disk
 
 
 def test_a_full_flush_is_asked_for_and_may_be_refused(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    fcntl = pytest.importorskip("fcntl")
     asked: list[int] = []
 
     def refuse(descriptor: int, command: int) -> None:
@@ -24,3 +25,10 @@ def test_a_full_flush_is_asked_for_and_may_be_refused(monkeypatch: pytest.Monkey
         monkeypatch.delattr(fcntl, "F_FULLFSYNC")
         flush_to_disk(file.fileno())
     assert asked == [51]
+
+
+def test_writers_that_append_at_once_overwrite_nothing(tmp_path: Path) -> None:
+    path, lines = tmp_path / "audit é.log", [b"%d\n" % number for number in range(400)]
+    with ThreadPoolExecutor(8) as threads:
+        list(threads.map(append, [str(path)] * len(lines), lines))
+    assert sorted(path.read_bytes().splitlines(keepends=True)) == sorted(lines)

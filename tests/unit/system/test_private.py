@@ -1,0 +1,53 @@
+"""On every system, only its owner may use a private file, and one that others may use is refused."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from ringcast import ConfigError
+from ringcast.security.private import create_private, read_verbatim, write_private
+from ringcast.system.private import temporary_file
+
+
+def open_to_all(path: Path) -> None:
+    """Let everyone read a file, or all that is created in a folder."""
+    if sys.platform == "win32":
+        import ctypes
+
+        security, library = ctypes.c_void_p(), ctypes.windll.advapi32
+        text = "D:(A;OICI;FA;;;WD)"
+        assert library.ConvertStringSecurityDescriptorToSecurityDescriptorW(text, 1, ctypes.byref(security), None)
+        assert library.SetFileSecurityW(str(path), 4, security)
+    else:
+        path.chmod(0o777)
+
+
+def test_a_secret_is_private_even_in_a_folder_that_is_not(tmp_path: Path) -> None:
+    open_to_all(tmp_path)
+    path = tmp_path / "sécret 1"
+    assert create_private(path, "one\n")
+    assert not create_private(path, "two\n")
+    assert read_verbatim(path, "the secret") == b"one\n"
+    write_private(path, "three\n")
+    assert read_verbatim(path, "the secret") == b"three\n"
+    assert os.listdir(tmp_path) == [path.name]
+
+
+def test_a_secret_that_others_may_read_is_refused_with_the_command_that_mends_it(tmp_path: Path) -> None:
+    write_private(path := tmp_path / "secret", "one\n")
+    open_to_all(path)
+    with pytest.raises(ConfigError, match=f"is open to others.*{'icacls' if os.name == 'nt' else 'chmod 600'}"):
+        read_verbatim(path, "the secret")
+
+
+def test_a_child_process_can_read_a_temporary_file_until_it_is_removed() -> None:
+    with temporary_file(b"one\n", is_for_children=True) as path:
+        assert read_verbatim(path, "the secret") == b"one\n"
+        reading = "import sys; print(open(sys.argv[1], 'rb').read())"
+        assert subprocess.check_output([sys.executable, "-c", reading, path]).strip() == rb"b'one\n'"
+    assert not path.exists()
