@@ -36,7 +36,7 @@ def score_or_crash(node_pid: int, model: Any, images: Any, digits: Any) -> float
     """Score as usual, but on the second node kill that node, so that the fitted model is lost."""
     if "IS_SECOND_NODE" in os.environ:
         with contextlib.suppress(ProcessLookupError):
-            os.kill(node_pid, signal.SIGKILL)
+            os.kill(node_pid, getattr(signal, "SIGKILL", signal.SIGTERM))  # on Windows the latter kills at once
         time.sleep(60)  # the worker ends with its node
     return float(model.score(images, digits))
 

@@ -64,7 +64,7 @@ async def main() -> None:
     node = Node(cluster="lan-example", listen=given.listen, secret=given.secret, discovery=discovery)
     stop, loop = asyncio.Event(), asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
-        loop.add_signal_handler(number, stop.set)
+        signal.signal(number, lambda *_: loop.call_soon_threadsafe(stop.set))
     async with node, asyncio.TaskGroup() as work:
         print(f"this is {node.id} at {node.address}", flush=True)
         doing = tell_who_comes_and_goes(node), write_now_and_then(node, given.interval)

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import io
 import os
 import select
 import signal
 import sys
 from collections.abc import Callable, Generator
 
-__all__ = ["CAN_WRITE_WITHOUT_BLOCKING", "keyboard", "on_resize", "write_some"]
+__all__ = ["CAN_WRITE_WITHOUT_BLOCKING", "keyboard", "on_resize", "print_utf8", "write_some"]
 
 CAN_WRITE_WITHOUT_BLOCKING = sys.platform != "win32"
 """Whether `write_some` works. Windows cannot wait for room in a pipe."""
@@ -59,6 +60,14 @@ def on_resize(callback: Callable[[], object]) -> None:
     """Call `callback` on the running loop when the terminal's size changes. Windows does not tell."""
     if sys.platform != "win32":
         asyncio.get_running_loop().add_signal_handler(signal.SIGWINCH, callback)
+
+
+def print_utf8() -> None:
+    """On Windows, write UTF-8 to a pipe or a file too. Its default there lacks most of the world's letters."""
+    if sys.platform == "win32" and not os.environ.get("PYTHONIOENCODING"):
+        for stream in (sys.stdout, sys.stderr):
+            if isinstance(stream, io.TextIOWrapper):
+                stream.reconfigure(encoding="utf-8", errors="backslashreplace")
 
 
 def write_some(descriptor: int, data: bytes, timeout: float) -> int:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import sys
-import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -14,6 +13,7 @@ import click
 from ...security.audit import operator
 from ..logs.printable import on_one_line
 from ..node.control import MAX_REQUEST
+from ..reports.runs import date_text
 from ..reports.wording import counted
 from .inquiry import Answer, answered, unanswered
 from .keyed_actor import actor_arguments, checked_kind
@@ -51,7 +51,7 @@ def show(options: QueryOptions, wanted: str, key: str, kind: str | None) -> None
         print_line(f"{found['actor']}: schema {found['schema']}, {found['bytes']} bytes")
         click.echo("\n".join(map(on_one_line, json.dumps(found["state"], indent=2, ensure_ascii=False).split("\n"))))
         for reminder in found["reminders"]:
-            due = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(reminder["due"]))
+            due = date_text(reminder["due"])
             print_line(f"reminder {reminder['name']!r} calls {reminder['method']} at {due}")
         _print_items(found)
         print_runs(found)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import time
+from datetime import datetime, timedelta
 from typing import Any
 
 from .shapes import RunRow, StepRow
@@ -76,4 +76,5 @@ def _bounded(date: float) -> float:
 
 def date_text(date: float) -> str:
     """Return a Unix time in UTC."""
-    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(_bounded(date)))
+    moment = datetime(1970, 1, 1) + timedelta(seconds=int(_bounded(date)))  # Windows converts no year after 3001
+    return f"{moment:%Y-%m-%d %H:%M:%S} UTC"
