@@ -26,10 +26,11 @@ def tracked(*patterns: str) -> list[Path]:
 
 def test_every_package_on_disk_is_in_the_wheel() -> None:
     folders = {file.parent.relative_to(ROOT) for part in PARTS for file in (ROOT / part).rglob("*.py")}
-    on_disk = {"ringcast", *(".".join(("ringcast", *folder.parts)) for folder in folders)}
+    in_place = {"ringcast", "ringcast.system"}
+    on_disk = {*in_place, *(".".join(("ringcast", *folder.parts)) for folder in folders)}
     setuptools = PYPROJECT["tool"]["setuptools"]
     assert set(setuptools["packages"]) == on_disk
-    places = {name: setuptools["package-dir"].get(name) for name in on_disk - {"ringcast"}}
+    places = {name: setuptools["package-dir"].get(name) for name in on_disk - in_place}
     assert places == {name: name.removeprefix("ringcast.").replace(".", "/") for name in places}
 
 

@@ -7,12 +7,11 @@ import sys
 if sys.platform == "win32":
     import ctypes
     import functools
-    import msvcrt
     import os
     from ctypes import byref, c_void_p
     from ctypes.wintypes import BOOL, DWORD, HANDLE, LPCWSTR, LPWSTR
 
-    from .win32 import INVALID_HANDLE, check, close_handle, function, last_error
+    from .win32 import INVALID_HANDLE, check, close_handle, function, last_error, msvcrt
 
     _TRUSTED = frozenset({"S-1-5-18", "S-1-5-32-544", "S-1-3-4"})
     """The system and its administrators, who like root can take any file, and the alias for a file's owner."""

@@ -18,10 +18,10 @@ __all__ = ["lock", "lock_byte", "replacing", "unlock", "unlock_byte"]
 if sys.platform == "win32":
     import ctypes
     import errno
-    import msvcrt
     from ctypes import wintypes
 
     from . import win32
+    from .win32 import msvcrt
 
     class _Overlapped(ctypes.Structure):
         _fields_ = (("status", ctypes.c_void_p * 2), ("offset", ctypes.c_uint64), ("event", wintypes.HANDLE))

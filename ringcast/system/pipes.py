@@ -9,8 +9,7 @@ import sys
 from collections.abc import Callable, Iterable
 
 if sys.platform == "win32":
-    import _winapi
-    import msvcrt
+    from .win32 import msvcrt, winapi
 
 __all__ = ["PipeReader", "new_pipe"]
 
@@ -22,7 +21,7 @@ POLL_SECONDS = 0.02
 def new_pipe() -> tuple[int, int]:
     """Return the descriptors to read and to write a pipe that holds `PIPE_BYTES`."""
     if sys.platform == "win32":
-        reading, writing = _winapi.CreatePipe(None, PIPE_BYTES)
+        reading, writing = winapi.CreatePipe(None, PIPE_BYTES)
         return msvcrt.open_osfhandle(reading, os.O_NOINHERIT), msvcrt.open_osfhandle(writing, os.O_NOINHERIT)
     else:
         return os.pipe()
@@ -66,7 +65,7 @@ class PipeReader:
 
         def _read(self, descriptor: int) -> bool:
             try:
-                waiting = int(_winapi.PeekNamedPipe(msvcrt.get_osfhandle(descriptor))[0])
+                waiting = int(winapi.PeekNamedPipe(msvcrt.get_osfhandle(descriptor))[0])
             except OSError:
                 self._close(descriptor)
                 return False

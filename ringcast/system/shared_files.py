@@ -6,8 +6,7 @@ import os
 import sys
 
 if sys.platform == "win32":
-    import _winapi
-    import msvcrt
+    from .win32 import msvcrt, winapi
 else:
     import fcntl
     import resource
@@ -21,8 +20,8 @@ if sys.platform == "win32":
     _SHARE_ALL, _SHARE_DELETE, _BACKUP_SEMANTICS = 0x7, 0x4, 0x2000000
 
     def _open_folder(path: str, sharing: int) -> int:
-        access, existing = _winapi.GENERIC_READ, _winapi.OPEN_EXISTING
-        handle = _winapi.CreateFile(path, access, sharing, _winapi.NULL, existing, _BACKUP_SEMANTICS, _winapi.NULL)
+        access, existing = winapi.GENERIC_READ, winapi.OPEN_EXISTING
+        handle = winapi.CreateFile(path, access, sharing, winapi.NULL, existing, _BACKUP_SEMANTICS, winapi.NULL)
         return msvcrt.open_osfhandle(handle, os.O_NOINHERIT)
 
     def hold_folder(path: str) -> int:

@@ -10,9 +10,7 @@ from collections.abc import Callable
 
 __all__ = ["STOPPING", "ask_self_to_stop", "handle", "reset"]
 
-STOPPING: tuple[signal.Signals, ...] = (signal.SIGTERM, signal.SIGINT)
-if sys.platform == "win32":
-    STOPPING += (signal.SIGBREAK,)
+STOPPING = tuple(signal.Signals[name] for name in ("SIGTERM", "SIGINT", "SIGBREAK") if hasattr(signal, name))
 
 
 def handle(number: int, callback: Callable[[], object]) -> None:

@@ -1,4 +1,7 @@
-"""Calls into Windows' own libraries, for what Python's standard library does not offer there."""
+"""Calls into Windows' own libraries, for what Python's standard library does not offer there.
+
+Nothing of Windows is loaded before its first use, so tests on any system can import ringcast as Windows does.
+"""
 
 from __future__ import annotations
 
@@ -6,17 +9,43 @@ import sys
 
 if sys.platform == "win32":
     import ctypes
+    import functools
+    import importlib
     from collections.abc import Callable
     from ctypes import wintypes
-    from typing import Any
+    from typing import TYPE_CHECKING, Any
+
+    __all__ = ["INVALID_HANDLE", "check", "close_handle", "function", "last_error", "msvcrt", "winapi"]
+
+    class _Late:
+        """A module that is imported when one of its names is used."""
+
+        def __init__(self, module: str) -> None:
+            self._module = module
+
+        def __getattr__(self, name: str) -> Any:
+            if name.startswith("__"):  # tools such as freezegun inspect every global
+                raise AttributeError(name)
+            return getattr(importlib.import_module(self._module), name)
+
+    if TYPE_CHECKING:
+        import _winapi as winapi
+        import msvcrt
+    else:
+        winapi, msvcrt = _Late("_winapi"), _Late("msvcrt")
 
     INVALID_HANDLE = wintypes.HANDLE(-1).value
 
     def function(library: str, name: str, *arguments: Any, returns: Any = wintypes.BOOL) -> Callable[..., Any]:
         """Return a function of a system library. `last_error` tells why it has failed."""
-        found = ctypes.WinDLL(library, use_last_error=True)[name]
-        found.argtypes, found.restype = arguments, returns
-        return found
+
+        @functools.cache
+        def load() -> Any:
+            found = ctypes.WinDLL(library, use_last_error=True)[name]
+            found.argtypes, found.restype = arguments, returns
+            return found
+
+        return lambda *given: load()(*given)
 
     def last_error(path: str | None = None) -> OSError:
         """Return the error of this thread's last call."""

@@ -10,11 +10,9 @@ from __future__ import annotations
 import sys
 
 if sys.platform == "win32":
-    import _winapi
     import asyncio
     import contextlib
     import ctypes
-    import msvcrt
     import os
     import pickle
     import pkgutil
@@ -27,7 +25,7 @@ if sys.platform == "win32":
 
     from .child import INTERRUPT, Child, Ends, Entry, Exit, Parent, calling
     from .pipes import POLL_SECONDS
-    from .win32 import check, close_handle, function
+    from .win32 import check, close_handle, function, msvcrt, winapi
 
     _ACCOUNTING, _EXTENDED_LIMITS = 1, 9
     _DIE_ON_UNHANDLED_EXCEPTION, _BREAKAWAY_OK, _KILL_ON_JOB_CLOSE = 0x400, 0x800, 0x2000
@@ -172,8 +170,8 @@ if sys.platform == "win32":
 
     def _copy_into(process: int, descriptor: int) -> int:
         handle = msvcrt.get_osfhandle(descriptor)
-        return _winapi.DuplicateHandle(
-            _winapi.GetCurrentProcess(), handle, process, 0, False, _winapi.DUPLICATE_SAME_ACCESS
+        return winapi.DuplicateHandle(
+            winapi.GetCurrentProcess(), handle, process, 0, False, winapi.DUPLICATE_SAME_ACCESS
         )
 
     def work(name: str) -> None:
