@@ -123,6 +123,7 @@ class RowWorld(World):
         self.on_served: Callable[[str], None] = lambda name: None
         """Called when the store has served a machine's request, before the answer is on its way."""
         self._seen: dict[int, Row | None] = {}
+        self._late_swaps: list[tuple[float, Process, _Request]] = []
 
     def mode_of(self, name: str) -> Mode:
         return self.modes.get(name, Mode.STORE)
@@ -169,7 +170,10 @@ class RowWorld(World):
                     partial(self._do, machine, process, partial(self._fail, machine, process, request)), PATIENCE
                 )
                 if self._gets_through(machine):
-                    self._later(partial(self._serve, machine, process, request), self._store_latency())
+                    latency = self._store_latency()
+                    if new is not None and latency > 0.01:
+                        self._late_swaps.append((self.now + latency, process, request))
+                    self._later(partial(self._serve, machine, process, request), latency)
             case StandBy():
                 self.standing_by.append(machine.name)
             case Excluded(why):
@@ -222,6 +226,20 @@ class RowWorld(World):
             request.is_open = False
             self.perform(machine, process, process.core.row_failed("no answer", self.local(machine)))
             self._wake(machine)
+
+    def trouble(self) -> list[str]:
+        """Add a fault that outlasts the healing: the late swap of an ended process, until every node has read it.
+
+        It looks like the beat of a live lineage, so a member of another one must yield to it.
+        """
+        running = [machine.process for machine in self.machines.values()]
+        is_haunted = any(
+            self.now < lands + T / 2
+            and (self.row is request.new or self.row == request.expected)
+            and all(process is not one for one in running)
+            for lands, process, request in self._late_swaps
+        )
+        return super().trouble() + ["a swap of an ended process arrives late"] * is_haunted
 
     def serving(self) -> set[str]:
         """Return the machines that may act now."""

@@ -242,7 +242,7 @@ def test_a_planted_bug_is_found_by_its_schedule(plant: Callable[[Patch], None], 
         PLANTED[plant]()
 
 
-@pytest.mark.parametrize("seed", [*range(6), 267, 2471, 2678])
+@pytest.mark.parametrize("seed", [*range(6), 267, 2471, 2678, 4522])
 def test_every_story_ends_in_one_lineage_that_serves(seed: int) -> None:
     run_row_story(seed)
 
