@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from collections import Counter
 from collections.abc import Collection
 from typing import Any
@@ -9,6 +10,8 @@ from typing import Any
 from ....actors.messages import TIMEOUT_MAX
 from ....actors.verbs import tell, using
 from ...clients.client import Client
+from ...links.calls import Call
+from ...routing.router import Router
 from ...routing.streams import StreamReader
 from .invocation import Invocation
 
@@ -44,6 +47,12 @@ class ClientBackend:
         """See `Backend.call`."""
         method, args, kwargs = self._method(invocation), invocation.args, invocation.kwargs
         return await (tell(method, *args, **kwargs) if invocation.is_told else method(*args, **kwargs))
+
+    def begin(self, invocation: Invocation) -> tuple[Router, Call]:
+        """See `Backend.begin`. A node withdraws the asks of a client that has gone, unless they have a key."""
+        ref: Any = self._client.ref(invocation.cls, invocation.key)
+        ref = using(ref, timeout=invocation.timeout, idempotency_key=invocation.idempotency_key or uuid.uuid4().hex)
+        return ref._caller, ref._caller.ask(ref, invocation.message, invocation.args, invocation.kwargs)
 
     def stream(self, invocation: Invocation) -> StreamReader:
         """See `Backend.stream`."""

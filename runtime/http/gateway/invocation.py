@@ -10,6 +10,8 @@ from collections.abc import Collection, Mapping
 from typing import Any, Protocol
 
 from ....actors.messages import TIMEOUT_MAX, Message
+from ...links.calls import Call
+from ...routing.router import Router
 from ...routing.streams import StreamReader
 from .endpoints import Endpoint
 from .problems import Problem
@@ -91,6 +93,10 @@ class Backend(Protocol):
 
     async def call(self, invocation: Invocation) -> Any:
         """Return the reply to an ask, or None once a tell has been accepted."""
+
+    def begin(self, invocation: Invocation) -> tuple[Router, Call]:
+        """Send an ask that stays in its mailbox if this process ends. Return the pending call, with its router."""
+        ...
 
     def stream(self, invocation: Invocation) -> StreamReader:
         """Open a streamed reply."""

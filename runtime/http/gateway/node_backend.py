@@ -23,8 +23,9 @@ from ....security.identity import CLIENT, Identity
 from ...clients.gateway import Gateway
 from ...codec.decoded_size import PART, weigh_slowly
 from ...config import NodeConfig
-from ...links.calls import SCALARS, Parcel
+from ...links.calls import SCALARS, Call, Parcel
 from ...links.sealed_calls import HTTP_SIGNER, PASSING, packed_caller
+from ...routing.router import Router
 from ...routing.streams import StreamReader
 from ...transport.frames import FOR_CLIENT
 from .bodies import too_many_values
@@ -76,6 +77,12 @@ class NodeBackend:
             raise
         call.add_done_callback(partial(_record_loss, parts))
         return None
+
+    def begin(self, invocation: Invocation) -> tuple[Router, Call]:
+        """See `Backend.begin`."""
+        parts = self._parts()
+        call, _ = self._send(parts, invocation, parts.host.kinds.ref(invocation.cls, invocation.key), None)
+        return parts.router, call
 
     def stream(self, invocation: Invocation) -> StreamReader:
         """See `Backend.stream`."""

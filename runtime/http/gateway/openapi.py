@@ -160,7 +160,8 @@ def _successes(endpoint: Endpoint, result: Schema) -> Schema:
     responses["202"] = {"description": "Accepted, with `Prefer: respond-async`"}
     if endpoint.has_runs:
         started = {"type": "object", "properties": {"id": _TEXT, "address": _TEXT}}
-        responses["202"] = {"description": "The run is saved, with `Prefer: respond-async`", "content": _json(started)}
+        said = "Accepted, with `Prefer: respond-async`. Without an `Idempotency-Key`, a slow start has no body."
+        responses["202"] = {"description": said, "content": _json(started)}
     if endpoint.result_types & {"null", None}:
         responses["204"] = {"description": "The handler returned None"}
     return responses

@@ -10,20 +10,23 @@ import asyncio
 import contextlib
 import json
 from collections.abc import AsyncIterator, Callable
+from functools import partial
 from typing import Any, cast
 from urllib.parse import quote
 
 from starlette.responses import JSONResponse, Response
 
-from ringcast.errors import EXECUTED, CallTimeout, UnknownRun, Unreachable
+from ringcast.errors import EXECUTED, NOT_SENT, CallTimeout, MailboxFull, NodeStopped, UnknownRun, Unreachable
 
 from ....actors.actor import actor_type
-from ....actors.messages import Message
+from ....actors.messages import TIMEOUT_MAX, Message
 from ....actors.ref import ActorRef, CallOptions, ref_class
 from ....actors.run_handle import ID_MAX, RunEvent, RunHandle
 from ....actors.run_verbs import verb_name
 from ...durable.runs.failures import is_final
 from ...durable.runs.names import FOR_HTTP_USER
+from ...links.calls import Call
+from ...routing.router import Router
 from .invocation import Backend, Invocation
 from .json_types import JsonType
 from .problems import INTERNAL, Problem
@@ -31,6 +34,9 @@ from .problems import INTERNAL, Problem
 SEPARATOR = "/runs/"
 
 METHODS = ("GET", "DELETE")
+
+ADDRESS_WAIT = 0.5
+"""Seconds for which a start without an idempotency key waits for its run to be saved."""
 
 _ANY = JsonType(Any)
 _ENDED = ("done", "failed", "cancelled")
@@ -40,17 +46,60 @@ async def start_run(backend: Backend, invocation: Invocation, path: str) -> Resp
     """Start the run of a request with ``Prefer: respond-async``, and answer with its address below `path`."""
     headers, message = {"Preference-Applied": "respond-async"}, invocation.message
     start = actor_type(invocation.cls).verbs[verb_name(message.name, "start")]
-    try:
-        _, unique_id = await backend.call(invocation.of_verb(start, invocation.args, invocation.timeout))
-    except Unreachable as error:
-        if "has no message" not in str(error) or invocation.idempotency_key is not None:
-            raise
-        await backend.call(invocation)  # its node runs release 0.3, which gives a run no address
+    if invocation.idempotency_key is not None:
+        started = await backend.call(invocation.of_verb(start, invocation.args, invocation.timeout))
+    elif (started := await _start_or_tell(backend, invocation, start)) is None:
         return Response(None, 202, headers)
-    if unique_id is None:
+    if (unique_id := started[1]) is None:
         raise Problem(409, "This Idempotency-Key was used without `Prefer: respond-async`. Repeat that request.")
     address = quote(f"{path}{SEPARATOR}{unique_id}")
     return JSONResponse({"id": unique_id, "address": address}, 202, headers | {"Location": address})
+
+
+async def _start_or_tell(backend: Backend, tell: Invocation, start: Message) -> Any:
+    """Return the reply to `start` if it comes soon. Otherwise return None once the message is accepted, like a tell."""
+    limit = tell.timeout or TIMEOUT_MAX
+    router, call = backend.begin(tell.of_verb(start, tell.args, limit))
+    try:
+        await asyncio.wait([call], timeout=min(ADDRESS_WAIT, limit / 2))
+    except asyncio.CancelledError:
+        router.abandon(call.number)
+        raise
+    if call.done() and not _may_be_told(call.exception()):
+        return call.result()
+    if call.done() or call.is_waiting:
+        router.abandon(call.number)
+        await backend.call(tell)
+    else:
+        call.add_done_callback(partial(_after_late_start, backend, tell, router))
+    return None
+
+
+def _may_be_told(error: BaseException | None) -> bool:
+    """Return whether a start was refused where a tell is not: by a full mailbox, or by a node of release 0.3."""
+    if isinstance(error, MailboxFull):
+        return error.certainty is NOT_SENT and error.place is not None
+    return isinstance(error, Unreachable) and "has no message" in str(error)
+
+
+def _after_late_start(backend: Backend, tell: Invocation, router: Router, call: Call) -> None:
+    """Tell the message of a start that has failed after its 202, or record it as a dead letter."""
+
+    def record(error: BaseException) -> None:
+        router.host.dead.record(tell.message, tell.key, f"{type(error).__name__}: {error}")
+
+    async def tell_instead() -> None:
+        try:
+            await backend.call(tell)
+        except Exception as error:
+            record(error)
+
+    if call.cancelled() or (error := call.exception()) is None:
+        return
+    if router.stopped is None and _may_be_told(error):
+        router.host.background(tell_instead())
+    elif router.stopped is None or not isinstance(error, NodeStopped):  # a process that stops only ceases to wait
+        record(error)
 
 
 class RunAddress:

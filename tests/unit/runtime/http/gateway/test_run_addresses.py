@@ -13,6 +13,7 @@ import pytest_asyncio
 
 from ringcast import Client, DurableActor, Node, NodeConfig, handler, start, using
 from ringcast.http import gateway
+from ringcast.runtime.http.gateway import runs
 from tests.unit.runtime.http.gateway.shop import TELL, OutOfStock, browser, problem, user_of
 from tests.unit.runtime.places import gates, new_cluster
 
@@ -40,6 +41,11 @@ class Chat(DurableActor[int], name="addresses.Chat", expose=True):
 
     async def plain(self) -> None:
         pass
+
+
+@pytest.fixture(autouse=True)
+def _waits_for_the_address(monkeypatch: pytest.MonkeyPatch) -> None:  # pyright: ignore[reportUnusedFunction]
+    monkeypatch.setattr(runs, "ADDRESS_WAIT", 60.0)
 
 
 @pytest_asyncio.fixture(params=["node", "client"])
