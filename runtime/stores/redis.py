@@ -26,9 +26,10 @@ import contextlib
 import re
 import uuid
 from collections.abc import AsyncIterator, Callable, Sequence
+from functools import partial
 from math import ceil
 from typing import Any, NoReturn, cast
-from urllib.parse import urlsplit
+from urllib.parse import parse_qs, urlsplit
 
 from redis.asyncio import BlockingConnectionPool
 from redis.asyncio.retry import Retry
@@ -72,6 +73,7 @@ from .redis_server import (
     unsafe_settings,
     why_unusable,
 )
+from .redis_shared import SharedConnection
 from .versions import Versions
 
 __all__ = ["RedisStore"]
@@ -82,7 +84,7 @@ TIMEOUT = 10.0
 """Timeout in seconds for one command or connection attempt."""
 
 CONNECTIONS = 64
-"""Maximum connections per node. Callers wait when all are in use."""
+"""Maximum connections of a node, besides the one for the cluster's row. Callers wait when all are in use."""
 
 LOADING = 3.0
 """Seconds to wait for a restarted server to load its data."""
@@ -107,7 +109,8 @@ class RedisStore:
 
         Args:
             address: ``redis://user:password@host:port/database``, or ``rediss://…`` for TLS.
-            connections: Maximum number of open connections.
+            connections: Maximum number of open connections, besides the one for the cluster's row. The address's
+                ``max_connections`` replaces it, and counts that one too. With 1, the row shares the store's connection.
 
         Raises:
             ConfigError: If the address cannot be parsed.
@@ -122,7 +125,13 @@ class RedisStore:
         host = f"{parts.hostname}:{port}" if parts.hostname else ""  # a Unix socket has only a path
         self.name = f"{parts.scheme}://{host}{parts.path}"
         self._address = address
-        self._pool = FairPool(_pool(address, self.name, connections))
+        pool, self._shared = _pool(address, self.name, connections), None
+        if "max_connections" in parse_qs(parts.query):
+            if pool.max_connections == 1:
+                self._shared = SharedConnection(partial(_pool, address, self.name, 1))
+            else:
+                pool.max_connections -= 1
+        self._pool = FairPool(pool)
         self._is_open = False
         self._id = ""
         """The store's id, or an empty string while the store is closed."""
@@ -152,7 +161,7 @@ class RedisStore:
 
     def cluster_register(self, cluster: str) -> RedisRegister:
         """See `registers`."""
-        return RedisRegister(_pool(self._address, self.name, 1), self.name, cluster)
+        return RedisRegister(self._shared or _pool(self._address, self.name, 1), self.name, cluster)
 
     async def _begin(self) -> str:
         """Check that the server can keep durable state, and return the store's id."""
@@ -451,7 +460,7 @@ class RedisStore:
         self._id = self._rollback = ""
         self._seen = 0
         self.versions = Versions(self._read_versions)  # the store may be opened again on another loop
-        await self._pool.aclose()
+        await (self._pool.aclose() if self._shared is None else self._shared.close(self))
 
     # ---- commands ----------------------------------------------------------------------------------
 
@@ -521,12 +530,14 @@ class RedisStore:
         """
         if not self._is_open:
             raise StoreError(f"{self.name} is not open", certainty=NOT_SENT)
+        if self._shared is not None:
+            return await self._shared.run(self, partial(self._round_trip, command))
         with heeding_cancellation():
-            return await self._round_trip(command)
+            return await self._round_trip(command, self._pool)
 
-    async def _round_trip(self, command: Sequence[str | bytes]) -> Any:
+    async def _round_trip(self, command: Sequence[str | bytes], pool: FairPool) -> Any:
         try:
-            connection = await self._pool.get_connection()
+            connection = await pool.get_connection()
         except (RedisError, OSError) as error:
             raise self._refusal(error) from error
         try:
@@ -555,7 +566,7 @@ class RedisStore:
             await connection.disconnect(nowait=True)
             raise
         finally:
-            await self._pool.release(connection)
+            await pool.release(connection)
 
     async def _repeatable(self, *command: str | bytes) -> Any:
         """Run a command that is safe to repeat, and report a lost connection as a `StoreError`."""

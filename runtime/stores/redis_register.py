@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from redis.exceptions import RedisError
@@ -11,6 +12,7 @@ from ringcast.errors import NOT_SENT, StoreError
 
 from .redis_scripts import REGISTER, SWAP
 from .redis_server import advice
+from .redis_shared import SharedConnection
 
 __all__ = ["RedisRegister"]
 
@@ -21,23 +23,25 @@ class RedisRegister:
     is_on_server = True
 
     def __init__(self, pool: Any, name: str, cluster: str) -> None:
-        """Use one of the driver's connection pools, which is this register's alone. `name` is for errors."""
+        """Use a pool of the driver that is this register's alone, or a `SharedConnection`. `name` is for errors."""
         self._pool = pool
         self._name = name
         self._key = REGISTER + cluster
 
     async def swap(self, expected: bytes | None, new: bytes | None) -> tuple[bool, bytes | None]:
         """See `Register`."""
+        pool, send = self._pool, partial(self._send, ("EVAL", SWAP, "1", self._key, expected or b"", new or b""))
         try:
             with heeding_cancellation():
-                is_swapped, found = await self._send("EVAL", SWAP, "1", self._key, expected or b"", new or b"")
+                is_shared = isinstance(pool, SharedConnection)
+                is_swapped, found = await (pool.run(self, send, is_urgent=True) if is_shared else send(pool))
         except (RedisError, OSError) as error:
             why = advice(str(error) or type(error).__name__)
             raise StoreError(f"{self._name}: {why}", certainty=NOT_SENT) from error
         return bool(is_swapped), found or None
 
-    async def _send(self, *command: str | bytes) -> Any:
-        connection = await self._pool.get_connection()
+    async def _send(self, command: tuple[str | bytes, ...], pool: Any) -> Any:
+        connection = await pool.get_connection()
         try:
             await connection.send_command(*command)
             return await connection.read_response()
@@ -45,8 +49,8 @@ class RedisRegister:
             await connection.disconnect(nowait=True)
             raise
         finally:
-            await self._pool.release(connection)
+            await pool.release(connection)
 
     async def close(self) -> None:
         """See `Register`."""
-        await self._pool.aclose()
+        await (self._pool.close(self) if isinstance(self._pool, SharedConnection) else self._pool.aclose())

@@ -1,8 +1,8 @@
 """Registers: single values beside a store's rows, which hold each cluster's row; see `discovery.cluster_row`.
 
-A store offers one with the method ``cluster_register(cluster)``. It has a connection of its own, and can be used on
-another event loop than the store. Copies, backups and the detection of a rollback leave registers out, because what
-they say is true only of running nodes. For any other store, `RowRegister` makes a register of an ordinary row.
+A store offers one with the method ``cluster_register(cluster)``. It does not queue behind the store's requests, and can
+be used on another event loop. Copies, backups and the detection of a rollback leave registers out, because what they
+say is true only of running nodes. For any other store, `RowRegister` makes a register of an ordinary row.
 """
 
 from __future__ import annotations

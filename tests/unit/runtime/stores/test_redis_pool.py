@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import AsyncGenerator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -28,8 +30,9 @@ async def opened(store: Store) -> AsyncGenerator[Store]:
         await store.close()
 
 
-def test_callers_take_turns_on_each_loop_that_opens_the_store(redis: Server) -> None:
-    store, served = store_at(f"{redis.address}?max_connections=1"), list[int]()
+@pytest.mark.parametrize("most", [1, 2])
+def test_callers_take_turns_on_each_loop_that_opens_the_store(redis: Server, most: int) -> None:
+    store, served = store_at(f"{redis.address}?max_connections={most}"), list[int]()
 
     async def call(caller: int) -> None:
         for _ in range(10):
@@ -47,9 +50,10 @@ def test_callers_take_turns_on_each_loop_that_opens_the_store(redis: Server) -> 
     assert served == [0, 1, 2] * 20
 
 
-async def test_callers_that_give_up_send_nothing_and_keep_no_connection(redis: Server) -> None:
+@pytest.mark.parametrize("most", [1, 2])
+async def test_callers_that_give_up_send_nothing_and_keep_no_connection(redis: Server, most: int) -> None:
     await empty(redis.address)
-    address = f"{redis.address}?max_connections=1&timeout=0.05"
+    address = f"{redis.address}?max_connections={most}&timeout=0.05"
     async with opened(store_at(address)) as store, Redis(host="127.0.0.1", port=redis.port) as admin:
         await admin.client_pause(10_000, all=False)  # pyright: ignore[reportUnknownMemberType]
         first, cancelled, late = (asyncio.create_task(store.claim(CLAIM)) for _ in range(3))
@@ -60,6 +64,49 @@ async def test_callers_that_give_up_send_nothing_and_keep_no_connection(redis: S
         await admin.client_unpause()  # pyright: ignore[reportUnknownMemberType]
         assert caught.value.certainty == NOT_SENT
         assert [claimed and claimed.ver for claimed in (await first, await store.claim(CLAIM))] == [1, 2]
+
+
+@pytest.mark.parametrize("most", [1, 2, 4])
+async def test_max_connections_counts_the_one_of_the_register(redis: Server, most: int) -> None:
+    await empty(redis.address)
+    admin: Any = Redis(host="127.0.0.1", port=redis.port)
+    store: Any = store_at(f"{redis.address}?max_connections={most}&client_name=counted{most}")
+    register = store.cluster_register("shop")
+    async with admin, opened(store):
+        claims = (store.claim(Claim(str(number), "one", 1, "node")) for number in range(50))
+        assert all(await asyncio.gather(register.swap(None, b"first"), *claims))
+        assert sum(client["name"] == f"counted{most}" for client in await admin.client_list()) == most
+    assert await register.swap(b"first", b"second") == (True, b"first")  # it outlasts the store
+    await register.close()
+    assert "ringcast redis" not in [thread.name for thread in threading.enumerate()]
+
+
+async def test_on_one_connection_the_register_waits_neither_for_a_blocked_loop_nor_for_the_saves(redis: Server) -> None:
+    async def beat() -> int:
+        async with admin:
+            await admin.ping()
+            assert (await register.swap(None, b"first"))[0]
+            return len(await admin.keys("*counted*"))
+
+    await empty(redis.address)
+    admin: Any = Redis(host="127.0.0.1", port=redis.port)
+    store: Any = store_at(f"{redis.address}?max_connections=1&timeout=60")
+    register = store.cluster_register("shop")
+    async with opened(store):
+        claims = asyncio.gather(*(store.claim(Claim(f"counted{n}", "one", 1, "node")) for n in range(1000)))
+        await asyncio.sleep(0)
+        with ThreadPoolExecutor(1) as thread:
+            assert thread.submit(asyncio.run, beat()).result() < 1000
+        assert all(await claims)
+        await register.close()
+
+
+async def test_on_one_connection_closing_the_store_cancels_no_caller(redis: Server) -> None:
+    await empty(redis.address)
+    async with opened(store_at(f"{redis.address}?max_connections=1")) as store:
+        claims = asyncio.gather(*(store.claim(CLAIM) for _ in range(20)), return_exceptions=True)
+        await asyncio.sleep(0)
+    assert not any(isinstance(one, asyncio.CancelledError) for one in await claims)
 
 
 async def test_callers_wait_at_the_servers_limit_and_idle_connections_go(
