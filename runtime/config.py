@@ -131,6 +131,9 @@ class NodeConfig:
         takeover_after: How long the cluster's row in the store must stay unchanged before other nodes take over. With
             ``split_brain="store"``, nodes also go on for this long without the store. None means 5, or 20 with the
             wan profile. It takes from two leases to 600. Each node asks the store five times in this period.
+        ping_after: With ``split_brain="store"``, an ask to a node that has been quiet for this long first waits for a
+            sign of life, so that it reaches the next owner if that node has vanished. That costs one round trip. With 0
+            every ask waits, and with ``math.inf`` none does.
     """
 
     ask_timeout: float = 30.0
@@ -178,6 +181,7 @@ class NodeConfig:
     tracing: bool | None = None
     trace_keys: bool = False
     takeover_after: float | None = None
+    ping_after: float = 0.02
 
     def __post_init__(self) -> None:
         """Validate the options.
@@ -196,8 +200,10 @@ class NodeConfig:
         for name in _DURATIONS:
             value = getattr(self, name)
             self._require(name, _is_number(value) and value > 0, "seconds greater than 0")
-        start, share = self.store_start_timeout, self.client_share
-        self._require("store_start_timeout", _is_number(start) and start >= 0, "seconds, at least 0")
+        for name in ("store_start_timeout", "ping_after"):
+            value = getattr(self, name)
+            self._require(name, _is_number(value) and value >= 0, "seconds, at least 0")
+        share = self.client_share
         self._require("client_share", _is_number(share) and 0 < share <= 1, "a number above 0, at most 1")
         after = self.takeover_after
         is_valid = after is None or (_is_number(after) and 0 < after <= TIMEOUT_MAX)

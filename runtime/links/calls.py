@@ -107,7 +107,7 @@ class Forwarded(Parcel):
 class Call(asyncio.Future[Any]):
     """The future that the caller of an ask awaits. Also tracks an open stream."""
 
-    __slots__ = ("deadline", "link", "message", "number", "parcel", "route", "source")
+    __slots__ = ("deadline", "is_forwarded", "link", "message", "number", "parcel", "route", "source")
 
     number: int
     deadline: float
@@ -118,6 +118,8 @@ class Call(asyncio.Future[Any]):
     """The link on which the reply is expected, or None for a local call."""
     source: Link | None
     """The link of a stream's latest item; unset before the first. Items can outrun the news that a call has moved."""
+    is_forwarded: bool
+    """Set once a node has passed the call on, and unset before."""
     parcel: Parcel | bytes | None
     """The packed message, or its frame, for a call to a peer."""
 

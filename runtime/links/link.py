@@ -3,6 +3,10 @@
 A link outlives its connections; while it has none, messages are queued in their routes. This module dispatches received
 frames: replies to pending calls, requests to cells, and the uncommon cases to `Incoming`. The base class `Outbound`
 does the sending.
+
+An ask that was written to a machine which has vanished has an unknown outcome, while one that still waits in its route
+goes to the next owner. So messages can wait for the answer to a *ping*, which is a request for a receipt: asks while
+the peer has been quiet (`Routes.ping_after`), and all messages once it is suspected (`doubt`).
 """
 
 from __future__ import annotations
@@ -83,7 +87,7 @@ class Link(Outbound):
         self.open_routes: dict[Route, None] = {}
         """The routes that may have credit on the fast path, which backpressure must take away."""
         self.backlog: list[Forwarded] = []
-        """The forwarded messages that wait for a connection."""
+        """The forwarded messages that wait for a connection, or for a silent peer."""
         self._forwarding: dict[tuple[Kind, Any], deque[Forwarded]] = {}
         """By actor: the forwarded messages that wait behind a large one, which they would overtake."""
         self.messages: dict[int, tuple[Kind, Message]] = {}
@@ -95,6 +99,12 @@ class Link(Outbound):
         """Whether backpressure keeps new messages to the peer in their routes."""
         self.is_silent = False
         """Whether the peer is suspected and has not answered since, so that new messages stay in their routes."""
+        self.is_pinged = False
+        """Whether messages wait for the answer to a ping."""
+        self.is_answering = False
+        """Whether that answer is being handled, so that the messages which have waited need no other ping."""
+        self.read_at = 0.0
+        """The monotonic time at which the peer was last heard: when its latest batch or its hello was received."""
         self.trickle = Trickle()
         """Limits the few messages that are still sent under backpressure."""
         self._holders: set[str] = set()
@@ -105,8 +115,6 @@ class Link(Outbound):
         self.log = get_logger("ringcast").bind(node=node_id, peer=peer)
         self._connect = connect
         self._learn = learn
-        self._read_at = 0.0
-        """The monotonic time at which the batch that is being received began."""
 
     # ---- the connection --------------------------------------------------------------------------
 
@@ -134,9 +142,8 @@ class Link(Outbound):
         self.account.reset()
         self.is_up = True
         self.trouble = ""
-        for parcel in self.take_backlog():
-            self.forward(parcel)
-        self.router.routes.release(self)
+        self.read_at = monotonic()
+        self._answered()
         self._send_kept()
 
     def set_identity(self, identity: Identity | None) -> None:
@@ -170,6 +177,7 @@ class Link(Outbound):
         connection.close()
         self._end_peers_calls()
         self.router.routes.link_down(self, why)
+        self.is_silent = self.is_pinged = False
 
     def drop(self, connection: Connection, why: str) -> None:
         """Like `down`, but discard what is not written yet. A peer that closes its end too would never read it."""
@@ -210,11 +218,40 @@ class Link(Outbound):
             self.send_control([wire.RECEIPT, False])
         elif self.receipts is not None:
             self.receipts.confirmed()
+            if self.is_pinged:
+                self._answered()
+
+    def ping(self) -> bool:
+        """Ask the peer for a sign of life, unless that is done. Return False if it cannot be asked."""
+        if self.receipts is None:
+            return False
+        if not self.is_pinged:
+            self.is_pinged = True
+            self.receipts.request(is_ping=True)
+        return True
+
+    def doubt(self) -> None:
+        """Hold back all new messages to a peer that may be gone, until it answers."""
+        if self.ping():
+            self.is_silent = True
+            self.router.routes.hold(self)
+
+    def _answered(self) -> None:
+        """Send what has waited for the peer."""
+        self.is_silent = self.is_pinged = False
+        self.is_answering = True
+        try:
+            backlog, self.backlog = self.backlog, []
+            for parcel in backlog:
+                self.forward(parcel)
+            self.router.routes.release(self)
+        finally:
+            self.is_answering = False
 
     def forward(self, parcel: Forwarded) -> None:
         """Pass a message on to the peer, after the earlier ones for the same actor."""
         actor = parcel.kind, parcel.key
-        if not self.is_up:
+        if not self.is_up or self.is_silent:
             self.backlog.append(parcel)
             self.connect_soon()
         elif actor in self._forwarding:
@@ -326,7 +363,7 @@ class Link(Outbound):
             frames = self._lent(frames)
         elif self.frame_filter is not None:
             frames = self.frame_filter(frames)
-        now = self._read_at = monotonic()
+        now = self.read_at = monotonic()
         if self.cancelled:
             self.incoming.forget_old_cancels(self, now)
         for frame in frames:
@@ -367,7 +404,7 @@ class Link(Outbound):
 
     def deliver(self, cell: Cell, envelope: Envelope) -> None:
         """Start an ask of this read inline if the actor is idle and the time slice is not used up, or else queue it."""
-        message, now = envelope.message, self._read_at
+        message, now = envelope.message, self.read_at
         if cell.task is None and message.may_begin and monotonic() < now + SLICE:
             value = cell.run_now(envelope, now)
             if value is not NOT_NOW:

@@ -23,6 +23,7 @@ from ringcast.delays import delays
 from ringcast.errors import HandshakeRefused, Unreachable
 from ringcast.logger import get_logger
 
+from ...actors.messages import TIMEOUT_MAX
 from ...actors.naming import main_module_name
 from ...discovery.member import Member, View
 from ...discovery.transport.sockets import fail_fast
@@ -472,6 +473,13 @@ class Peers:
             if all(link.has_sent_bye or not link.is_up for link in links):
                 break
             await asyncio.sleep(0.005)
+
+    async def wait_for_silent(self, seconds: float) -> None:
+        """Wait until no message is left to forward to a silent peer: that has answered, or has been removed."""
+        for _ in range(round(min(seconds, TIMEOUT_MAX) / 0.05)):
+            if not any(link.is_silent and link.backlog for link in self.links.values()):
+                break
+            await asyncio.sleep(0.05)
 
     async def wait_until_sent(self) -> None:
         """Wait until pending replies and forwarded messages are written, for about `LINGER` seconds at most."""

@@ -59,10 +59,11 @@ class Receipts:
         self._written.append(tell)
         self.written(())
 
-    def request(self) -> None:
-        """Ask for a receipt now, if tells were written since the last request."""
+    def request(self, *, is_ping: bool = False) -> None:
+        """Ask for a receipt now, if tells were written since the last request, or as a sign of life."""
         if self._timer is not None:
             self._timer.cancel()
+        if self._timer is not None or is_ping:
             self._asked.append(self._written)
             self._written, self._timer = [], None
             self._ask()

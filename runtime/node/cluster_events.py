@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import socket
 from collections import deque
 from collections.abc import Callable
@@ -10,6 +11,7 @@ from functools import partial
 from typing import Any
 
 from ...discovery.address import split_address
+from ...discovery.cluster_row import is_decided_by_store
 from ...discovery.member import (
     Event,
     LeaseLost,
@@ -27,9 +29,7 @@ from ...security.audit import audit
 from ...security.channels import WATCHDOG
 from ..activation.fencing import fence_activations
 from ..flow.slices import Job, run_slice, run_to_end
-from ..links.link import Link
 from ..reports.stalls import StallServer
-from ..transport import verbs
 from ..transport.pending_handshakes import admission_of
 from .assembly import Parts
 
@@ -115,14 +115,10 @@ class ClusterEvents:
     def _doubt(self, suspect: Member) -> None:
         """Keep new calls from the members on a machine that may have vanished, where calls wait out a takeover."""
         parts, where = self._parts, split_address(suspect.address)[0]
-        if parts.host.ended is None and parts.lease_watch.is_patient():
+        if parts.host.ended is None and (view := parts.host.kinds.view) is not None and is_decided_by_store(view):
             for member in parts.host.kinds.members.values():
                 if split_address(member.address)[0] == where and (link := parts.peers.links.get(member.id)):
-                    parts.host.background(self._hold_until_answer(link))
-
-    async def _hold_until_answer(self, link: Link) -> None:
-        if link.is_up and not link.is_silent:
-            await self._parts.router.routes.hold_until(link, self._parts.system.call(link.peer, verbs.LOAD()))
+                    link.doubt()
 
     def _install(self, view: View) -> None:
         if self._parts.host.ended is not None:
@@ -145,6 +141,7 @@ class ClusterEvents:
         host.kinds.install(view)
         parts.ownership.view_changed()
         host.view_number = view.number
+        parts.router.routes.ping_after = parts.config.ping_after if is_decided_by_store(view) else math.inf
         parts.router.routes.view_changed(view.number)
         host.release_moved()
         parts.registry.install(view)

@@ -20,7 +20,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextvars import Context
 from typing import TYPE_CHECKING, Literal
 
-from ringcast.clock import real_time
+from ringcast.clock import monotonic, real_time
 from ringcast.errors import NOT_SENT, NodeStopped, StoreError
 from ringcast.logger import get_logger
 from ringcast.repeated_lines import repeated_lines
@@ -243,6 +243,8 @@ class Run:
 
     async def _leave(self, patience: float, *, limit: float | None = None, is_interrupted: bool = False) -> None:
         self.state = "leaving"
+        if self.has_membership and patience:
+            await self._outwait_gap(patience / 3)  # the rest of a leave without the store takes long too
         self._host.is_leaving = True
         self.forget_definitions()
         self.forget_definitions = _nothing
@@ -267,6 +269,19 @@ class Run:
         if self.on_lost is not None and (self._has_failed or self.control.was_told_to_leave):
             self.on_lost()
 
+    async def _outwait_gap(self, seconds: float) -> None:
+        """Where calls wait out a gap in the lease, stay while messages wait here. No other node could take them now."""
+        watch, end = self.parts.lease_watch, monotonic() + seconds
+
+        def is_needed() -> bool:
+            is_gap = watch.first.is_set() and watch.is_patient() and not watch.gate.is_open
+            return is_gap and monotonic() < end and any(cell.queue for cell in self._host.walk())
+
+        if is_needed():
+            self.log.info("node waits for its lease before it leaves, because messages wait here", at_most=seconds)
+        while is_needed():  # noqa: ASYNC110  each of its parts changes without an event
+            await asyncio.sleep(0.25)
+
     async def _hand_over(self, patience: float) -> None:
         """Drain turns and hand actors over, allowing `patience` seconds per step. Then leave the view."""
         parts, services = self.parts, self.parts.services[::-1]
@@ -286,6 +301,7 @@ class Run:
         for service in services:
             await service.leave(patience)
         await parts.system.posted(STOP_NOTICE_TIMEOUT)
+        await parts.peers.wait_for_silent(patience)
         await parts.peers.wait_until_sent()
         parts.lease_watch.end()
         await self.membership.release()

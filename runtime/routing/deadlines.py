@@ -12,7 +12,7 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from ringcast.clock import monotonic
-from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallError, CallTimeout, MailboxFull, Unreachable
+from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallError, CallTimeout, Certainty, MailboxFull, Unreachable
 
 from ...actors.messages import Message
 from ..flow.overload import EARLY, PART
@@ -193,7 +193,10 @@ class Deadlines:
         number = call.number
         if call.is_waiting:
             del self._calls[number]
-            call.fail(not_taken(call.route, call.message, self._node_id))
+            if (link := call.route.link) is not None and link.is_pinged and not link.is_silent:
+                call.fail(self._timed_out(call, f"waiting for a sign of life from node {link.peer}", NOT_SENT))
+            else:
+                call.fail(not_taken(call.route, call.message, self._node_id))
         elif number in self._asked or (call.link is not None and not call.link.is_up):
             del self._calls[number]
             call.fail(self._timed_out(call, "its place is unknown: the owner did not say"))
@@ -205,13 +208,13 @@ class Deadlines:
             if call.link is None:
                 self._calls.pop(number, None)
 
-    def _timed_out(self, call: Call, place: str) -> CallError:
+    def _timed_out(self, call: Call, place: str, certainty: Certainty = MAYBE_EXECUTED) -> CallError:
         if self._lease_watch.is_overdue:
-            return self._lease_watch.timed_out(call.route.name, call.message.name, MAYBE_EXECUTED)
+            return self._lease_watch.timed_out(call.route.name, call.message.name, certainty)
         return CallTimeout(
             f"{call.route.name}.{call.message.name} did not answer within its time limit; give it more with "
             f"using(ref, timeout=…), or see with `ringcast doctor` whether its node is healthy",
-            certainty=MAYBE_EXECUTED,
+            certainty=certainty,
             actor=call.route.name,
             method=call.message.name,
             node=self._node_id if call.link is None else call.link.peer,
@@ -222,7 +225,7 @@ class Deadlines:
 def not_taken(route: Route, message: Message, node_id: str) -> CallError:
     """Return the error for a message that expired before it was sent or accepted."""
     link = route.link
-    if link is not None and (link.is_silent or not link.is_up):
+    if link is not None and (link.is_pinged or not link.is_up):
         node = link.peer if link.peer not in (NO_NODE, GATEWAY) else None
         why = f"node {node}, which owns the actor, is not connected ({link.trouble})"
         if link.is_up:

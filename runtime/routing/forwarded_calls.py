@@ -79,6 +79,7 @@ class ForwardedCalls:
 
     def watch(self, call: Call) -> None:
         """Search for a call of this node that was forwarded, until it ends or its holder is connected."""
+        call.is_forwarded = True
         if call.deadline - monotonic() > FAR and self._host.ended is None:
             self._awaited.add(call.number)
             if not self._is_searching:

@@ -163,7 +163,7 @@ class Router:
                 call = self.new_call(
                     Call if stream is None else StreamCall, route, message, number, now + limit, stream
                 )
-                self._ask_remote(call, link, frame, buffers, once, limit, turn is not None)
+                self._ask_remote(call, link, frame, buffers, once, limit, turn is not None, now)
         except BaseException as error:
             if span is not None:
                 span.end(error)
@@ -216,17 +216,19 @@ class Router:
         once: str | None,
         limit: float,
         is_nested: bool,
+        now: float,
     ) -> None:
-        """Send a packed call at once if it is small and its route has credit. Otherwise queue it."""
+        """Send a packed call at once if it is small, its route has credit and its peer was heard. Or queue it."""
         route = call.route
-        if route.credit > 0 and not (route.held or buffers or is_nested or once) and len(frame) < link.small_bytes:
+        is_open = route.credit > 0 and now - link.read_at < self.routes.ping_after
+        if is_open and not (route.held or buffers or is_nested or once) and len(frame) < link.small_bytes:
             route.credit -= 1
             call.parcel = frame
             link.send(call.message, frame)
             return
         call.parcel = parcel = Parcel(call.message, call.number, frame, buffers, None)
         parcel.is_nested, parcel.limit = is_nested, limit
-        if not route.send_now(parcel):
+        if not (is_open and route.send_now(parcel)):
             self.routes.send(route, parcel)
 
     def new_call(

@@ -11,11 +11,10 @@ goes to the new owner when the view changes.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import math
 import threading
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Protocol
@@ -138,6 +137,8 @@ class Routes:
         """Incremented with each view. A route with another version is stale."""
         self.this_thread = ThreadVersion()
         self.view_number = 0
+        self.ping_after = math.inf
+        """Seconds without a word from a peer after which an ask first waits for the answer to a ping; see `Link`."""
         self._node_id = host.node_id
         self._is_over = is_over
         self._lease_watch = lease_watch
@@ -400,7 +401,7 @@ class Routes:
             while waiting and not (route.held or link.is_congested):
                 self._send_one(route, waiting.popleft())
             return
-        if link is not None and link.is_silent:
+        if link is not None and (link.is_silent or self._waits_for_ping(route, link)):
             return
         if route.kept:
             assert link is not None
@@ -414,6 +415,21 @@ class Routes:
                 self._credit(route, route.credit + route.kept)
             return
         self._send_waiting(route, link)
+
+    def _waits_for_ping(self, route: Route, link: Link) -> bool:
+        """Ping a quiet peer if the route's next message is an ask, and return whether the route must wait.
+
+        A tell only waits behind an ask, because its sender does not expect to wait for a peer whose loop is blocked.
+        """
+        if link.is_answering or monotonic() - link.read_at < self.ping_after:
+            return False
+        waiting = route.waiting
+        while waiting and not self._is_awaited(waiting[0]):
+            waiting.popleft()
+        if not (waiting and waiting[0].number and link.ping()):
+            return False
+        route.credit, route.kept = 0, route.credit + route.kept  # no later message may overtake it
+        return True
 
     def _send_waiting(self, route: Route, link: Link | None) -> None:
         """Send queued messages until the credit runs out or a large message blocks the route."""
@@ -534,17 +550,6 @@ class Routes:
             route.credit, route.kept = 0, route.credit + route.kept
         link.open_routes.clear()
 
-    async def hold_until(self, link: Link, answer: Awaitable[object]) -> None:
-        """Queue new messages to a peer that may be gone, until it answers. If it is gone, they reach the next owner."""
-        link.is_silent = True
-        self.hold(link)
-        try:
-            with contextlib.suppress(CallError):
-                await answer
-        finally:
-            link.is_silent = False
-        self.release(link)
-
     def release(self, link: Link) -> None:
         """Send what a link now takes of its queued messages: it is connected, or its backpressure has eased."""
         for route in self._queued(link):
@@ -662,11 +667,14 @@ class Routes:
         again: list[Call] = []
         later: list[Call] = []
         failed = 0
+        may_be_rerouted = link.is_silent and link.peer not in self.host.kinds.members
         for call in list(self._calls.values()):
             if call.link is not link or call.is_waiting:
                 continue
             if may_run_again(call):
                 again.append(call)
+            elif may_be_rerouted and getattr(call, "is_forwarded", False):
+                self._target_gone(call.number, call, link.peer)
             elif failed >= TASKS_PER_SLICE and type(call) is Call:
                 later.append(call)
             else:

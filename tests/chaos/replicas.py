@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from benchmarks.servers import NoServer
+from ringcast import NodeConfig
 
 from .figures import Figure
 from .network import cut_off, heal, silent, why_not, with_gateway, with_ipv6
@@ -24,6 +25,9 @@ TAKEOVER, RETURN = 10.0, 3.0
 
 PAUSE = 3.0
 """Seconds for which a survivor's actors may pause."""
+
+WINDOW = NodeConfig().ping_after
+"""Seconds after a loss in which a new call can still be written to the lost replica."""
 
 
 def _within(what: str, took: float, limit: float) -> Figure:
@@ -63,12 +67,13 @@ async def spare(workers: int, made: Service, _: float) -> list[Figure]:
     await made.settled(rest)
     pause = history.longest_pause(own, began, time.monotonic())
     failed = [call for call in history.calls if call.pid in pids and call.error and call.replied >= began]
-    wrong = [f"{call.key}: {call.error}" for call in failed if call.key in own or call.sent >= began + PAUSE]
+    wrong = [f"{call.key}: {call.error}" for call in failed if call.key in own or call.sent >= began + WINDOW]
     return [
         _within(f"one of two replicas of {workers} vanishes: the survivor's {len(own)} actors pause for", pause, PAUSE),
         _within("  all keys are served after", history.served_after(began, pids), TAKEOVER),
         _none("  its plain actors that lost their memory", [key for key in history.restarted(began) if key in own]),
-        _none("  failed calls to its actors, or begun 3 s later", wrong),
+        _none(f"  failed calls to its actors, or begun {WINDOW * 1000:.0f} ms later", wrong),
+        Figure("  failed calls that were under way at the loss", f"{len(failed) - len(wrong)}"),
     ]
 
 
@@ -93,8 +98,8 @@ async def small_plan(made: Service, _: float, *, is_redis: bool) -> list[Figure]
         await database.use_redis(30)
     else:
         await database.limit_connections(40)
-    changes["RINGCAST_STORE"] = database.address + "?max_connections=2"
-    workers, running = 2 if is_redis else 4, list[Replica]()
+    changes["RINGCAST_STORE"] = database.address + f"?max_connections={1 if is_redis else 2}"  # for 16 nodes at a time
+    workers, running = 4, list[Replica]()
     for number in range(6):
         running += await made.running(1, running, changes, workers=workers)
         if number >= 3:

@@ -13,7 +13,7 @@ import os
 from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.clock import monotonic
-from ringcast.errors import NOT_SENT, CallError, CodecError, RingcastError, StoreError
+from ringcast.errors import NOT_SENT, CallError, CodecError, RingcastError, StoreError, Unreachable
 
 from ....actors.ref import ActorRef, display, is_spawned
 from ...stores import Claimed, Write, with_removal
@@ -68,7 +68,10 @@ async def erase(host: Host, store: NodeStore, ref: ActorRef) -> bool:
                 try:
                     is_stored, why = await store.call(node, verbs.ERASE(name, key, kinds.blob(name)))
                 except CallError as error:
-                    if host.ended is not None or error.certainty is not NOT_SENT or monotonic() > end:
+                    is_lost = isinstance(error, Unreachable) and error.certainty is not NOT_SENT
+                    if is_lost:  # the owner may have vanished, and its successor takes a while
+                        end = monotonic() + MOVE_PATIENCE
+                    if host.ended is not None or not (is_lost or error.certainty is NOT_SENT) or monotonic() > end:
                         raise
                 else:
                     was_stored |= bool(is_stored)
