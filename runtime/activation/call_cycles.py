@@ -12,6 +12,7 @@ from ringcast.errors import NOT_SENT, CallCycle
 
 from ...actors.ref import display
 from ...actors.turn import STEP_ASK
+from . import alongside
 from .envelope import Envelope
 
 if TYPE_CHECKING:
@@ -28,7 +29,7 @@ def enter(cell: Cell, envelope: Envelope) -> bool:
     if not any(_waits(cell, *entry) for entry in chain):
         return False
     if message.options.reentrant and cell.host.gate.is_open:
-        cell.start_side_turn(envelope)
+        alongside.start(cell, envelope)
     elif message.options.reentrant:  # queued behind the turn that awaits it, the call would deadlock
         if sink is not None:
             sink.fail(number, cell.host.lease_watch.refusal(cell.name, message.name))

@@ -4,7 +4,7 @@ A turn runs in one of three ways, and `Host.invoke` calls its handler in each:
 
 * *Inline*, on the stack of the code that delivers the message, if the actor is idle (`run_now`; see `runner`).
 * *From the mailbox*, which a drain task works through in order (`_turns`). That task exists only while there is work.
-* As a *side turn*, in a runner of its own (`start_side_turn`). Exclusive turns wait for `read_only` handlers, but not
+* As a *side turn*, in a runner of its own (`alongside`). Exclusive turns wait for `read_only` handlers, but not
   for their streams or for `background` handlers.
 
 Each turn starts in a clean context, so context variables do not outlive it. `life` decides what becomes of an
@@ -32,7 +32,7 @@ from ...actors.supervisor import Supervisor
 from ...actors.turn import Turn, set_turn
 from ..flow.in_flight import LIGHT
 from ..flow.refusals import mailbox_full
-from . import ending
+from . import alongside, ending
 from .backlog import Backlog, reviewed
 from .context import ActivationContext
 from .envelope import Envelope, Sink, key_of
@@ -41,7 +41,7 @@ from .lifespan import Lifespan
 from .mailbox import Mailbox, uncharge
 from .outcomes import cancelled_by_actor, classify_error, timed_out, where
 from .ownership import NOT_ADMITTED
-from .runner import DONE, Runner, raising, resumed
+from .runner import DONE, INLINE_DEPTH, Runner, raising, resumed
 from .side_turns import SideTurn, SideTurns
 from .streams import end_quiet_feeds, stream_turn
 
@@ -58,8 +58,6 @@ AFTER_SAVE = 0.02
 """Seconds until a cancellation is tried again that has met a save."""
 INLINE_WINDOW = 0.004
 """Seconds per loop iteration during which local calls may start their turns inline."""
-INLINE_DEPTH = 8
-"""Maximum nesting depth of inline turns."""
 
 UPKEEP = "ringcast:upkeep"
 """The name of the turns that a durable actor takes without a message."""
@@ -192,8 +190,8 @@ class Cell(Mailbox):
                 return value
             rest = resumed(runner.pump, DONE, runner)
         if envelope.message.is_side:  # a reader holds the actor only during its first step
-            self.add_side_turn(number, envelope, runner.task)
-            runner.give(partial(self._side_turn, envelope, number, rest))
+            alongside.add(self, number, envelope, runner.task)
+            runner.give(partial(alongside.run, self, envelope, number, rest))
             self.release()
         else:
             runner.give(partial(self.drain, rest))
@@ -442,8 +440,8 @@ class Cell(Mailbox):
                 slice_end = now + runners.share()
                 self.backlog = reviewed(self, now)
                 continue
-            if self.side is not None and self._must_wait(self.side, mailbox[0].message):
-                if self.requests or not await self._wait_for_side_turns(self.side):
+            if self.side is not None and alongside.must_wait(self, self.side, mailbox[0].message):
+                if self.requests or not await alongside.wait(self, self.side):
                     return
                 continue  # the next call may have been cancelled meanwhile
             if boot_time() >= gate.until:
@@ -468,7 +466,7 @@ class Cell(Mailbox):
                 self.expire(envelope)
             elif message.has_company and (message.is_side or (mailbox and self._can_share(envelope, mailbox[0]))):
                 if message.is_side:
-                    self.start_side_turn(envelope)
+                    alongside.start(self, envelope)
                 elif await self._share(envelope):
                     return
             else:
@@ -478,9 +476,9 @@ class Cell(Mailbox):
                 set_turn(Turn(self, turn, envelope))
                 try:  # `_turn`, without a second coroutine for each message
                     if message.streams:
-                        await stream_turn(self, envelope, self._run_handler)
+                        await stream_turn(self, envelope, self.run_handler)
                     else:
-                        value = await self._run_handler(envelope)
+                        value = await self.run_handler(envelope)
                         if envelope.sink is not None:
                             envelope.sink.reply(envelope.number, value)
                 except BaseException as error:
@@ -516,7 +514,7 @@ class Cell(Mailbox):
             return self.handle_error(envelope, error)
         return False
 
-    def _run_handler(self, envelope: Envelope) -> Awaitable[Any]:
+    def run_handler(self, envelope: Envelope) -> Awaitable[Any]:
         """Return the coroutine of a turn that does not start inline."""
         return self.host.invoke(self, envelope)
 
@@ -683,7 +681,7 @@ class Cell(Mailbox):
                 self.current = envelope
                 self.since = monotonic()
                 set_turn(Turn(self, turn, envelope))
-                await request.run(self._run_handler(envelope))
+                await request.run(self.run_handler(envelope))
         except BaseException as error:
             self.handle_error(envelope, error)
         finally:
@@ -700,67 +698,7 @@ class Cell(Mailbox):
     def note_task_step(self) -> None:
         """Record that code of the actor runs outside a turn. A durable actor then looks for changes to its state."""
 
-    # ---- side turns: read-only, background and reentrant handlers --------------------------------
-
-    def start_side_turn(self, envelope: Envelope) -> None:
-        """Run a side turn in its own runner. Its first step runs at once, so that no later message overtakes it."""
-        runners = self.host.runners
-        runner = runners.take()
-        self.number = turn = self.number + 1
-        self.add_side_turn(turn, envelope, runner.task)
-        charged, self.charged = self.charged, None  # None if the message is small or was never queued
-        running = self._side_turn(envelope, turn, None, charged)
-        rest = running if runners.depth >= INLINE_DEPTH else runners.begin(runner, None, running)
-        if rest is None:
-            runners.release(runner)
-        else:
-            runner.give(lambda: rest)
-
-    def add_side_turn(self, turn: int, envelope: Envelope, task: asyncio.Task[Any]) -> None:
-        """Record a side turn that has begun. `end_side_turn` must follow."""
-        if self.side is None:
-            self.side = SideTurns()
-        blocks = not (envelope.message.streams or envelope.message.options.background)
-        self.side.add(turn, (envelope, task, monotonic(), blocks))
-
-    async def _side_turn(
-        self, envelope: Envelope, turn: int, begun: Awaitable[Any] | None, charged: Envelope | None = None
-    ) -> None:
-        message, sink, number = envelope.message, envelope.sink, envelope.number
-        side = self.side
-        assert side is not None, "a side turn is recorded until it ends"
-        set_turn(Turn(self, turn, envelope))
-        try:
-            if message.streams:
-                await stream_turn(self, envelope, self._run_handler)
-            else:
-                value = await (begun or self._run_handler(envelope))
-                if sink is not None:
-                    sink.reply(number, value)
-        except BaseException as error:
-            if not (isinstance(error, asyncio.CancelledError) and side[turn][1].cancelling()):
-                self.raised(envelope, classify_error(self, message, error))
-            elif side.is_cancelled_by_actor(turn):
-                cancelled_by_actor(self, envelope)
-            else:
-                self.host.cut_short(self, envelope, "was cancelled because its activation ended")
-        finally:
-            if charged is not None:
-                uncharge(charged)
-            self.end_side_turn(turn)
-
-    def end_side_turn(self, turn: int) -> None:
-        """Forget a side turn, and go on with what has waited for it."""
-        side = self.side
-        assert side is not None, "a side turn is recorded until it ends"
-        side.remove(turn)
-        if not side:
-            self.side = None
-        self.last_used = monotonic()
-        if not side.background:
-            self.wake()
-        if self.task is None and not side.blocking and (self.queue or not self.life.is_serving):
-            self.start()
+    # ---- running calls ---------------------------------------------------------------------------
 
     def cancel_calls(self, message: Message, own: Envelope | None) -> int:
         """Cancel the running calls of a handler, except the call `own`, and return how many there were."""
@@ -775,24 +713,6 @@ class Cell(Mailbox):
             self.cancelling = self.turn
             count += self.task.cancel()
         return count
-
-    def _must_wait(self, side: SideTurns, message: Message) -> bool:
-        """Return whether a message must wait for the readers, or for room among the background calls."""
-        if message.options.background and side.background - side.steps >= self.kind.bound:
-            return True
-        return side.blocking > 0 and message.waits_for_readers
-
-    async def _wait_for_side_turns(self, side: SideTurns) -> bool:
-        """Wait for the readers, or else for a background call; return whether the cell still serves.
-
-        If readers take long, calls of `on_terminated` move to the head of the queue: one may be waiting for them.
-        """
-        may_have_notices = side.blocking > 0 and self.kind.actor.cls.on_terminated is not Actor.on_terminated
-        while True:
-            await side.unblocked(is_timed=may_have_notices)
-            if not side.blocking or self.promote("on_terminated"):
-                return self.life.is_serving
-            may_have_notices = False
 
     @property
     def side_turns(self) -> Iterable[SideTurn]:

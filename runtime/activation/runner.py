@@ -32,6 +32,8 @@ from .handler_tasks import HandlerTasks
 
 SLICE = 0.003
 """Seconds that one drain may run before it yields to the loop."""
+INLINE_DEPTH = 8
+"""Maximum nesting depth of inline turns."""
 SLICE_LEAST = 0.0003
 """The shortest time slice in seconds, used when very many mailboxes drain at once."""
 WHOLE_SLICES = 4

@@ -11,6 +11,7 @@ from collections.abc import Generator
 from typing import TYPE_CHECKING
 
 from ...actors.ref import ActorRef, is_spawned, spawned_path
+from ..activation import alongside
 from ..activation.envelope import Envelope, key_of
 from ..activation.mailbox import uncharge
 
@@ -36,7 +37,7 @@ class Lookups:
                 if self._is_due(cell, envelope) and cell.withdraw(key_of(envelope)) is not None:
                     uncharge(envelope)
                     cell.room()
-                    cell.start_side_turn(envelope)
+                    alongside.start(cell, envelope)
             yield
         finally:
             awaited.remove(child)
@@ -47,7 +48,7 @@ class Lookups:
         """Run a call that has just arrived if it is such a lookup, and return whether it was."""
         if cell not in self._waiting or not self._is_due(cell, envelope):
             return False
-        cell.start_side_turn(envelope)
+        alongside.start(cell, envelope)
         return True
 
     def _is_due(self, cell: Cell, envelope: Envelope) -> bool:

@@ -38,6 +38,7 @@ from ....actors.run_handle import cancel_child
 from ....actors.step_policy import StepPolicy
 from ....actors.turn import AskingStep, Turn, running_turn, set_turn
 from ....actors.verbs import using
+from ...activation import alongside
 from ...activation.delivery import Unanswered
 from ...activation.envelope import Envelope
 from ...activation.explicit_turn import ExplicitTurn
@@ -418,7 +419,7 @@ class _Calling(AsTurn):
         self._pass: Pass | None = of
         self._step, step.calling = step, tries
         if not is_keyed:
-            cell.add_side_turn(cell.number, envelope, step.task)
+            alongside.add(cell, cell.number, envelope, step.task)
 
     def _emit(self, item: object) -> None:
         of, name = self._pass, self._step.record.name
@@ -436,4 +437,4 @@ class _Calling(AsTurn):
             of.runs.watchers.release()
         self._step.is_outside &= not self._step.record.is_open
         if type(self._turn) is Turn:
-            self._turn.cell.end_side_turn(self._turn.number)
+            alongside.end(self._turn.cell, self._turn.number)

@@ -180,28 +180,28 @@ class TransactionalCell(Cell):
 
     def _open_transaction(self, envelope: Envelope) -> Awaitable[Any]:
         if envelope.message.is_side:
-            return self._run_handler(envelope)
+            return self.run_handler(envelope)
         Transaction(self, envelope)
         return self.host.invoke(self, envelope)
 
-    def _run_handler(self, envelope: Envelope) -> Awaitable[Any]:
+    def run_handler(self, envelope: Envelope) -> Awaitable[Any]:
         """Return the coroutine of a turn, with its transaction or its guard."""
         message, sink = envelope.message, envelope.sink
         if message.options.background:  # each step is noted like that of a task, in case it changes the state
-            return GuardedCoroutine(super()._run_handler(envelope), self, is_writing=True)
+            return GuardedCoroutine(super().run_handler(envelope), self, is_writing=True)
         if not message.is_transaction:  # a built-in actor's lookup
-            return super()._run_handler(envelope)
+            return super().run_handler(envelope)
         if message.options.read_only:
             if not self.kind.traits.is_guarded:
-                return super()._run_handler(envelope)
+                return super().run_handler(envelope)
             if message.streams and message.name in self.kind.actor.verbs:  # it runs none of the actor's code
                 return self.invoke(envelope)
-            return self.read_guard.run(super()._run_handler, envelope)
+            return self.read_guard.run(super().run_handler, envelope)
         if isinstance(sink, Delivery) and not sink.sender:  # the work of `Maintenance.run`
             return _run_work(self, envelope)
-        return self._recorded_turn(envelope) or transact(self, super()._run_handler(envelope), envelope)
+        return self._recorded_turn(envelope) or transact(self, super().run_handler(envelope), envelope)
 
-    run_transaction = _run_handler
+    run_transaction = run_handler
 
     def _recorded_turn(self, envelope: Envelope) -> Awaitable[Any] | None:
         """Return the coroutine of a turn that saves a record of its message, so that it takes effect once."""

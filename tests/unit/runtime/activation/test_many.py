@@ -10,7 +10,7 @@ from collections import Counter
 import pytest
 
 from ringcast import Actor, ActorStopped, CallError, MailboxFull, Node, Seeds, handler, props, submit, tell, using
-from ringcast.runtime.activation import idempotency, mailbox
+from ringcast.runtime.activation import alongside, idempotency, mailbox
 from ringcast.runtime.activation.envelope import Envelope
 from ringcast.runtime.activation.fencing import fence_activations
 from ringcast.runtime.activation.host import Host
@@ -144,7 +144,7 @@ async def test_a_reader_cancelled_before_its_first_step_does_not_block_the_actor
     await ref.ping()
     (cell,) = here.node._host.cells()
     message = cell.kind.actor.messages["read"]
-    cell.start_side_turn(Envelope(message, sink=router.sink, number=-1))
+    alongside.start(cell, Envelope(message, sink=router.sink, number=-1))
     assert here.node._host.cancel(cell.kind, cell.key, router.sink, -1, expired=False)
     await eventually(lambda: cell.side is None)
     assert await ref.ping()
