@@ -48,6 +48,13 @@ def test_windows_can_have_every_file() -> None:
     assert len({name.lower() for name in names}) == len(names)
 
 
+def test_the_tests_that_are_chosen_for_windows_exist() -> None:
+    for line in (ROOT / "tests/windows/chosen.txt").read_text().splitlines():
+        file, _, test = line.removeprefix("--deselect=").partition("::")
+        assert (ROOT / file).exists(), line
+        assert not test or f"def {test.partition('[')[0]}" in (ROOT / file).read_text("utf-8"), line
+
+
 def test_everything_exported_is_documented() -> None:
     exported = {name: getattr(ringcast, name).__doc__ or "" for name in ringcast.__all__}
     assert [name for name, doc in exported.items() if not doc] == []

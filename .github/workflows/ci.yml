@@ -31,3 +31,23 @@ jobs:
         with:
           python-version: "3.13"
       - run: make test properties PYTHON=python
+
+  windows:
+    runs-on: windows-latest
+    timeout-minutes: 45
+    steps:
+      - run: git config --global core.symlinks false # as on a developer's machine
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - name: Start the runner's PostgreSQL
+        shell: bash
+        run: |
+          "$PGBIN/initdb" --pgdata "$RUNNER_TEMP/postgresql" --username ringcast --auth trust --encoding UTF8 --no-locale
+          "$PGBIN/pg_ctl" start --pgdata "$RUNNER_TEMP/postgresql" --log "$RUNNER_TEMP/postgresql.log"
+      - run: python -m tests.windows.steps
+        env:
+          TESTS_POSTGRESQL: postgresql://ringcast@127.0.0.1:5432/postgres

@@ -13,7 +13,7 @@ def repository(folder: Path) -> Path:
         if (ROOT / name).is_symlink() or (ROOT / name).is_file():
             (folder / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / name, folder / name, follow_symlinks=False)
-    _git(folder, "init")
+    _git(folder, "init", "--quiet")
     _git(folder, "add", "--all")
     _git(folder, "-c", "user.name=test", "-c", "user.email=test@example.invalid", "commit", "--message", "All")
     return folder
@@ -21,7 +21,7 @@ def repository(folder: Path) -> Path:
 
 def clone(origin: Path, folder: Path) -> Path:
     """Clone a repository into `folder`, with the settings of Git for Windows."""
-    _git(origin, "clone", "-c", "core.symlinks=false", "-c", "core.autocrlf=true", ".", str(folder))
+    _git(origin, "clone", "--quiet", "-c", "core.symlinks=false", "-c", "core.autocrlf=true", ".", str(folder))
     assert (folder / "ringcast/actors").read_text() == "../actors"
     return folder
 

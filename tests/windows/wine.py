@@ -29,6 +29,8 @@ from tests import namespaces, servers
 ROOT = Path(__file__).resolve().parents[2]
 HOME = Path(os.environ.get("WINDOWS_HOME") or ROOT / ".venv-windows").resolve()
 PYTHON = HOME / "python"
+WHEELS = HOME / "wheels"
+"""The libraries, for a pip under Wine."""
 WINE = Path("/usr/lib/wine")
 VERSION = "3.13"
 
@@ -47,8 +49,9 @@ def on_windows(path: Path) -> str:
 
 def install() -> None:
     """Install whatever is missing. The libraries are installed again when pyproject.toml asks for others."""
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
-    libraries = "\n".join([*project["dependencies"], *project["optional-dependencies"]["test"], "fastapi"])
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
+    project, builder = settings["project"], settings["build-system"]["requires"]
+    libraries = "\n".join([*project["dependencies"], *project["optional-dependencies"]["test"], *builder, "fastapi"])
     HOME.mkdir(parents=True, exist_ok=True)
     with (HOME / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -69,9 +72,12 @@ def _install_python() -> None:
     create = [_tool("micromamba"), "create", "--quiet", "--yes", "--prefix", str(PYTHON), "--platform", "win-64"]
     create += ["--override-channels", "--channel", "conda-forge", f"python={VERSION}"]
     subprocess.run(create, env=os.environ | {"CONDA_OVERRIDE_WIN": "10"}, stdout=sys.stderr, check=True, timeout=600)
-    for twin in ("lib", "bin"):  # micromamba unpacks pip as for Linux, and Windows cannot tell lib from Lib
+    for twin in ("lib", "bin"):  # micromamba unpacks pip as for Linux, and Windows takes lib for Lib
         shutil.rmtree(PYTHON / twin, ignore_errors=True)
     (PYTHON / "DLLs/_wmi.pyd").unlink()  # it fails under Wine 8, and `platform` does without
+    copying = (library := PYTHON / "Lib/shutil.py").read_bytes()
+    library.unlink()  # it is a hard link into micromamba's cache
+    library.write_bytes(copying.replace(b'hasattr(_winapi, "CopyFile2")', b"False"))  # Wine 8 lacks that function
     (PYTHON / "bcryptprimitives.dll").write_bytes(_forwarder(b"ProcessPrng", b"advapi32.SystemFunction036"))
 
 
@@ -101,9 +107,15 @@ def _make_prefix() -> None:
 
 def _install_libraries(libraries: str) -> None:
     packages = PYTHON / "Lib/site-packages"
-    command = [_tool("uv"), "pip", "install", "--quiet", "--python", sys.executable, "--target", str(packages)]
-    command += ["--python-platform", "x86_64-pc-windows-msvc", "--python-version", VERSION, "--only-binary", ":all:"]
-    subprocess.run([*command, "pip", "--requirements", "-"], input=libraries, text=True, check=True, timeout=600)
+    target = ["--python-version", VERSION, "--only-binary", ":all:"]
+    for_uv = [*target, "--python", sys.executable, "--python-platform", "x86_64-pc-windows-msvc"]
+    # uv chooses the versions, because pip would read the requirements' conditions as they are on Linux.
+    choose = [_tool("uv"), "pip", "compile", "-", *for_uv, "--no-header", "--no-annotate"]
+    chosen = subprocess.check_output(choose, input=libraries, text=True).split()
+    download = [sys.executable, "-m", "pip", "download", "--quiet", *target, "--platform", "win_amd64", "--no-deps"]
+    subprocess.run([*download, "--dest", str(WHEELS), *chosen], check=True, timeout=900)
+    unpack = [_tool("uv"), "pip", "install", "--quiet", *for_uv, "--no-index", "--find-links", str(WHEELS)]
+    subprocess.run([*unpack, "--target", str(packages), *chosen], check=True, timeout=900)
     plugin = packages / "ringcast-0.dist-info"  # tells pytest of the plug-in, whose code the current folder has
     plugin.mkdir(exist_ok=True)
     (plugin / "METADATA").write_text("Metadata-Version: 2.1\nName: ringcast\nVersion: 0\n")
@@ -119,7 +131,8 @@ def _settings(prefix: Path) -> dict[str, str]:
     return {
         "WINEPREFIX": str(prefix),
         "WINEDEBUG": "-all",
-        "WINEDLLOVERRIDES": "mscoree,mshtml,winemenubuilder.exe=;ucrtbase=n,b",  # NumPy needs Microsoft's C library
+        # No dialogs, menus or debugger. NumPy needs Microsoft's own C library.
+        "WINEDLLOVERRIDES": "mscoree,mshtml,winemenubuilder.exe,winedbg.exe=;ucrtbase=n,b",
         "WINEPATH": f"{on_windows(PYTHON)};{on_windows(PYTHON / 'Library/bin')}",
         "LC_ALL": "C.UTF-8",
     }
