@@ -72,7 +72,7 @@ def standard_library(limit: int | None) -> list[str]:
 
 async def serve(cluster: str, store: str) -> None:
     """Host the actors until the driver closes our stdin, or dies."""
-    print("up", flush=True)
+    print(os.getpid(), flush=True)
     async with Node(cluster=cluster, store=store) as node:
         print(node.id, flush=True)
         await asyncio.to_thread(sys.stdin.readline)
@@ -108,7 +108,7 @@ class Census:
 
     def __init__(self, node: Node, children: list[Child], files: list[str], kill: int) -> None:
         self._node = node
-        self._children = {child.process.pid: child for child in children}
+        self._children = {child.pid: child for child in children}
         self._batches = [files[i : i + BATCH] for i in range(0, len(files), BATCH)]
         span = (LAST_KILL - FIRST_KILL) / max(kill, 1)
         self._kills = [int(len(files) * (FIRST_KILL + span * i)) for i in range(kill)]
@@ -230,7 +230,7 @@ async def watch(nodes: int, kill: int, limit: int | None, console: Console, log:
                 await children.pop(0).end()
                 await asyncio.sleep(WATCH_STEP)
                 children.append(new := Child(await start("--node", cluster, "--store", store, log=log)))
-                await new.line()
+                await new.started()
                 new.node = await new.line()
                 console.print(f"{'started':>12}  node {new.node}", highlight=False)
 

@@ -16,6 +16,7 @@ class Child:
     """A node process."""
 
     process: asyncio.subprocess.Process
+    pid: int = 0
     node: str = ""
     files: int = 0
     killed_after: float | None = None
@@ -26,6 +27,10 @@ class Child:
         if not line:
             raise RuntimeError("a node process ended before it was ready")
         return line
+
+    async def started(self) -> None:
+        """Wait until the imports have run, and learn the pid. On Windows, `process` may be only a launcher."""
+        self.pid = int(await self.line())
 
     async def replays(self) -> int:
         """Return how many calls the node has answered from the store; 0 of one that was killed."""
@@ -58,7 +63,7 @@ async def node_processes(n: int, cluster: str, store: str, log: IO[bytes]) -> As
     try:
         for _ in range(n):
             children.append(Child(await start("--node", cluster, "--store", store, log=log)))
-        await asyncio.gather(*[child.line() for child in children])
+        await asyncio.gather(*[child.started() for child in children])
         yield children
     finally:
         await asyncio.gather(*[child.end() for child in children])
