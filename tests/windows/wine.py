@@ -99,7 +99,10 @@ def _make_prefix() -> None:
     _PREFIX.mkdir()
     (_PREFIX / "wineserver").write_text(_SERVERS.name)  # or else Debian's Wine draws a name
     _SCRATCH.mkdir(exist_ok=True)
-    boot = f"{WINE}/wine64 wineboot --init && {WINE}/wine64 winecfg -v win10 && {WINE}/wineserver64 --wait"
+    # The mount manager would double the cost of each `os.stat`, only to add the drive's serial number.
+    no_mounts = r"reg add 'HKLM\System\CurrentControlSet\Services\MountMgr' /v Start /t REG_DWORD /d 4 /f"
+    steps = [f"{WINE}/wine64 {step}" for step in ("wineboot --init", "winecfg -v win10", no_mounts)]
+    boot = " && ".join([*steps, f"{WINE}/wineserver64 --wait"])
     settings = [f"{name}={value}" for name, value in _settings(_PREFIX).items()]
     if _apart(["env", *settings, "sh", "-c", boot], 600):
         sys.exit("Wine could not set itself up.")
