@@ -14,6 +14,7 @@ from typing import Any
 from ringcast import Actor, Client, Identity, Node, NodeConfig, Seeds, handler
 from ringcast.runtime.links.authorization import Authorize
 from ringcast.security.credential import Credential, issue
+from ringcast.security.private import write_private
 from ringcast.security.secret import Secret, new_key
 from tests.unit.runtime.places import gates, new_cluster
 
@@ -132,8 +133,7 @@ async def outside(
     """Yield a cluster; `remote` has all actors run on another node than the one that takes clients."""
     cluster, secret = new_cluster(), Secret((new_key(time.time()),))
     file = folder / "secret"
-    file.write_text(secret.render())
-    file.chmod(0o600)
+    write_private(file, secret.render())
     config = dataclasses.replace(config or NodeConfig(), drain_timeout=0.5)
     options: dict[str, Any] = {"cluster": cluster, "secret": file, "config": config}
     async with Node(**options, discovery=[], hosts=[] if remote else None, authorize=authorize) as gateway:

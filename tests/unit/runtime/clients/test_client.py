@@ -39,6 +39,7 @@ from ringcast import (
     using,
     watching,
 )
+from ringcast.security.private import write_private
 from ringcast.security.secret import Secret, new_key
 from tests.unit.runtime.outside import Cart, Closed, Line, Outside, outside
 from tests.unit.runtime.places import eventually, gates, raised
@@ -280,10 +281,10 @@ async def test_a_client_with_the_secret_needs_no_credential(out: Outside, tmp_pa
 
 async def test_a_credentials_file_is_read_again(out: Outside, tmp_path: Path) -> None:
     file = tmp_path / "web.credential"
-    _write(file, out.credential().render())
+    write_private(file, out.credential().render())
     async with Client([out.gateway.address], credential=file) as client:
         assert await client.ref(Cart, "ann").add("tea") == 1
-        _write(file, out.credential("renamed").render())
+        write_private(file, out.credential("renamed").render())
         before = client.node
         [link] = out.gateway._parts.gateway.links
         waiting = submit(client.ref(Cart, "ann").wait, "gate")
@@ -300,11 +301,6 @@ async def test_a_credentials_file_is_read_again(out: Outside, tmp_path: Path) ->
         await eventually(lambda: {link.client.name for link in out.gateway._parts.gateway.links} == {"renamed"})
 
 
-def _write(file: Path, text: str) -> None:
-    file.write_text(text)
-    file.chmod(0o600)
-
-
 async def test_wrong_secret_wrong_cluster_and_expiry_are_explained(out: Outside) -> None:
     stranger = dataclasses.replace(out, secret=Secret((new_key(time.time()),)))
     with pytest.raises(HandshakeRefused, match="another secret"):
@@ -318,14 +314,14 @@ async def test_wrong_secret_wrong_cluster_and_expiry_are_explained(out: Outside)
 
 async def test_a_node_is_no_client_and_a_client_no_node(out: Outside, tmp_path: Path) -> None:
     file = tmp_path / "web.credential"
-    _write(file, out.credential().render())
+    write_private(file, out.credential().render())
     with pytest.raises(ConfigError, match="client's"):
         Node(cluster=out.cluster, secret=file)
 
 
 async def test_a_failed_connect_reports_each_address(tmp_path: Path) -> None:
     secret = Secret((new_key(time.time()),))
-    _write(tmp_path / "secret", secret.render())
+    write_private(tmp_path / "secret", secret.render())
     client = Client(["127.0.0.1:1", Seeds(["127.0.0.1:2"])], secret=tmp_path / "secret", connect_timeout=0.3)
     with pytest.raises(Unreachable, match=r"(?s)127.0.0.1:1: .*127.0.0.1:2: |127.0.0.1:2: .*127.0.0.1:1: "):
         await client.start()
@@ -335,7 +331,7 @@ async def test_a_failed_connect_reports_each_address(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("wrong", [[], ["no address"], [Zeroconf()], [5], 5, b"x:1"])
 def test_invalid_node_addresses_are_refused(wrong: Any, tmp_path: Path) -> None:
-    _write(tmp_path / "secret", Secret((new_key(time.time()),)).render())
+    write_private(tmp_path / "secret", Secret((new_key(time.time()),)).render())
     with pytest.raises(ConfigError):
         Client(wrong, secret=tmp_path / "secret")
 
