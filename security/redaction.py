@@ -71,7 +71,7 @@ def holds_secret(text: str) -> bool:
         return True
     if len(text) < _SHORTEST or "://" in text or os.path.exists(text):
         return False
-    folder, _, name = text.rpartition("/")
+    folder, _, name = text.replace(os.sep, "/").rpartition("/")
     if folder.strip("/.~") and os.path.isdir(os.path.expanduser(folder)):
         return False
     if not folder and not re.search(r"\.[A-Za-z]{1,12}$", name):

@@ -137,7 +137,7 @@ def test_version() -> None:
         (["status", "--node", "nowhere"], "'nowhere' is not of the form 'host:port'"),
         (["status", "--timeout", "0"], "0.0 is not in the range x>0"),
         (["actors", "--limit", "0"], "0 is not in the range"),
-        (["status", "--secret", "/nowhere/secret"], "the cluster secret /nowhere/secret cannot be read"),
+        (["status", "--secret", "/nowhere/secret"], f"the cluster secret {Path('/nowhere/secret')} cannot be read"),
         (["status", "--tls-ca", "ca", "--tls-cert", "cert"], "--tls-ca, --tls-cert and --tls-key go together"),
         (
             ["status", "--no-tls", "--tls-ca", "ca", "--tls-cert", "cert", "--tls-key", "key"],

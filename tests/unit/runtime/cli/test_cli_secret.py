@@ -45,7 +45,7 @@ def test_a_new_secret_is_printed_or_put_into_a_private_file(here: Path) -> None:
     assert abs(key.made - time.time()) < 60
     shown = told("new", "secret")
     path = here / "secret"
-    assert path.stat().st_mode & 0o777 == 0o600
+    assert os.name == "nt" or path.stat().st_mode & 0o777 == 0o600  # reading it checks its access list
     held = Secret.read(path).signing
     assert held.id in shown
     assert held != key
@@ -113,7 +113,7 @@ def test_a_clients_credential_says_what_it_may_and_until_when(here: Path) -> Non
     assert "client web of cluster 'shop', until " in line
     assert "it may call Cart.*, Shop.list" in line
     path = here / "web.pem"
-    assert path.stat().st_mode & 0o777 == 0o600
+    assert os.name == "nt" or path.stat().st_mode & 0o777 == 0o600  # reading it checks its access list
     made = Credential.read(path)
     assert (made.identity.role, made.identity.cluster, made.identity.allow) == (
         "client",

@@ -38,7 +38,7 @@ def ringcast_up(*arguments: str) -> Result:
         (["--cluster", ""], "it takes a name of 1 to 100 printable characters"),
         (["--cluster", "a\nb"], "printable characters"),
         (["--workers", "0"], "0 is not in the range x>=1"),
-        (["--secret", "/nowhere/secret"], "the cluster secret /nowhere/secret cannot be read"),
+        (["--secret", "/nowhere/secret"], f"the cluster secret {Path('/nowhere/secret')} cannot be read"),
         (["--tls-ca", "ca.pem", "--tls-key", "key.pem"], "--tls-ca, --tls-cert and --tls-key go together"),
         (["--workers", "3", "--listen", "127.0.0.1:7400-7401"], "names 2 port(s) for 3 workers"),
     ],
