@@ -5,19 +5,19 @@ from __future__ import annotations
 _STORE_CLASSES = ("Claim", "Claimed", "Outcome", "PromptStore", "Reply", "Store", "Told", "Write", "Written")
 
 CURRENT_NAMES = {
-    "ringcast.discovery.dns:Dns": "ringcast:Dns",
-    "ringcast.discovery.multicast:Zeroconf": "ringcast:Zeroconf",
-    "ringcast.discovery.source:Seeds": "ringcast:Seeds",
-    "ringcast.runtime.client:Client": "ringcast:Client",
-    "ringcast.runtime.dead:DeadLetter": "ringcast:DeadLetter",
-    "ringcast.runtime.guard:ActorName": "ringcast:ActorName",
-    "ringcast.runtime.guard:Authorize": "ringcast:Authorize",
-    "ringcast.runtime.node:Node": "ringcast:Node",
+    "ringcast.discovery.dns:Dns": "ringcast.discovery.sources.dns:Dns",
+    "ringcast.discovery.multicast:Zeroconf": "ringcast.discovery.sources.multicast:Zeroconf",
+    "ringcast.discovery.source:Seeds": "ringcast.discovery.sources.source:Seeds",
+    "ringcast.runtime.client:Client": "ringcast.runtime.clients.client:Client",
+    "ringcast.runtime.dead:DeadLetter": "ringcast.runtime.flow.dead_letters:DeadLetter",
+    "ringcast.runtime.guard:ActorName": "ringcast.runtime.links.authorization:ActorName",
+    "ringcast.runtime.guard:Authorize": "ringcast.runtime.links.authorization:Authorize",
+    "ringcast.runtime.node:Node": "ringcast.runtime.node.node:Node",
     "ringcast.runtime.register:HasEnded": "ringcast.runtime.registry.registry:HasEnded",
     "ringcast.runtime.supervision:TooManyRestarts": "ringcast.runtime.supervision.supervisor_side:TooManyRestarts",
     **{f"ringcast.runtime.stores.port:{name}": f"ringcast.runtime.stores:{name}" for name in _STORE_CLASSES},
 }
-"""Where each class that has moved is imported from today, by its released name."""
+"""Where each class that has moved is today, by its released name. `ringcast` itself has few until they are used."""
 
 RELEASED_NAMES = {current.partition(":")[2]: released for released, current in CURRENT_NAMES.items()}
 """The released names, by the bare name that the class has today."""

@@ -32,6 +32,14 @@ def test_a_moved_class_keeps_its_released_name(name: str) -> None:
     assert name.encode() in make_codec(True).pack(cls)
 
 
+def test_moved_classes_are_found_in_a_program_that_has_named_none_of_them() -> None:
+    program = """if True:
+        from ringcast.actors.naming import CURRENT_NAMES, import_class, wire_name
+        assert [name for name in CURRENT_NAMES if not import_class(name) or wire_name(import_class(name)) != name] == []
+    """
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+
+
 def test_records_and_errors_have_the_released_bytes() -> None:
     codec = make_codec()
     records = [DeadLetter("a", "m", "why", 1.0), ActorName("shop:Cart", 1), Reply("k", b"v", 1.0)]
