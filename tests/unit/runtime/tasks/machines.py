@@ -12,17 +12,32 @@ from pathlib import Path
 from typing import Any
 
 import psutil
+import pytest
 
 from ringcast import Executor, NodeConfig, Seeds
+from ringcast.system import processes
 from tests.unit.runtime.places import new_cluster
 
 NODE = """
-import sys, ringcast
+import sys, ringcast, ringcast.system.processes
+ringcast.system.processes.FORKS = sys.argv[4] == "True"
 config = ringcast.NodeConfig(task_slots=1, task_memory=int(sys.argv[2]) or None, profile=sys.argv[3])
 with ringcast.Executor(cluster=sys.argv[1], discovery=[], labels={"place": "far"}, config=config) as pool:
     print(pool.node.id, pool.node.address, flush=True)
     sys.stdin.read()
 """
+
+
+def both_ways() -> object:
+    """Return a fixture with which a file's tests run once for each way in which this system can start workers."""
+    ways = ["fork", pytest.param("spawn", marks=pytest.mark.slow)] if processes.FORKS else ["spawn"]
+
+    def starting(request: pytest.FixtureRequest) -> Iterator[None]:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(processes, "FORKS", request.param == "fork")
+            yield
+
+    return pytest.fixture(starting, scope="module", autouse=True, params=ways)
 
 
 @dataclass(frozen=True)
@@ -46,7 +61,7 @@ def machine(
 ) -> Iterator[Machine]:
     (folder / "tmp").mkdir(parents=True)
     cluster, environment = new_cluster(), {**os.environ, "TMPDIR": str(folder / "tmp"), **variables}
-    command = [sys.executable, "-c", prelude + NODE, cluster, str(task_memory), profile]
+    command = [sys.executable, "-c", prelude + NODE, cluster, str(task_memory), profile, str(processes.FORKS)]
     pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen(command, cwd=folder, env=environment, text=True, **pipes) as process:
         assert process.stdout is not None

@@ -18,11 +18,13 @@ import pytest
 from ringcast import Executor, Labels, Local, WorkerLost
 from ringcast.runtime.tasks.loop_output import captured
 from ringcast.runtime.tasks.output import BURST_BYTES, Allowance
-from tests.unit.runtime.tasks.machines import Machine, machine
+from tests.unit.runtime.tasks.machines import Machine, both_ways, machine
+
+starting = both_ways()
 
 
 @pytest.fixture(scope="module")
-def far(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
+def far(tmp_path_factory: pytest.TempPathFactory, starting: None) -> Iterator[Machine]:
     with machine(tmp_path_factory.mktemp("far")) as made:
         yield made
 
@@ -44,7 +46,7 @@ def test_printed_lines_arrive_marked_before_the_result(
 ) -> None:
     def talk() -> None:
         print("één\n")
-        subprocess.run(["echo", "of a command"], check=True)
+        subprocess.run("echo of a command", shell=True, check=True)
         os.write(2, b"not text: \xff")
 
     pool.submit(talk).result()
@@ -124,9 +126,10 @@ def test_a_crash_comes_with_its_last_words_and_its_traceback(
 ) -> None:
     def crash_here() -> None:
         print("about to crash")
-        signal.raise_signal(signal.SIGSEGV)
+        signal.raise_signal(signal.SIGABRT if sys.platform == "win32" else signal.SIGSEGV)
 
-    with pytest.raises(WorkerLost, match=r"(?s)SIGSEGV.*retries=0\n.*test_output.py\", line \d+ in crash_here"):
+    how = "exit code 3" if sys.platform == "win32" else "SIGSEGV"
+    with pytest.raises(WorkerLost, match=rf"(?s){how}.*retries=0\n.*test_output.py\", line \d+ in crash_here"):
         pool.submit(crash_here).result()
     assert "about to crash" in capsys.readouterr().out
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import multiprocessing
 import operator
 import os
-import resource
-import subprocess
 import sys
 import threading
 import time
@@ -25,11 +23,13 @@ from ringcast.runtime.tasks import folders, run
 from ringcast.system.shared_files import MEMORY_FOLDER
 from tests.unit.runtime.places import new_cluster
 from tests.unit.runtime.tasks import work
-from tests.unit.runtime.tasks.machines import has_ended
+from tests.unit.runtime.tasks.machines import both_ways, has_ended
+
+starting = both_ways()
 
 
 @pytest.fixture(scope="module")
-def pool() -> Iterator[Executor]:
+def pool(starting: None) -> Iterator[Executor]:
     options: dict[str, Any] = {"cluster": new_cluster(), "config": NodeConfig(task_slots=2, profile="wan"), "hosts": []}
     with (
         Executor(discovery=[], labels={"place": "far"}, **options) as far,
@@ -144,17 +144,14 @@ def test_a_changed_folder_ends_with_its_task(pool: Executor, tmp_path: Path) -> 
 def test_a_cancelled_task_takes_its_subprocesses_along(
     pool: Executor, tmp_path: Path, is_detached: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    if is_detached and sys.platform != "linux":
-        pytest.skip("only Linux shows the processes of other groups")
     monkeypatch.setattr(run, "GRACE_SECONDS", 60.0)
-    command = "sleep 200 & echo $! > part; mv part pid; wait"
-    future = pool.submit(subprocess.run, command, shell=True, cwd=tmp_path, start_new_session=is_detached)
-    until((tmp_path / "pid").exists)
-    grandchild = psutil.Process(int((tmp_path / "pid").read_text()))
+    future = pool.submit(work.start_a_family, tmp_path, is_detached=is_detached)
+    until((tmp_path / "pids").exists)
+    family = [psutil.Process(int(pid)) for pid in (tmp_path / "pids").read_text().split()]
     future.abort()
     with pytest.raises(CancelledError):
         future.result()
-    until(lambda: has_ended(grandchild))
+    until(lambda: all(map(has_ended, family)))
 
 
 def test_the_proxy_of_a_manager_works_on_this_node_and_is_refused_elsewhere(pool: Executor) -> None:
@@ -170,6 +167,8 @@ def test_the_proxy_of_a_manager_works_on_this_node_and_is_refused_elsewhere(pool
 
 @pytest.mark.parametrize("hard", [None, 48])
 def test_a_task_takes_more_kept_values_than_it_may_open_files(pool: Executor, hard: int | None) -> None:
+    resource = pytest.importorskip("resource")
+
     def limit() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (48, hard or resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 

@@ -46,9 +46,12 @@ from ringcast.runtime.cli.commands import cli
 from ringcast.runtime.tasks import pool, run
 from tests.unit.runtime.places import eventually, new_cluster
 from tests.unit.runtime.tasks import work
+from tests.unit.runtime.tasks.machines import both_ways
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 FAR = Labels(place="far")
+
+starting = both_ways()
 
 
 class Shelf(Actor):
@@ -64,7 +67,7 @@ async def until(condition: Callable[[], bool]) -> None:
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def node() -> AsyncIterator[Node]:
+async def node(starting: None) -> AsyncIterator[Node]:
     options: dict[str, Any] = {
         "cluster": new_cluster(),
         "config": NodeConfig(task_slots=1, drain_timeout=1, profile="wan"),
@@ -170,19 +173,22 @@ async def test_a_task_that_kills_its_worker_fails_alone_after_four_runs(node: No
     assert (lost.certainty, "exit code 7" in str(lost)) == (MAYBE_EXECUTED, True)
     assert (tmp_path / "runs").read_text() == "xxxx"
     assert results == [n for n in range(1000) if n != 500]
-    with pytest.raises(WorkerLost, match=r"SIGKILL.*run 1,"):
-        await node.tasks(retries=0).submit(signal.raise_signal, signal.SIGKILL)
+    if sys.platform != "win32":
+        with pytest.raises(WorkerLost, match=r"SIGKILL.*run 1,"):
+            await node.tasks(retries=0).submit(signal.raise_signal, signal.SIGKILL)
 
 
 @pytest.mark.parametrize("victim", [os.getpid, pytest.param(os.getppid, marks=pytest.mark.slow)])
 async def test_a_killed_worker_or_fork_server_loses_no_task(
     node: Node, tmp_path: Path, victim: Callable[[], int]
 ) -> None:
+    if victim is os.getppid and sys.platform == "win32":
+        pytest.skip("a node starts its workers itself there")
     tasks, before = node.tasks(on=Local()), node.stats()
     pid = await tasks.submit(victim)
     held, others = tasks.submit(work.hold, tmp_path), [tasks.submit(work.add, n) for n in range(1000)]
     await until((tmp_path / "begun").exists)
-    os.kill(pid, signal.SIGKILL)
+    psutil.Process(pid).kill()
     await until(lambda: node.stats()["workers_lost"] > before["workers_lost"])
     (tmp_path / "go").touch()
     assert await asyncio.gather(*others) == list(range(1, 1001))
@@ -242,7 +248,9 @@ async def test_large_arrays_are_mapped_and_their_files_removed(node: Node) -> No
     engine = node._parts.tasks._engine
     assert engine is not None
     gc.collect()
-    await until(lambda: not any(map(os.listdir, engine._pool._folders)))
+    if sys.platform != "win32":  # where each worker has a file, and a mapped one goes later
+        await until(lambda: not any(map(os.listdir, engine._pool._folders)))
+    await until(lambda: not engine._pool.files.has(copy._handle))
     with pytest.raises(Unreachable, match="released"):
         await far.submit(len, copy)
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
+import subprocess
+import sys
 import time
 from pathlib import Path
 from typing import Any, TypeVar
@@ -95,3 +97,17 @@ def die_on(fatal: int, log: Path, number: int) -> int:
             file.write("x")
         os._exit(7)
     return number
+
+
+def start_a_family(folder: Path, *, is_detached: bool = False, holds_the_lock: bool = False) -> None:
+    """Start a child with a child of its own, write the three ids to `pids` in the folder, and go on for minutes."""
+    program = "import os, subprocess, sys; subprocess.run([sys.executable, '-c', sys.argv[1], str(os.getpid())])"
+    youngest = "import os, sys, time; print(sys.argv[1], os.getpid(), flush=True); time.sleep(200)"
+    command = [sys.executable, "-c", program, youngest]
+    child = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=is_detached)
+    assert child.stdout is not None
+    (folder / "part").write_text(f"{os.getpid()} {child.stdout.readline()}")
+    (folder / "part").rename(folder / "pids")
+    if holds_the_lock:
+        sum(range(10**10))
+    time.sleep(200)
