@@ -122,13 +122,22 @@ class Session:
         assert codes == [0] * len(codes), "a background command did not end well"
 
 
+def openssl_3() -> Path:
+    """Return the program, which on macOS is Homebrew's, or skip the test."""
+    homebrew = [Path(prefix, "opt/openssl@3/bin/openssl") for prefix in ("/opt/homebrew", "/usr/local")]
+    openssl = next(filter(Path.exists, homebrew), None) or Path(servers.program("openssl"))
+    version = subprocess.run([openssl, "version"], capture_output=True, text=True, check=True).stdout
+    if version.startswith(("LibreSSL", "OpenSSL 1.")):
+        pytest.skip(f"this test needs OpenSSL 3, not {version.strip()}")
+    return openssl
+
+
 @contextmanager
 def hosted_database(example: str, folder: Path) -> Generator[dict[str, str], None, None]:
     """Run PostgreSQL behind a pooler that insists on TLS. Yield its variables, with the parameters of `example`."""
     cert, key = folder / "host.pem", folder / "host.key"
     request = shlex.split("req -x509 -newkey rsa:2048 -noenc -subj /CN=db -addext subjectAltName=IP:127.0.0.1")
-    openssl = servers.program("openssl")
-    subprocess.run([openssl, *request, "-out", cert, "-keyout", key], capture_output=True, check=True)
+    subprocess.run([openssl_3(), *request, "-out", cert, "-keyout", key], capture_output=True, check=True)
     with servers.postgresql_server() as server, pgbouncer(server, "transaction", install=True) as pooler:
         pooler.kill()
         settings = Path(pooler.command[-1])
@@ -257,8 +266,8 @@ def members_of_classes() -> dict[str, set[str]]:
     return found
 
 
-def test_an_authority_of_your_own_is_made_as_the_page_says(tmp_path: Path) -> None:
-    servers.program("openssl")
+def test_an_authority_of_your_own_is_made_as_the_page_says(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", str(openssl_3().parent), prepend=os.pathsep)
     [script] = [block.text for block in blocks(DOCS / "operations/security.md") if "openssl" in block.text]
     subprocess.run(["sh", "-e"], input=script, cwd=tmp_path, text=True, capture_output=True, check=True, timeout=LIMIT)
     subprocess.run(

@@ -18,7 +18,7 @@ print(sys.platform, selectors.DefaultSelector.__name__, os.path.exists("/proc/se
 FORKING = """
 import asyncio, os, sys, threading, ringcast
 
-class Cart(ringcast.Actor, expose=True):
+class Cart(ringcast.Actor, name="Cart", expose=True):
     count = 0
 
     async def add(self) -> int:

@@ -1,6 +1,6 @@
 """Makes a Python on Linux behave as one on macOS, in the ways that are known to matter to ringcast.
 
-* `sys.platform` is "darwin" for ringcast, its tests, scripts and `multiprocessing`. Other libraries are built for Linux.
+* `sys.platform` is "darwin" for ringcast, its tests, scripts and `multiprocessing`. Other libraries see Linux.
 * Linux's own names are missing, and so are ``/proc``, ``/sys`` and ``/dev/shm``, except for psutil.
 * The selector is a kqueue, which is closed in a forked child, as from Python 3.12.1.
 * There are no abstract sockets, and the loopback has one IPv4 address.
@@ -34,7 +34,7 @@ MISSING = {
     "fcntl": "F_ADD_SEALS F_GETPIPE_SZ F_SETPIPE_SZ",
     "resource": "RUSAGE_THREAD prlimit",
     "signal": "SIGPWR SIGRTMAX SIGRTMIN pidfd_send_signal sigtimedwait sigwaitinfo",
-    "socket": "AF_NETLINK AF_PACKET MSG_MORE SOCK_CLOEXEC SOCK_NONBLOCK SO_BINDTODEVICE SO_PEERCRED TCP_CORK TCP_INFO "
+    "socket": "AF_NETLINK MSG_MORE SOCK_CLOEXEC SOCK_NONBLOCK SO_BINDTODEVICE SO_PEERCRED TCP_CORK TCP_INFO "
     "TCP_KEEPIDLE TCP_QUICKACK TCP_USER_TIMEOUT",
 }
 READ, WRITE, ADD, DELETE = -1, -2, 1, 2
@@ -159,11 +159,8 @@ def _lose_sockets_in_flight() -> None:
         still_open = _sockets_of(sender)
         for descriptor in received[1]:
             if os.fstat(descriptor).st_ino not in still_open:
-                with (
-                    contextlib.suppress(OSError),
-                    socket.fromfd(descriptor, socket.AF_UNIX, socket.SOCK_STREAM) as lost,
-                ):
-                    lost.shutdown(socket.SHUT_RDWR)
+                with contextlib.suppress(OSError), socket.fromfd(descriptor, connection.family, connection.type) as it:
+                    it.shutdown(socket.SHUT_RDWR)
         return received
 
     vars(socket)["recv_fds"] = recv_fds
