@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import os
 import sys
 import zlib
 from collections.abc import Iterable, Iterator
@@ -101,7 +102,9 @@ def own_modules(missing: str) -> list[str]:
         for name, module in list(sys.modules.items())
         if f"{name}.".startswith(f"{missing}.") and getattr(module, "__name__", None) == name
     }
-    return list(files) if all(file.endswith(".py") and "-packages/" not in file for file in files.values()) else []
+    return (
+        list(files) if all(file.endswith(".py") and f"-packages{os.sep}" not in file for file in files.values()) else []
+    )
 
 
 @contextlib.contextmanager

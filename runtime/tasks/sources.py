@@ -34,6 +34,7 @@ _IMPORT = re.compile(
     rb"(?:^|[:;])[ \t]*(?:from[ \t]+([.\w\x80-\xff]+)[ \t]+)?import\b[ \t]*(\([^()]*\)|(?:\\\r?\n|[^\n;#])*)", re.M
 )
 _NAME = re.compile(r"(?:^|,)[\s(\\]*([\w.]+)")
+_PACKAGES = re.compile(r"[/\\](?:site|dist)-packages[/\\]")
 _COMMENT = re.compile("#.*")
 _IMPORT_NAME = dis.opmap["IMPORT_NAME"]
 _NEVER_OWN = {"ringcast", *MAIN_MODULES}
@@ -223,7 +224,7 @@ def _globals_of(module: object) -> dict[str, Any]:
 
 @functools.cache
 def _is_installed(name: str, file: str) -> bool:
-    if "/site-packages/" in file or "/dist-packages/" in file or file.startswith(_standard_library()):
+    if _PACKAGES.search(file) or file.startswith(_standard_library()):
         return True
     return name.partition(".")[0] in _recorded(_root_of(name, file))
 
