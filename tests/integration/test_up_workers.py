@@ -17,9 +17,15 @@ from tests.unit.runtime.tasks.machines import has_ended
 pytestmark = pytest.mark.slow
 
 UP = """
-import signal, sys, threading
+import os, signal, sys, threading, time
 from ringcast.runtime.cli.commands import cli
-threading.Thread(target=lambda: sys.stdin.readline() and signal.raise_signal(signal.SIGINT), daemon=True).start()
+
+def press_when_told():
+    while not os.path.exists("press"):
+        time.sleep(0.05)
+    signal.raise_signal(signal.SIGINT)
+
+threading.Thread(target=press_when_told, daemon=True).start()
 cli(sys.argv[1:])
 """
 
@@ -27,19 +33,18 @@ cli(sys.argv[1:])
 @pytest.mark.parametrize("end", ["Ctrl-C", "kill"])
 def test_workers_are_replaced_and_leave_with_their_supervisor(tmp_path: Path, end: str) -> None:
     arguments = ["up", "--workers", "2", "--alone", "--json", "--cluster", new_cluster(), "--listen", "127.0.0.1:0"]
-    pipe = subprocess.PIPE
+    command = [sys.executable, "-c", UP, *arguments]
     with (
         (tmp_path / "log").open("w") as log,
-        subprocess.Popen([sys.executable, "-c", UP, *arguments], stdin=pipe, stdout=pipe, stderr=log, text=True) as up,
+        subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, stderr=log, text=True) as up,
     ):
         try:
-            assert up.stdin is not None
             assert up.stdout is not None
             workers = [psutil.Process(json.loads(up.stdout.readline())["pid"]) for _ in range(2)]
             workers.pop().kill()
             workers.append(psutil.Process(json.loads(up.stdout.readline())["pid"]))
             if end == "Ctrl-C":
-                print(file=up.stdin, flush=True)
+                (tmp_path / "press").touch()
                 assert up.wait() == 0
                 assert all(map(has_ended, workers))
         finally:

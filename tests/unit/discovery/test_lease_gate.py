@@ -7,9 +7,9 @@ import time
 
 import pytest
 
-from ringcast import clock
 from ringcast.clock import boot_time
 from ringcast.discovery.lease_gate import NEVER, Gate
+from ringcast.system import clocks
 
 
 def test_the_gate_is_open_while_the_lease_runs() -> None:
@@ -52,7 +52,7 @@ def test_each_fence_must_be_acknowledged() -> None:
 
 def test_each_system_reads_its_clock_that_counts_sleep(monkeypatch: pytest.MonkeyPatch) -> None:
     def chosen() -> object:
-        return runpy.run_path(clock.__file__)["boot_time"].__self__
+        return runpy.run_path(clocks.__file__)["boot_time"].__self__
 
     monkeypatch.setattr(time, "CLOCK_BOOTTIME", 7, raising=False)  # Linux
     assert chosen() == 7
