@@ -12,7 +12,8 @@ ROOT = Path(__file__).resolve().parents[2]
 
 LOOK = """
 import os, selectors, socket, subprocess, sys
-print(sys.platform, selectors.DefaultSelector.__name__, os.path.exists("/proc/self"), hasattr(os, "pidfd_open"))
+print(sys.platform == "darwin", selectors.DefaultSelector.__name__)
+print(os.path.exists("/proc/self"), hasattr(os, "pidfd_open"))
 """
 
 FORKING = """
@@ -60,7 +61,7 @@ def on_macos(*arguments: str) -> tuple[str, str]:
 @pytest.mark.smoke
 def test_a_child_process_is_on_macos_too() -> None:
     program = f"{LOOK}\nsys.stdout.flush(); subprocess.run([sys.executable, '-c', {LOOK!r}])"
-    assert on_macos("-c", program) == ("darwin KqueueSelector False False\n" * 2, "")
+    assert on_macos("-c", program) == ("True KqueueSelector\nFalse False\n" * 2, "")
 
 
 @pytest.mark.smoke

@@ -1,6 +1,6 @@
 """Makes a Python on Linux behave as one on macOS, in the ways that are known to matter to ringcast.
 
-* `sys.platform` is "darwin" for ringcast, its tests, scripts and `multiprocessing`. Other libraries see Linux.
+* `sys.platform` equals "darwin" for ringcast, its tests, scripts and `multiprocessing`. Other libraries see Linux.
 * Linux's own names are missing, and so are ``/proc``, ``/sys`` and ``/dev/shm``, except for psutil.
 * The selector is a kqueue, which is closed in a forked child, as from Python 3.12.1.
 * There are no abstract sockets, and the loopback has one IPv4 address.
@@ -45,19 +45,23 @@ def _package_of(frame: types.FrameType) -> str:
     return str(frame.f_globals.get("__name__", "")).partition(".")[0]
 
 
-class Sys(types.ModuleType):
-    @property
-    def platform(self) -> str:
-        package = _package_of(sys._getframe(1))
-        is_deceived = package in DECEIVED or package.startswith("test_") or package == "conftest"
-        return "darwin" if is_deceived and vars(self)["platform"] == "linux" else str(vars(self)["platform"])
+class Platform(str):
+    """Linux's name, which compares as "darwin" in the packages that are deceived."""
 
-    @platform.setter
-    def platform(self, name: str) -> None:
-        vars(self)["platform"] = name
+    def _as_seen(self) -> str:
+        package = _package_of(sys._getframe(2))
+        return "darwin" if package in DECEIVED or package.startswith(("test_", "conftest")) else "linux"
 
-    def __reduce__(self) -> tuple[Any, ...]:
-        return importlib.import_module, ("sys",)
+    def __eq__(self, other: object) -> bool:
+        return self._as_seen() == other
+
+    def __ne__(self, other: object) -> bool:
+        return self._as_seen() != other
+
+    def startswith(self, *args: Any) -> bool:
+        return self._as_seen().startswith(*args)
+
+    __hash__ = str.__hash__
 
 
 class Kevent(NamedTuple):
@@ -180,7 +184,7 @@ def imitate() -> None:
         _hide_from(name)
     _lose_sockets_in_flight()
     sys.addaudithook(_audit)
-    cast("Any", sys).__class__ = Sys
+    vars(sys)["platform"] = Platform("linux")
 
 
 imitate()
