@@ -2,7 +2,8 @@
 
 * `sys.platform` equals "darwin" for ringcast, its tests, scripts and `multiprocessing`. Other libraries see Linux.
 * Linux's own names are missing, and so are ``/proc``, ``/sys`` and ``/dev/shm``, except for psutil.
-* The selector is a kqueue, which is closed in a forked child, as from Python 3.12.1.
+* The selector is a kqueue, which is closed in a forked child, as from Python 3.12.1. uvloop, which would use epoll
+  here, is missing.
 * There are no abstract sockets, and the loopback has one IPv4 address.
 * A socket is lost if its sender closes it before it has been received (bpo-14669).
 
@@ -183,6 +184,7 @@ def imitate() -> None:
     for name in ("stat", "lstat", "readlink", "access"):
         _hide_from(name)
     _lose_sockets_in_flight()
+    cast("Any", sys.modules)["uvloop"] = None
     sys.addaudithook(_audit)
     vars(sys)["platform"] = Platform("linux")
 

@@ -29,7 +29,7 @@ class Project:
         for name, text in files.items():
             path = self.folder / f"{name.replace('__', '/').replace('/init', '/__init__')}.py"
             path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_text(text)
+            path.write_text(text, "utf-8")
         importlib.invalidate_caches()
 
     def load(self, **files: str) -> Any:

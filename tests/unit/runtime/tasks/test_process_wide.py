@@ -46,7 +46,10 @@ def test_a_generator_that_is_an_argument_is_copied(pool: Executor) -> None:
     "text",
     [
         "from os import environ\ndef read(): return environ['DATABASE']",
-        "from os import environb\ndef read(): return environb[b'DATABASE'].decode()",
+        pytest.param(
+            "from os import environb\ndef read(): return environb[b'DATABASE'].decode()",
+            marks=pytest.mark.skipif(not os.supports_bytes_environ, reason="Windows has no environb"),
+        ),
         "import os\nget = os.environ.get\ndef read(): return get('DATABASE')",
         "import os\nclass Settings:\n  source = os.environ\ndef read(): return Settings.source['DATABASE']",
     ],

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from typing import Any
 
@@ -109,6 +110,7 @@ def test_a_cached_function_can_be_the_initializer(pool: Executor) -> None:
         assert executor.submit(names["hits"]).result() == 3
 
 
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no fork")
 def test_a_task_can_pickle_the_scripts_classes_and_fork_with_its_functions(pool: Executor) -> None:
     text = """
 import dataclasses, multiprocessing, pickle, warnings
