@@ -81,7 +81,7 @@ def test_a_file_that_is_removed_while_it_is_mapped_goes_afterwards(
         if sys.platform != "win32":
             patch.setattr(os, "unlink", _refuse)
         files.remove(handle)
-    assert (files.has(handle), view[-1:]) == (False, b"!")
+    assert (files.has(handle), bytes(view[-1:])) == (False, b"!")
     del view
     files.create("1.cd.node")
     assert os.listdir(tmp_path) == ["1.cd"]
