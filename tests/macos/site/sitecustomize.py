@@ -8,6 +8,7 @@
 * A socket is lost if its sender closes it before it has been received (bpo-14669).
 
 It is still Linux's kernel, file system and C library, so timing, ``F_FULLFSYNC`` and crashes after a fork do not show.
+pytest needs ``-n 0``, because xdist cannot send such a `sys.platform`.
 """
 
 from __future__ import annotations
@@ -168,25 +169,25 @@ def _lose_sockets_in_flight() -> None:
                     it.shutdown(socket.SHUT_RDWR)
         return received
 
-    vars(socket)["recv_fds"] = recv_fds
+    socket.__dict__["recv_fds"] = recv_fds
 
 
 def imitate() -> None:
-    vars(select).update(kqueue=Kqueue, kevent=Kevent, KQ_FILTER_READ=READ, KQ_FILTER_WRITE=WRITE)
-    vars(select).update(KQ_EV_ADD=ADD, KQ_EV_DELETE=DELETE)
+    select.__dict__.update(kqueue=Kqueue, kevent=Kevent, KQ_FILTER_READ=READ, KQ_FILTER_WRITE=WRITE)
+    select.__dict__.update(KQ_EV_ADD=ADD, KQ_EV_DELETE=DELETE)
     if "selectors" in sys.modules:
         del sys.modules["selectors"]
     for module, names in MISSING.items():
         for name in names.split():
             vars(importlib.import_module(module)).pop(name, None)
-    if "process_cpu_count" in vars(os):
-        vars(os)["process_cpu_count"] = os.cpu_count
+    if "process_cpu_count" in os.__dict__:
+        os.__dict__["process_cpu_count"] = os.cpu_count
     for name in ("stat", "lstat", "readlink", "access"):
         _hide_from(name)
     _lose_sockets_in_flight()
     cast("Any", sys.modules)["uvloop"] = None
     sys.addaudithook(_audit)
-    vars(sys)["platform"] = Platform("linux")
+    sys.__dict__["platform"] = Platform("linux")
 
 
 imitate()
