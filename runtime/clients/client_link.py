@@ -145,9 +145,9 @@ class ClientLink(Link):
         self.renewal_token = secrets.token_hex(16)
         """A secret with which the client proves, on a later connection, that it owns this one."""
 
-    def up(self, connection: Connection, codec: Codec, max_message: int, *, has_receipts: bool = False) -> None:
+    def up(self, connection: Connection, codec: Codec, max_message: int, **options: bool) -> None:
         """Attach the connection, with a restricted decoder that builds only names, numbers and keys."""
-        super().up(connection, codec, max_message, has_receipts=has_receipts)
+        super().up(connection, codec, max_message, **options)
         connection.unpacker = connection.small_unpacker = unpacker(wire.MAX_BATCH)
         connection.short_unpacker = None
 

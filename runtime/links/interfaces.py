@@ -28,6 +28,7 @@ class Routes(Protocol):
     """The routes of a node, which hold outgoing messages until their link can take them."""
 
     view_number: int
+    ping_after: float
 
     def link_down(self, link: Link, why: str) -> None:
         """Resend or fail the calls that were pending on a closed connection."""

@@ -118,8 +118,16 @@ class Link(Outbound):
 
     # ---- the connection --------------------------------------------------------------------------
 
-    def up(self, connection: Connection, codec: Codec, max_message: int, *, has_receipts: bool = False) -> None:
-        """Attach a connection that has completed its handshake, closing any previous one."""
+    def up(
+        self,
+        connection: Connection,
+        codec: Codec,
+        max_message: int,
+        *,
+        has_receipts: bool = False,
+        is_doubted: bool = False,
+    ) -> None:
+        """Attach a connection that has completed its handshake, closing any previous one. See also `doubt`."""
         if self.connection is not None:
             self.drop(self.connection, "the connection was replaced by a newer one")
         self.use(codec)
@@ -143,7 +151,11 @@ class Link(Outbound):
         self.is_up = True
         self.trouble = ""
         self.read_at = monotonic()
-        self._answered()
+        if is_doubted and has_receipts:
+            self.doubt()
+            self.router.routes.release(self)  # calls between nodes do not wait
+        else:
+            self._answered()
         self._send_kept()
 
     def set_identity(self, identity: Identity | None) -> None:

@@ -14,6 +14,7 @@ being renewed (see `certificate_renewal`).
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 import socket
 from collections.abc import Callable
@@ -427,7 +428,8 @@ class Peers:
         if attempt is not None:
             del self._dials[peer]
             attempt.cancel()
-        self._up(link, connection, hello)
+        # If this node's loop was slow, the peer may have given the dial up, and would never read what follows.
+        self._up(link, connection, hello, is_doubted=self._routes.ping_after < math.inf)
 
     def _ended(self, connection: Connection, why: str) -> None:
         if connection in self._greeting:
@@ -451,7 +453,7 @@ class Peers:
             if sum(other is not None and other.key == identity.key for other in others) >= LIMITED_MAX:
                 raise HandshakeRefused(f"{LIMITED_MAX} nodes with the credential of {identity} are connected already")
 
-    def _up(self, link: Link, connection: Connection, hello: dict[str, Any]) -> None:
+    def _up(self, link: Link, connection: Connection, hello: dict[str, Any], *, is_doubted: bool = False) -> None:
         self._expired.discard(link.peer)
         self._renewals.record_token(connection, hello)
         self._learn_accepted_keys(connection.identity, hello)
@@ -461,7 +463,8 @@ class Peers:
         codec = codec.with_scripts(own=hello.get("script") != main_module_name())
         link.reads_columns = hello.get(columns.HELLO_KEY) is True
         link.reads_tellers = hello.get("tellers") is True
-        link.up(connection, codec, self.handshake.max_message(hello), has_receipts=hello.get("receipts") is True)
+        most, has_receipts = self.handshake.max_message(hello), hello.get("receipts") is True
+        link.up(connection, codec, most, has_receipts=has_receipts, is_doubted=is_doubted)
         self.on_up(link.peer)
 
     # ---- shutdown ----------------------------------------------------------------------------

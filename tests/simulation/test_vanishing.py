@@ -24,6 +24,7 @@ from ringcast import (
     tell,
     using,
 )
+from ringcast.runtime.links.peers import Peers
 from ringcast.testing import Cluster, cluster, run, simulated
 
 KEYS = range(12)
@@ -180,6 +181,29 @@ async def test_at_a_blocked_node_an_ask_times_out_and_a_tell_does_not_wait() -> 
         await c.block(0, 10)
         await asyncio.sleep(0.1)
         await c.node(1).run(send)
+
+
+@simulated
+async def test_no_call_is_written_to_a_connection_that_its_dialler_has_given_up(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    on_hello, hellos = Peers._on_hello, list[object]()
+
+    def read_late(peers: Peers, *args: Any) -> None:
+        hellos.append(asyncio.get_running_loop().call_later(0.5, on_hello, peers, *args))
+
+    async with cluster(2, **STORE) as c:
+        dialler, slow = sorted((0, 1), key=lambda number: c.node(number).id)
+        await c.reset(0, 1)
+        await asyncio.sleep(0.01)
+        monkeypatch.setattr(Peers, "_on_hello", read_late)
+        lost = asyncio.ensure_future(c.node(dialler).ref(Note, keys_of(c, slow)[0]).all())
+        await c.until(lambda: bool(hellos), 1, "a hello arrives")
+        note = c.node(slow).ref(Note, keys_of(c, dialler)[0])
+        await c.power_off(dialler)
+        assert await note.add("late") == "late"
+        lost.cancel()
+        await asyncio.gather(lost, return_exceptions=True)
 
 
 @pytest.mark.slow
