@@ -189,8 +189,8 @@ async def test_no_call_is_written_to_a_connection_that_its_dialler_has_given_up(
 ) -> None:
     on_hello, hellos = Peers._on_hello, list[object]()
 
-    def read_late(peers: Peers, *args: Any) -> None:
-        hellos.append(asyncio.get_running_loop().call_later(0.5, on_hello, peers, *args))
+    def read_late(peers: Peers, connection: Any, hello: Any) -> None:
+        hellos.append(asyncio.get_running_loop().call_later(0.5, on_hello, peers, connection, hello))
 
     async with cluster(2, **STORE) as c:
         dialler, slow = sorted((0, 1), key=lambda number: c.node(number).id)
@@ -210,17 +210,18 @@ async def test_no_call_is_written_to_a_connection_that_its_dialler_has_given_up(
 @pytest.mark.parametrize("caller", [1, 2])
 @simulated
 async def test_a_node_that_leaves_passes_no_call_to_one_that_is_suspected(caller: int) -> None:
-    async with cluster(5, **STORE) as c:
-        for node in c.nodes:
-            await asyncio.gather(*(node.ref(Note, key).all() for key in range(60)))
-        notes = [c.node(caller).ref(Note, key) for key in keys_of(c, 1)]
-        working = asyncio.gather(*(c.node(3).ref(Note, key).work(2) for key in keys_of(c, 1)))
+    async with cluster(4, **STORE) as c:
+        for node in c.nodes[1:3]:
+            await asyncio.gather(*(node.ref(Note, key).all() for key in range(24)))
+        keys = keys_of(c, 1)[:8]
+        notes = [c.node(caller).ref(Note, key) for key in keys]
+        working = asyncio.gather(*(c.node(3).ref(Note, key).work(2.5) for key in keys))  # until it is suspected
         await asyncio.sleep(0.1)
         waiting = asyncio.gather(*(note.add(number) for number, note in enumerate(notes)))
         await asyncio.sleep(0.1)
         await c.power_off(0)
-        await asyncio.sleep(1.5)
-        await c.leave(1)
+        await asyncio.sleep(0.1)
+        await c.leave(1)  # the view that says so still has the silent node, and gives it some of the keys
         assert await waiting == list(range(len(notes)))
         await working
 
