@@ -10,6 +10,7 @@ node: a node must not keep running after its membership has failed.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import socket
 from collections.abc import Callable, Mapping, Sequence
@@ -26,7 +27,7 @@ from ..security.trust import Trust
 from .address import is_wildcard, split_address
 from .agreement.joining import Founding
 from .agreement.waiting_reason import WaitingReason
-from .cluster_row import OTHER_HOSTS, ROW, RowUse
+from .cluster_row import OTHER_HOSTS, ROW, RowUse, is_decided_by_store
 from .driver import Driver
 from .lease_gate import Gate
 from .member import FORMER, MACHINE, Event, Member, View, ViewChanged
@@ -46,6 +47,9 @@ from .transport.seal import START_RANDOM_BYTES, Seal, start_of
 from .transport.sockets import advertised_address, bind, private_hosts
 
 __all__ = ["Membership"]
+
+_LEAVING_WAITS = 4
+"""How many times the drain time a node with a lease waits for the view in which it leaves, if the store decides."""
 
 
 _HOSTS_MAX = 6
@@ -324,6 +328,7 @@ class Membership:
         """Mark this node as leaving. Wait until a view shows it as leaving or alone, at most for the drain time.
 
         When all members leave, the views keep one as a voter. Its actors serve the others' last turns during this wait.
+        Where the store decides, a view also waits for the store, so the wait is repeated while that view can come.
         """
 
         def leave(member: Member) -> Member:
@@ -333,14 +338,17 @@ class Membership:
             return replace(member, leaving=True)
 
         self._call(self._change, leave)
-        try:
-            async with asyncio.timeout(self._profile.drain):
-                await asyncio.shield(asyncio.wrap_future(self._leaving_seen))
-        except TimeoutError:
-            if any(not member.leaving and member.id != self._record.id for member in self.view.members):
-                self._log.warning(
-                    "no view has confirmed that this node is leaving; leaving anyway", after=self._profile.drain
-                )
+        for waits in range(1, _LEAVING_WAITS + 1):
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(self._profile.drain):
+                    await asyncio.shield(asyncio.wrap_future(self._leaving_seen))
+                return
+            if all(member.leaving or member.id == self._record.id for member in self.view.members):
+                return
+            if waits == _LEAVING_WAITS or not (self._gate.is_open and is_decided_by_store(self.view)):
+                after = waits * self._profile.drain
+                self._log.warning("no view has confirmed that this node is leaving; leaving anyway", after=after)
+                return
 
     async def release(self) -> None:
         """Give up the lease and wait until the cluster has removed this node. All actors must have stopped.

@@ -256,6 +256,19 @@ async def test_calls_that_wait_at_a_node_which_leaves_while_the_store_is_away_ge
         await leaving
 
 
+@simulated
+async def test_no_call_fails_at_a_node_that_leaves_while_the_store_is_slow() -> None:
+    async with cluster(2, **STORE) as c:
+        note = c.node(1).ref(Note, keys_of(c, 0)[0])
+        await c.degrade_store(delay=0.6)  # a view then takes over 2 s
+        await asyncio.sleep(1)
+        leaving = asyncio.ensure_future(c.leave(0))
+        while not leaving.done():
+            await note.all()
+            await asyncio.sleep(0.1)
+        assert not any("no view has confirmed" in entry.event for entry in c.sim.log)
+
+
 @pytest.mark.parametrize(("has_calls", "limit"), [(False, 20), (True, 30)])
 @simulated
 async def test_a_node_leaves_although_the_store_stays_away(has_calls: bool, limit: float) -> None:
