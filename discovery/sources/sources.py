@@ -77,8 +77,15 @@ class Sources:
                 self._on_gone(address)
 
         try:
-            async with asyncio.timeout(_TIMEOUT):
-                await source.start(announcement, found, gone)
+            async with asyncio.timeout(None) as limit:
+                # The time counts from the first wait. Before it, a source may import its library, which takes seconds
+                # where a virus scanner reads each file first.
+                loop = asyncio.get_running_loop()
+                counting = loop.call_soon(lambda: limit.reschedule(loop.time() + _TIMEOUT))
+                try:
+                    await source.start(announcement, found, gone)
+                finally:
+                    counting.cancel()
         except (OSError, TimeoutError) as error:
             self._log.warning("discovery does not work", source=repr(source), reason=repr(error))
         # Not reached if the source raised ConfigError because another node uses it. That node will stop it.
