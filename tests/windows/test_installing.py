@@ -47,7 +47,7 @@ class Environment:
 
     def install(self, *arguments: str | Path, **variables: str) -> None:
         offline = ("--no-index", "--no-deps", "--no-build-isolation", "--no-compile", "--ignore-installed")
-        self.run("python", "-m", "pip", "install", *offline, *arguments, **variables)
+        self.run("python", "-m", "pip", "install", *offline, *arguments, cwd=None, **variables)
 
     def check(self, package: Path) -> None:
         """Check a call and both forms of the command, and that they use the package at that place."""
