@@ -259,7 +259,12 @@ class Cell(Mailbox):
                 if self.conditions and self._has_woken():
                     await asyncio.sleep(0)
             if life.fault is None and (self.actor is not None or await self._begin()) and self.queue:
-                await self._turns(self.queue)
+                try:
+                    await self._turns(self.queue)
+                except asyncio.CancelledError:
+                    if not life.is_ending or self.host.runners.is_closed or self.task is None:
+                        raise
+                    self.task.uncancel()  # it was hurried between two turns; the normal shutdown must still run
             self.current = None
             if life.fault is not None:
                 await ending.recover(self)

@@ -58,6 +58,7 @@ FOUND = {
     "such a stream is forwarded to its reader's own node": 681000147,
     "a tree's supervisor outlives all its records": 681000223,
     "a stream's reader leaves during a save": 681000235,
+    "an actor is hurried to move while it waits for a reader": 681000580,
 }
 
 
