@@ -124,7 +124,12 @@ class Executor(TaskExecutor):
         self._thread.join()
 
     def _run(self, started: concurrent.futures.Future[Dispatcher]) -> None:
-        run_on_new_loop(self._serve(started))
+        try:
+            run_on_new_loop(self._serve(started))
+        except Exception as error:
+            if started.done():
+                raise
+            started.set_exception(error)  # the loop could not be made
 
     async def _serve(self, started: concurrent.futures.Future[Dispatcher]) -> None:
         joining = asyncio.create_task(self._join(started))
