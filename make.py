@@ -42,7 +42,7 @@ def main(target: str = "", *arguments: str) -> None:
         run("examples/census.py", *arguments)
     elif target == "test":
         install("test")
-        named = any(argument.startswith("tests") for argument in arguments)
+        named = any(os.path.normpath(argument).startswith("tests") for argument in arguments)
         chosen = [] if named else ["@tests/windows/chosen.txt"]
         run("-m", "pytest", "-n", "3", "--dist", "worksteal", "-m", "not slow", *chosen, *arguments)
     else:

@@ -61,7 +61,7 @@ def read_verbatim(path: Path, what: str) -> bytes:
             "It is not repeated here: write it into a file that only you can read, and give that file's path"
         )
     try:
-        with path.open("rb") as file:
+        with files.open_to_read(path) as file:
             if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
                 raise ConfigError(f"{what} {path} is not a regular file; `ringcast secret new` makes one")
             if why := private.why_exposed(file.fileno(), path):
@@ -109,8 +109,7 @@ def _put(path: Path, text: str, move: Callable[[Path, Path], None]) -> None:
                 os.fsync(file.fileno())
             move(name, path)
         finally:
-            with contextlib.suppress(FileNotFoundError):
-                os.unlink(name)
+            files.remove(name)
     except FileExistsError:
         raise
     except OSError as error:

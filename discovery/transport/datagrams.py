@@ -71,7 +71,7 @@ class Datagrams:
         try:
             self._sock.sendto(data, (literal, port))
             self.sent += 1
-        except (BlockingIOError, ConnectionRefusedError, socket.gaierror):
+        except (BlockingIOError, ConnectionRefusedError, ConnectionResetError, socket.gaierror):
             pass  # Treated as packet loss: a full buffer, an earlier ICMP error, or the wrong address family.
         except OSError:
             self._on_send_failed()

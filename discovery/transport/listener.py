@@ -78,7 +78,7 @@ class Port:
         for _ in range(_ACCEPTED_AT_ONCE):
             try:
                 connection, address = self._listener.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except (BlockingIOError, InterruptedError, ConnectionAbortedError, ConnectionResetError):
                 return
             except OSError:
                 loop = asyncio.get_running_loop()

@@ -11,7 +11,7 @@ if sys.platform == "win32":
     from ctypes import byref, c_void_p
     from ctypes.wintypes import BOOL, DWORD, HANDLE, LPCWSTR, LPWSTR
 
-    from .win32 import INVALID_HANDLE, check, close_handle, function, last_error, msvcrt
+    from .win32 import check, close_handle, create_file, function, msvcrt
 
     _TRUSTED = frozenset({"S-1-5-18", "S-1-5-32-544", "S-1-3-4"})
     """The system and its administrators, who like root can take any file, and the alias for a file's owner."""
@@ -28,7 +28,6 @@ if sys.platform == "win32":
     _READ_WRITE, _SHARE_READ, _CREATE_NEW = 0xC0000000, 0x1, 1
 
     _free = function("kernel32", "LocalFree", c_void_p, returns=c_void_p)
-    _create = function("kernel32", "CreateFileW", LPCWSTR, DWORD, DWORD, c_void_p, DWORD, DWORD, HANDLE, returns=HANDLE)
     _open_token = function("advapi32", "OpenProcessToken", HANDLE, DWORD, c_void_p)
     _read_token = function("advapi32", "GetTokenInformation", HANDLE, DWORD, c_void_p, DWORD, c_void_p)
     _print_id = function("advapi32", "ConvertSidToStringSidW", c_void_p, c_void_p)
@@ -77,9 +76,7 @@ if sys.platform == "win32":
         check(_parse(f"O:{_user()}D:P(A;;FA;;;{_user()})", 1, byref(security), None))
         try:
             attributes = _Attributes(ctypes.sizeof(_Attributes), security, False)
-            handle = _create(path, _READ_WRITE, _SHARE_READ, byref(attributes), _CREATE_NEW, 0, None)
-            if handle == INVALID_HANDLE:
-                raise last_error(path)
+            handle = create_file(path, _READ_WRITE, _SHARE_READ, _CREATE_NEW, security=byref(attributes))
         finally:
             _free(security)
         return msvcrt.open_osfhandle(handle, os.O_NOINHERIT)

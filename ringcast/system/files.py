@@ -10,9 +10,11 @@ import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
+from typing import BinaryIO, TypeVar
 
-if sys.platform != "win32":
+if sys.platform == "win32":
+    from .win32 import close_handle, create_file, winapi
+else:
     import fcntl
 
 __all__ = [
@@ -22,9 +24,11 @@ __all__ = [
     "flush_folder",
     "flush_to_disk",
     "open_file",
+    "open_to_read",
     "private_memory",
     "read_at",
     "read_start",
+    "remove",
     "rename_new",
     "replace",
     "write_at",
@@ -51,6 +55,11 @@ def open_file(path: str | Path, mode: int = 0o600) -> int:
     return _retrying(lambda: os.open(path, os.O_RDWR | os.O_CREAT | getattr(os, "O_BINARY", 0), mode))
 
 
+def open_to_read(path: Path) -> BinaryIO:
+    """Open a file that another process may just be renaming, during which Windows refuses readers."""
+    return _retrying(lambda: path.open("rb"))
+
+
 def read_at(descriptor: int, length: int, offset: int) -> bytes:
     """Read from an offset. Only one thread at a time may use the descriptor."""
     if sys.platform == "win32":
@@ -72,18 +81,12 @@ def write_at(descriptor: int, data: bytes, offset: int) -> None:
 def append(path: str, data: bytes) -> None:
     """Add to the end of a file, which is created if it is missing, in one write that no other process interrupts."""
     if sys.platform == "win32":  # its O_APPEND seeks first and then writes
-        import _winapi
-
         append_only, share_all, open_always = 0x4, 0x7, 4
+        handle = create_file(path, append_only, share_all, open_always)
         try:
-            handle = _winapi.CreateFile(path, append_only, share_all, _winapi.NULL, open_always, 0, _winapi.NULL)
-        except OSError as error:
-            error.filename = path
-            raise
-        try:
-            _winapi.WriteFile(handle, data)
+            winapi.WriteFile(handle, data)
         finally:
-            _winapi.CloseHandle(handle)
+            close_handle(handle)
     else:
         descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o600)
         try:
@@ -154,6 +157,11 @@ def rename_new(source: str | Path, target: str | Path) -> None:
         os.link(source, target)
     else:
         _retrying(lambda: os.rename(source, target))
+
+
+def remove(path: Path) -> None:
+    """Delete a file if it exists."""
+    _retrying(lambda: path.unlink(missing_ok=True))
 
 
 def close_and_remove(descriptor: int, path: Path) -> None:

@@ -10,6 +10,8 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 
+from .files import remove
+
 if sys.platform == "win32":
     from random import SystemRandom
 
@@ -40,7 +42,7 @@ def temporary_file(data: bytes, *, is_for_children: bool = False) -> Generator[P
             file.write(data)
             file.flush()
             path = Path(f"/proc/{os.getpid() if is_for_children else 'self'}/fd/{file.fileno()}")
-            if os.access(path, os.R_OK, effective_ids=True):
+            if _can_open(path):
                 yield path
                 return
     descriptor, path = new_file(Path(tempfile.gettempdir()), "ringcast-")
@@ -49,7 +51,16 @@ def temporary_file(data: bytes, *, is_for_children: bool = False) -> Generator[P
             file.write(data)
         yield path
     finally:
-        path.unlink(missing_ok=True)
+        remove(path)
+
+
+def _can_open(path: Path) -> bool:
+    """Try it, because `os.access` judges by the real user, or makes a system call that older containers forbid."""
+    try:
+        os.close(os.open(path, os.O_RDONLY))
+    except OSError:
+        return False
+    return True
 
 
 def why_exposed(descriptor: int, path: Path) -> str:

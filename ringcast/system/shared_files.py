@@ -6,7 +6,7 @@ import os
 import sys
 
 if sys.platform == "win32":
-    from .win32 import msvcrt, winapi
+    from .win32 import create_file, msvcrt, winapi
 else:
     import fcntl
     import resource
@@ -20,8 +20,7 @@ if sys.platform == "win32":
     _SHARE_ALL, _SHARE_DELETE, _BACKUP_SEMANTICS = 0x7, 0x4, 0x2000000
 
     def _open_folder(path: str, sharing: int) -> int:
-        access, existing = winapi.GENERIC_READ, winapi.OPEN_EXISTING
-        handle = winapi.CreateFile(path, access, sharing, winapi.NULL, existing, _BACKUP_SEMANTICS, winapi.NULL)
+        handle = create_file(path, winapi.GENERIC_READ, sharing, winapi.OPEN_EXISTING, flags=_BACKUP_SEMANTICS)
         return msvcrt.open_osfhandle(handle, os.O_NOINHERIT)
 
     def hold_folder(path: str) -> int:

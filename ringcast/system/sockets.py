@@ -46,7 +46,7 @@ def claim_port(listener: socket.socket) -> None:
 def share_multicast_port(listener: socket.socket) -> None:
     """Let a UDP socket bind beside those of other processes."""
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    if sys.platform != "win32":
+    if sys.platform != "win32" and hasattr(socket, "SO_REUSEPORT"):
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
 
 
@@ -60,8 +60,8 @@ def believe_refusal(connection: socket.socket) -> None:
 def set_timeouts(connection: socket.socket, unacknowledged_ms: int, idle: int, interval: int) -> None:
     """Turn on keepalive probes. Only on Linux, also set when they are sent and how long data may be unacknowledged."""
     options: list[tuple[int, int, int]] = []
-    if sys.platform == "linux":  # the first option also limits unanswered keepalive probes
-        options += [
+    if sys.platform == "linux" and hasattr(socket, "TCP_USER_TIMEOUT"):  # a Python built with old headers lacks it
+        options += [  # the first also limits unanswered keepalive probes
             (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, unacknowledged_ms),
             (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle),
             (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, interval),

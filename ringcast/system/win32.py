@@ -12,10 +12,10 @@ if sys.platform == "win32":
     import functools
     import importlib
     from collections.abc import Callable
-    from ctypes import wintypes
+    from ctypes.wintypes import BOOL, DWORD, HANDLE, LPCWSTR, LPVOID
     from typing import TYPE_CHECKING, Any
 
-    __all__ = ["INVALID_HANDLE", "check", "close_handle", "function", "last_error", "msvcrt", "winapi"]
+    __all__ = ["check", "close_handle", "create_file", "function", "last_error", "msvcrt", "winapi"]
 
     class _Late:
         """A module that is imported when one of its names is used."""
@@ -34,9 +34,7 @@ if sys.platform == "win32":
     else:
         winapi, msvcrt = _Late("_winapi"), _Late("msvcrt")
 
-    INVALID_HANDLE = wintypes.HANDLE(-1).value
-
-    def function(library: str, name: str, *arguments: Any, returns: Any = wintypes.BOOL) -> Callable[..., Any]:
+    def function(library: str, name: str, *arguments: Any, returns: Any = BOOL) -> Callable[..., Any]:
         """Return a function of a system library. `last_error` tells why it has failed."""
 
         @functools.cache
@@ -57,4 +55,12 @@ if sys.platform == "win32":
         if not has_succeeded:
             raise last_error()
 
-    close_handle = function("kernel32", "CloseHandle", wintypes.HANDLE)
+    close_handle = function("kernel32", "CloseHandle", HANDLE)
+    _create = function("kernel32", "CreateFileW", LPCWSTR, DWORD, DWORD, LPVOID, DWORD, DWORD, HANDLE, returns=HANDLE)
+
+    def create_file(path: str, access: int, sharing: int, how: int, *, flags: int = 0, security: object = None) -> int:
+        """Return a handle to a file. Before Python 3.13, `winapi.CreateFile` garbles a path that is not ASCII."""
+        handle: int = _create(path, access, sharing, security, how, flags, None)
+        if handle == HANDLE(-1).value:
+            raise last_error(path)
+        return handle

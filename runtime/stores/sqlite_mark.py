@@ -36,7 +36,7 @@ from pathlib import Path
 from time import sleep
 from typing import NamedTuple
 
-from ringcast.system.files import read_start
+from ringcast.system.files import read_start, remove
 from ringcast.system.locks import lock
 
 __all__ = ["PADDING_TABLE", "Header", "is_same_file", "is_settled", "mark", "read_header", "why_incomplete"]
@@ -244,7 +244,7 @@ def _clear_mark(connection: sqlite3.Connection, path: Path, retry_busy: RetryBus
     file = read_header(path)
     generation = _seen_by(connection).generation if file is None else file.generation
     retry_busy(lambda: _write(connection, 0, generation))
-    _flag_file(path).unlink(missing_ok=True)
+    remove(_flag_file(path))
 
 
 def _flag_file(path: Path) -> Path:

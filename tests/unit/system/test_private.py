@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import threading
 from pathlib import Path
 
 import pytest
@@ -51,3 +52,21 @@ def test_a_child_process_can_read_a_temporary_file_until_it_is_removed() -> None
         reading = "import sys; print(open(sys.argv[1], 'rb').read())"
         assert subprocess.check_output([sys.executable, "-c", reading, path]).strip() == rb"b'one\n'"
     assert not path.exists()
+
+
+@pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="only Linux has files in memory")
+def test_a_key_stays_off_the_disk_where_asking_for_access_is_forbidden(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "access", lambda *_, **__: False)
+    with temporary_file(b"key") as path:
+        assert (path.parts[1], path.read_bytes()) == ("proc", b"key")
+
+
+def test_a_secret_is_read_although_its_writer_has_not_let_go_yet(tmp_path: Path) -> None:
+    if sys.platform != "win32":
+        pytest.skip("only Windows refuses a file that is open")
+    from ringcast.system.win32 import close_handle, create_file
+
+    write_private(path := tmp_path / "secret", "one\n")
+    delete, share_all, existing = 0x10000, 0x7, 3  # as a rename opens it
+    threading.Timer(0.1, close_handle, [create_file(str(path), delete, share_all, existing)]).start()
+    assert read_verbatim(path, "the secret") == b"one\n"

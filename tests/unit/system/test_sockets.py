@@ -9,6 +9,7 @@ import pytest
 from ringcast import ConfigError, Node
 from ringcast.discovery.transport.sockets import bind, connected
 from ringcast.runtime.node import http_port
+from ringcast.system.sockets import set_timeouts, share_multicast_port
 
 
 async def test_a_port_has_one_listener_and_then_the_next() -> None:
@@ -35,3 +36,13 @@ async def test_workers_start_although_they_cannot_share_their_http_port(monkeypa
         monkeypatch.delenv("RINGCAST_GROUP")
         with pytest.raises(ConfigError, match="give another address"):
             await Node(discovery=[], http=address).start()
+
+
+def test_a_python_that_was_built_with_old_headers_sets_the_options_that_it_has(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("TCP_USER_TIMEOUT", "SO_REUSEPORT"):
+        monkeypatch.delattr(socket, name, raising=False)
+    with socket.socket() as stream, socket.socket(type=socket.SOCK_DGRAM) as datagrams:
+        set_timeouts(stream, 1000, 1, 1)
+        share_multicast_port(datagrams)
+        assert stream.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+        assert datagrams.getsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR)
