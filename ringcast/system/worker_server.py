@@ -26,6 +26,7 @@ from collections.abc import Callable, Mapping
 
 from . import process_groups
 from .child import INTERRUPTING, PIPES, Child, Ends, Entry, Exit, Parent, calling, in_background
+from .shared_files import allow_descriptors
 
 assert sys.platform != "win32"
 
@@ -34,6 +35,9 @@ PARENT_SECONDS = 0.5
 
 OOM_SCORE = 500
 """Added to a worker's ``oom_score_adj``, so that Linux kills it before its node when memory runs out."""
+
+SPARE_DESCRIPTORS = 64
+"""How many more files the parent must be allowed to open when it starts a worker. A Mac begins with a limit of 256."""
 
 _PR_SET_PDEATHSIG = 1
 _HANDLED = (signal.SIGCHLD, signal.SIGTERM)
@@ -45,6 +49,7 @@ class Server:
     def __init__(self, entry: Entry, environment: Mapping[str, str], *, forks: bool) -> None:
         """Start a server that forks its workers, or else starts a new interpreter for each."""
         self._connection, theirs = socket.socketpair()
+        self._forks = forks
         self._in_flight: deque[Child] = deque()
         self._answers: socket.socket | None = None
         """The loop's own copy of the connection, which `kill` on another thread leaves open."""
@@ -62,6 +67,9 @@ class Server:
             on_error.pop_all()
 
     def start(self, folder: str, shared_bytes: int, on_exit: Callable[[Exit], None]) -> Child:
+        if not self._forks:
+            with contextlib.suppress(OSError):
+                allow_descriptors(len(os.listdir("/dev/fd")) + SPARE_DESCRIPTORS)
         return _Served(self, folder, shared_bytes, on_exit)
 
     def request(self, child: Child, descriptors: list[int]) -> None:
@@ -71,6 +79,8 @@ class Server:
             asyncio.get_running_loop().add_reader(self._answers.fileno(), self._on_answer)
         socket.send_fds(self._connection, [b"w"], descriptors)
         self._in_flight.append(child)
+        if self._forks:  # not macOS, so none is lost in flight, and waiting would double what a worker needs
+            child.handed_over()
 
     def is_alive(self) -> bool:
         return self._process.poll() is None

@@ -70,6 +70,28 @@ def test_a_worker_is_a_copy_only_where_forking_is_safe() -> None:
     assert has_ended(worker)
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
+async def test_workers_that_start_at_once_do_not_run_out_of_descriptors(tmp_path: Path) -> None:
+    resource, count = pytest.importorskip("resource"), 8
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    starter = processes.new_starter(processes.Entry("builtins:id", "builtins:id", []), os.environ)
+    children: list[processes.Child] = []
+    limit = len(os.listdir("/dev/fd")) + 6 * count + 16
+    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limits[1]))
+    try:
+        children.extend(starter.start(str(tmp_path), 16, lambda _: None) for _ in range(count))
+        assert (resource.getrlimit(resource.RLIMIT_NOFILE)[0] == limit) == processes.FORKS
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+        for child in children:
+            child.close()
+            child.data.close()
+            for pipe in child.pipes:
+                os.close(pipe)
+        await starter.stop()
+
+
 def test_a_file_that_is_removed_while_it_is_mapped_goes_afterwards(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
