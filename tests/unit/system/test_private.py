@@ -61,12 +61,12 @@ def test_a_key_stays_off_the_disk_where_asking_for_access_is_forbidden(monkeypat
         assert (path.parts[1], path.read_bytes()) == ("proc", b"key")
 
 
+@pytest.mark.skipif(sys.platform != "win32", reason="only Windows refuses a file that is open")
 def test_a_secret_is_read_although_its_writer_has_not_let_go_yet(tmp_path: Path) -> None:
-    if sys.platform != "win32":
-        pytest.skip("only Windows refuses a file that is open")
-    from ringcast.system.win32 import close_handle, create_file
-
     write_private(path := tmp_path / "secret", "one\n")
-    delete, share_all, existing = 0x10000, 0x7, 3  # as a rename opens it
-    threading.Timer(0.1, close_handle, [create_file(str(path), delete, share_all, existing)]).start()
+    if sys.platform == "win32":
+        from ringcast.system.win32 import close_handle, create_file
+
+        delete, share_all, existing = 0x10000, 0x7, 3  # as a rename opens it
+        threading.Timer(0.1, close_handle, [create_file(str(path), delete, share_all, existing)]).start()
     assert read_verbatim(path, "the secret") == b"one\n"
