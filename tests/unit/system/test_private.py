@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -56,7 +57,7 @@ def test_a_child_process_can_read_a_temporary_file_until_it_is_removed() -> None
 
 @pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="only Linux has files in memory")
 def test_a_key_stays_off_the_disk_where_asking_for_access_is_forbidden(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(os, "access", lambda *_, **__: False)
+    monkeypatch.setattr(os, "access", Mock(return_value=False))
     with temporary_file(b"key") as path:
         assert (path.parts[1], path.read_bytes()) == ("proc", b"key")
 
