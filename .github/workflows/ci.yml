@@ -35,6 +35,10 @@ jobs:
   windows:
     runs-on: windows-latest
     timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.13"] # before 3.13, the clock there ticks only every 15 ms
     steps:
       - run: git config --global core.symlinks false # as on a developer's machine
       - uses: actions/checkout@v5
@@ -42,7 +46,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: ${{ matrix.python }}
       - name: Start the runner's PostgreSQL
         shell: bash
         run: |
