@@ -24,6 +24,7 @@ from ringcast.clock import monotonic, real_time
 from ringcast.errors import NOT_SENT, NodeStopped, StoreError
 from ringcast.logger import get_logger
 from ringcast.repeated_lines import repeated_lines
+from ringcast.system.accepting import accepting_in_turns
 from ringcast.system.forks import leave_to_parent
 
 from ...actors.actor import on_defined
@@ -111,7 +112,7 @@ class Run:
         self._first_view: asyncio.Future[None] | None = None
         self._has_begun = asyncio.Event()
         self._has_failed = False
-        self._keeps_real_time = contextlib.ExitStack()
+        self._loop_changes = contextlib.ExitStack()
         self.forget_definitions: Callable[[], None] = _nothing
         self._events: weakref.WeakKeyDictionary[asyncio.Queue[Event | None], None] = weakref.WeakKeyDictionary()
         self.http: HttpPort | None = None if options.http is None else options.http.new_port()
@@ -158,7 +159,8 @@ class Run:
             raise NodeStopped(f"node {self.id} is {self.state}: a node starts once, make a new one", certainty=NOT_SENT)
         self.state = "starting"
         self.loop = asyncio.get_running_loop()
-        self._keeps_real_time.enter_context(real_time(self.loop))
+        self._loop_changes.enter_context(real_time(self.loop))
+        self._loop_changes.enter_context(accepting_in_turns())
         self.parts.bind(self.loop)
         self._first_view = self.loop.create_future()
         classes = self._hosted()
@@ -322,7 +324,7 @@ class Run:
         await self.providers.close(self._config.drain_timeout)
         if self.http is not None:
             await self.http.close()
-        self._keeps_real_time.close()
+        self._loop_changes.close()
 
     # ---- what the application sees ---------------------------------------------------------------
 
