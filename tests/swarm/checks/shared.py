@@ -16,6 +16,7 @@ from .promises import Violation
 
 CLOCKS_APART = 1.5
 """Seconds by which the wall clocks of two simulated machines can differ."""
+DAY = 86_400.0
 
 
 def queue() -> Iterator[Violation]:
@@ -29,7 +30,9 @@ def queue() -> Iterator[Violation]:
         is_misdated = job.taken and record.date_steps(job.sent - CLOCKS_APART, job.taken[0][0])
         if job.taken and job.taken[0][0] < job.sent + job.delay - CLOCKS_APART and not is_misdated:
             yield Violation("item-early", job)
-        if job.done > 1 and not loses_takers:
+        # The id of a put lasts a day by the date, so a step of a day between two tries makes them two items.
+        is_put_twice = job.is_repeated and DAY in record.date_steps(job.sent, job.ended or record.now)
+        if job.done > 1 + is_put_twice and not loses_takers:
             yield Violation("item-twice", job)
         if (job.raised > TRIES or (job.is_put_aside and job.raised < TRIES)) and not loses_takers:
             yield Violation("item-tries", job)
