@@ -19,7 +19,6 @@ __all__ = ["accepting_in_turns"]
 if sys.platform == "win32":
     import asyncio
     import functools
-    import multiprocessing
     import select
     import socket
     from ctypes import c_void_p
@@ -56,6 +55,8 @@ if sys.platform == "win32":
 def accepting_in_turns() -> Generator[None]:
     """In a worker on Windows, guard the sockets that are given to the running loop's ``create_server`` meanwhile."""
     if sys.platform == "win32":
+        import multiprocessing  # imported late: it is slow, and a worker has it already
+
         loop = asyncio.get_running_loop()
         is_worker = multiprocessing.parent_process() is not None and isinstance(loop, asyncio.SelectorEventLoop)
         if is_worker and "create_server" not in vars(loop):
