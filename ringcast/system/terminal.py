@@ -27,6 +27,8 @@ def keyboard(pressed: Callable[[bytes], None]) -> Generator[None]:
     if sys.platform == "win32":
         import msvcrt
 
+        timer: asyncio.TimerHandle
+
         def poll() -> None:
             nonlocal timer
             timer = loop.call_later(_POLL, poll)
