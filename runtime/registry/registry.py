@@ -82,7 +82,7 @@ class Registry:
         self.on_fenced: Callable[[View, Iterable[Row]], None] = lambda view, rows: None
         """Gets the last view and this node's rows just before a fence drops them."""
         self.on_rows_lost: Callable[[frozenset[int]], None] = lambda partitions: None
-        """Gets the partitions whose holders have all left in one view, while this node goes on."""
+        """Gets the partitions whose holders are all gone, perhaps before new copies were made."""
         self._fences = 0
         self._postponed: dict[RowId, asyncio.Task[None]] = {}
         self._inbox = host.work_queue()
@@ -131,7 +131,7 @@ class Registry:
         self._stagger_connections(view, monotonic())
         if self._is_limited and len(view.members) > 1:
             self._execute(self._leader.clear())  # rows from its time as a single node are not shared
-        lost = self._leader.replicas.lost_in(view)
+        lost = self._leader.replicas.note_losses(view, monotonic())
         self._execute(self._leader.install(view, monotonic()))
         for member in view.members:
             self.exclude(member.id)

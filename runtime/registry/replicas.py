@@ -27,7 +27,7 @@ References:
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from ...discovery.agreement.spread import Domains, domains_of, far_apart
@@ -48,6 +48,9 @@ BATCH = 100
 
 EARLY_MAX = 10_000
 """The most messages buffered per sender for views that this member has not installed yet."""
+
+LOSSES_KEPT = 120.0
+"""Seconds for which the losses of members count as one event. Those that fail together are removed one by one."""
 
 NEVER = float("inf")
 
@@ -133,6 +136,35 @@ class _Lead:
     """The rows that were written while a follower was out of sync."""
 
 
+def _holders_on(ring: Ring, domains: Mapping[str, Domains], partition: int) -> tuple[str, ...]:
+    lined_up = ring.successors(partition, len(ring.nodes))
+    return tuple(far_apart(lined_up, domains, REPLICAS) if domains else lined_up[:REPLICAS])
+
+
+@dataclass(frozen=True, slots=True)
+class _BeforeLoss:
+    """A view that ended with the loss of a member on its ring, and the time of that."""
+
+    at: float
+    view: View
+    ring: Ring
+    domains: Mapping[str, Domains]
+
+    def without_holders(self, view: View, latest: set[str]) -> list[int]:
+        """Return the partitions that have lost the last of their holders of then with the `latest` departures."""
+        gone, ring = _gone(self.view, view), self.ring
+        if len(gone.intersection(ring.nodes)) < min(REPLICAS, len(ring.nodes)):
+            return []
+        leaderless = (partition for partition in range(PARTITIONS) if ring.owners[partition] in gone)
+        held = ((partition, _holders_on(ring, self.domains, partition)) for partition in leaderless)
+        return [partition for partition, holders in held if gone.issuperset(holders) and latest.intersection(holders)]
+
+
+def _gone(earlier: View, later: View) -> set[str]:
+    staying = {member.identity for member in later.members}
+    return {member.id for member in earlier.members if member.identity not in staying}
+
+
 class Replicas:
     """All replicas on one member, and its state in the replication protocol."""
 
@@ -152,6 +184,7 @@ class Replicas:
         self._ring: Ring | None = None
         self._domains: dict[str, Domains] = {}
         """Where each member runs. Empty beside a node of 0.3 or earlier, which takes the next two as followers."""
+        self._losses: list[_BeforeLoss] = []
         self._early: dict[str, deque[Message]] = {}
         self._repeat_at = NEVER
         self._answered_at: dict[str, float] = {}
@@ -184,20 +217,22 @@ class Replicas:
         found = self._holders.get(partition)
         if found is None:
             assert self._ring is not None, "the ring needs a view"
-            lined_up = self._ring.successors(partition, len(self._ring.nodes))
-            chosen = far_apart(lined_up, self._domains, REPLICAS) if self._domains else lined_up[:REPLICAS]
-            found = self._holders[partition] = tuple(chosen)
+            found = self._holders[partition] = _holders_on(self._ring, self._domains, partition)
         return found
 
-    def lost_in(self, view: View) -> frozenset[int]:
-        """Return the partitions of which the next view has no holder left. Call this before `install`."""
+    def note_losses(self, view: View, now: float) -> frozenset[int]:
+        """Return the partitions whose rows may be lost in the next view. Call this before `install`.
+
+        The holders that have replaced a lost one may have no copy yet. So the holders of recent views count too.
+        """
         if self.view is None or self._ring is None or self.view.lineage != view.lineage:
             return frozenset()
-        staying = {member.identity for member in view.members}
-        gone = {member.id for member in self.view.members if member.identity not in staying}
-        if len(gone.intersection(self._ring.nodes)) < min(REPLICAS, len(self._ring.nodes)):
+        self._losses = [loss for loss in self._losses if now - loss.at < LOSSES_KEPT]
+        if not (latest := _gone(self.view, view)):
             return frozenset()
-        return frozenset(partition for partition in range(PARTITIONS) if gone.issuperset(self.holders(partition)))
+        if latest.intersection(self._ring.nodes):
+            self._losses.append(_BeforeLoss(now, self.view, self._ring, self._domains))
+        return frozenset(partition for loss in self._losses for partition in loss.without_holders(view, latest))
 
     def leads(self, partition: int) -> bool:
         """Return whether this member leads a partition."""

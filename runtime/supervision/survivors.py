@@ -47,6 +47,10 @@ class Survivors:
         def is_here() -> bool:
             return cell.is_registered and not cell.life.is_going and self._registry.me == me
 
+        async def has_lost_row() -> bool:
+            host, _ = await self._registry.find(cell.kind.name, cell.key)
+            return host != me
+
         async def claim() -> None:
             assert state.row is not None, "only an actor with a row is restored"
             host, _ = await self._registry.claim(replace(state.row, host=me, version=(0, 0)), is_held=False)
@@ -59,6 +63,8 @@ class Survivors:
             cell.fail(RecordsLost(f"{cell.name} restarts, because all nodes that knew its tree were lost at once"))
             return None
 
+        if not await self._system.repeat(has_lost_row, RETRY_DELAY, while_=is_here):
+            return
         await self._system.repeat(claim, RETRY_DELAY, while_=is_here)
         if cell.kind.supervises:
             await self._system.repeat(restart, RETRY_DELAY, while_=is_here)

@@ -608,3 +608,29 @@ async def test_a_tree_that_outlives_all_its_records_is_whole_and_runs_once(survi
         assert kept
         for number in kept:
             assert await (await node.spawn(props(Room), name=f"lone{number}")).visit() == 2
+
+
+@pytest.mark.slow
+@simulated
+async def test_actors_keep_their_names_when_their_holders_are_removed_in_several_views() -> None:
+    async with cluster(7, **STORE) as c:
+        node, lost = c.node(0), c.nodes[4:]
+        rooms = {name: await node.spawn(props(Room), name=name, on=LeastLoaded()) for name in map(str, range(300))}
+        kept = [name for name, room in rooms.items() if c.owner(room) not in lost and await room.visit()]
+        for other in lost:
+            await c.power_off(other)
+            await asyncio.sleep(0.8)
+        await asyncio.sleep(15)
+        assert {await (await node.spawn(props(Room), name=name)).visit() for name in kept} == {2}
+
+
+@pytest.mark.slow
+@simulated
+async def test_no_supervisor_restarts_if_there_was_time_to_copy_its_record() -> None:
+    async with cluster(5, **STORE) as c:
+        for number in range(80):
+            await c.node(0).spawn(props(Street), name=f"street{number}", on=LeastLoaded())
+        for other in c.nodes[2:]:
+            await c.power_off(other)
+            await asyncio.sleep(12)
+        assert not logged(c, "all nodes that knew its tree were lost at once")

@@ -9,7 +9,7 @@ import pytest
 from ringcast.discovery.member import MACHINE, View
 from ringcast.discovery.partitions.ring import Ring
 from ringcast.runtime.registry.messages import Digests, Forget, InSync, Offer, OfferAck, Put, PutAck, Rows
-from ringcast.runtime.registry.replicas import REPEAT, Replicas, Send, Settled
+from ringcast.runtime.registry.replicas import LOSSES_KEPT, REPEAT, Replicas, Send, Settled
 from tests.unit.runtime.registry_model import World, a_row, view
 
 ROW = replace(a_row("/a"), version=(1, 1))
@@ -96,15 +96,31 @@ def test_the_holders_of_a_partition_are_on_as_many_machines_as_there_can_be(mach
         holders = replicas.holders(partition)
         assert (holders[0], len(set(holders))) == (ring.owners[partition], 3)
         assert len({holder[0] for holder in holders}) == min(len(set(machines)), 3)
-    assert not replicas.lost_in(replace(whole, members=tuple(one for one in whole.members if one.id[0] != "b")))
+    without_b = replace(whole, members=tuple(one for one in whole.members if one.id[0] != "b"))
+    assert not replicas.note_losses(without_b, 0.0)
 
 
 def test_beside_an_earlier_release_the_holders_follow_the_ring_and_can_be_lost_together() -> None:
     replicas, whole = Replicas("a0"), placed(*"aaaabbbb")
     whole = replace(whole, members=(replace(whole.members[0], features={}), *whole.members[1:]))
-    assert not replicas.lost_in(whole)
+    assert not replicas.note_losses(whole, 0.0)
     replicas.install(whole, 0.0)
     ring = Ring([one.id for one in whole.members])
     assert all(list(replicas.holders(partition)) == ring.successors(partition, 3) for partition in range(1024))
     on_b = {partition for partition in range(1024) if all(one[0] == "b" for one in replicas.holders(partition))}
-    assert replicas.lost_in(replace(whole, members=whole.members[:4])) == on_b != set()
+    assert replicas.note_losses(replace(whole, members=whole.members[:4]), 0.0) == on_b != set()
+
+
+@pytest.mark.parametrize("pause", [1.0, LOSSES_KEPT])
+def test_holders_that_are_removed_one_soon_after_the_other_count_as_lost_together(pause: float) -> None:
+    replicas, whole = Replicas("a0"), placed(*"abcdefg")
+    whole = replace(whole, members=(*whole.members[:6], replace(whole.members[6], leaving=True)))
+    replicas.install(whole, 0.0)
+    on_def = {partition for partition in range(1024) if set(replicas.holders(partition)) == {"d3", "e4", "f5"}}
+    reported = list[frozenset[int]]()
+    for step, size in enumerate((6, 5, 4, 3, 3)):
+        smaller = replace(whole, number=2 + step, members=whole.members[:size])
+        reported.append(replicas.note_losses(smaller, step * pause))
+        replicas.install(smaller, step * pause)
+    assert on_def
+    assert reported == [set(), set(), set(), on_def if pause < LOSSES_KEPT else set(), set()]
