@@ -193,7 +193,7 @@ class Deadlines:
         number = call.number
         if call.is_waiting:
             del self._calls[number]
-            if (link := call.route.link) is not None and link.is_pinged and not link.is_silent:
+            if (link := call.route.link) is not None and _waits_for_ping(call.route) and not link.is_silent:
                 call.fail(self._timed_out(call, f"waiting for a sign of life from node {link.peer}", NOT_SENT))
             else:
                 call.fail(not_taken(call.route, call.message, self._node_id))
@@ -222,10 +222,16 @@ class Deadlines:
         )
 
 
+def _waits_for_ping(route: Route) -> bool:
+    """Return whether a route waits for a sign of life. A ping may also be under way while it waits for room."""
+    link = route.link
+    return link is not None and (link.is_silent or (link.is_pinged and route.kept > 0 and not link.is_held))
+
+
 def not_taken(route: Route, message: Message, node_id: str) -> CallError:
     """Return the error for a message that expired before it was sent or accepted."""
     link = route.link
-    if link is not None and (link.is_pinged or not link.is_up):
+    if link is not None and (_waits_for_ping(route) or not link.is_up):
         node = link.peer if link.peer not in (NO_NODE, GATEWAY) else None
         why = f"node {node}, which owns the actor, is not connected ({link.trouble})"
         if link.is_up:

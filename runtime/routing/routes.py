@@ -426,7 +426,8 @@ class Routes:
         waiting = route.waiting
         while waiting and not self._is_awaited(waiting[0]):
             waiting.popleft()
-        if not (waiting and waiting[0].number and link.ping()):
+        may_hold_ask = link.is_pinged and len(waiting) > 1  # behind tells whose own ask was given up
+        if not (waiting and (waiting[0].number or may_hold_ask) and link.ping()):
             return False
         route.credit, route.kept = 0, route.credit + route.kept  # no later message may overtake it
         return True

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 import random
 from collections import Counter
@@ -18,6 +19,7 @@ from ringcast import (
     CallError,
     CallTimeout,
     DurableActor,
+    MailboxFull,
     Node,
     NodeConfig,
     submit,
@@ -25,7 +27,7 @@ from ringcast import (
     using,
 )
 from ringcast.runtime.links.peers import Peers
-from ringcast.testing import Cluster, cluster, run, simulated
+from ringcast.testing import Cluster, Quality, cluster, run, simulated
 
 KEYS = range(12)
 STORE: dict[str, Any] = {"split_brain": "store"}
@@ -180,6 +182,55 @@ async def test_at_a_blocked_node_an_ask_times_out_and_a_tell_does_not_wait() -> 
         await c.node(1).ref(Note, key).all()
         await c.block(0, 10)
         await asyncio.sleep(0.1)
+        await c.node(1).run(send)
+
+
+@simulated
+async def test_an_ask_waits_also_behind_a_tell_whose_own_ask_was_given_up() -> None:
+    async def send(node: Node) -> list[object]:
+        note = node.ref(Note, key)
+        given_up = submit(note.add, "given up")
+        await asyncio.sleep(0.01)
+        told = asyncio.ensure_future(tell(note.add, "told"))
+        await asyncio.sleep(0.01)
+        given_up.cancel()
+        await asyncio.sleep(0.01)
+        seen = await note.all()
+        await told
+        return seen
+
+    async with cluster(2, **STORE) as c:
+        key = keys_of(c, 0)[0]
+        await c.node(1).ref(Note, key).all()
+        await c.power_off(0)
+        await asyncio.sleep(0.05)
+        assert await c.node(1).run(send) == ["told"]
+
+
+@simulated
+async def test_a_full_mailbox_is_reported_as_such_while_a_ping_is_under_way() -> None:
+    async def chat(other: Note) -> None:
+        while True:
+            await other.all()
+            await asyncio.sleep(0.025)
+
+    async def send(node: Node) -> None:
+        busy = using(node.ref(Note, keys[0]), timeout=0.5)
+        await tell(node.ref(Note, keys[0]).work, 15)
+        with contextlib.suppress(MailboxFull):
+            while True:
+                await tell(busy.add, "filling")
+        chatting = asyncio.ensure_future(chat(node.ref(Note, keys[1])))
+        for _ in range(6):
+            with pytest.raises(MailboxFull):
+                await busy.add("asked")
+            with pytest.raises(MailboxFull):
+                await tell(busy.add, "told")
+        chatting.cancel()
+
+    async with cluster(2, **STORE) as c:
+        keys = keys_of(c, 0)
+        await c.degrade(0, 1, Quality(delay=0.04))
         await c.node(1).run(send)
 
 
