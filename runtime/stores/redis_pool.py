@@ -64,7 +64,7 @@ class FairPool:
         except TimeoutError:
             raise TimeoutError(
                 f"No connection available within {self._pool.timeout:g} s: the server is slow, or this node has too "
-                f"many calls under way for max_connections={self._pool.max_connections}"
+                "many calls under way for its max_connections"
             ) from None
 
     async def _connected(self) -> Any:
