@@ -72,7 +72,7 @@ class Ending(NamedTuple):
     """The end of a run.
 
     Attributes:
-        outcome: Its encoded result, or its exception in the wire form.
+        outcome: Its encoded result, or in the wire form its exception or `Run.unstored`.
         stored: What the store has of it, if that is to be kept whole.
     """
 

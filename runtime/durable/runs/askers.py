@@ -58,10 +58,11 @@ class Askers:
         return askers
 
     def answer(self, run: Run, value: object, error: BaseException | None) -> None:
-        """Give each ask of a run its result or its exception."""
+        """Give each ask of a run its result or its exception. One with a key gets what its retry would get."""
         for asker in self.take(run):
             assert asker.sink is not None
-            asker.sink.reply(asker.number, value) if error is None else asker.sink.fail(asker.number, error)
+            its = run.unstored if error is None and isinstance(asker.sink, Remembered) else error
+            asker.sink.reply(asker.number, value) if its is None else asker.sink.fail(asker.number, its)
 
     def waiting(self, run: Run) -> Iterator[Envelope]:
         """Yield the asks of a run whose callers may still wait."""

@@ -4,6 +4,8 @@ Its outcome goes to the asks that wait, and is stored under its idempotency key,
 failure that no caller is there for is *put aside* instead: the run stays for an ask with its key, or an operator.
 Each failure is logged, because an answer can still be lost. The same write moves a run into the `archive` if its
 handler has ``keep``, or if it was started for a handle or has emitted.
+
+A run whose handler has returned is done, also if its result cannot be stored. An error is then stored in its place.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from ringcast.errors import MAYBE_EXECUTED, CallError, CodecError, RunCancelled,
 from ....actors.messages import RunOptions, run_options
 from ...activation.idempotency import KEEP, Remembered
 from .archive import Ending, stage_kept
-from .failures import leaves, mark_final, stored_error
+from .failures import leaves, mark_final, stored_error, unstored_result
 from .keyed_calls import stored_result
 from .parents import parent_in
 from .records import Status, as_text, for_retry, keys_of, to_value
@@ -115,16 +117,10 @@ class Endings:
         return run in self._ending
 
     def _end(self, run: Run, value: Any, error: BaseException | None) -> None:
-        cell, head, store, packed = self._cell, run.head, self._cell.store, b""
-        seconds = self._seconds_kept(run)
-        if error is None and (seconds or keys_of(head, self._table.facts(run))):
-            try:
-                packed = store.codec.pack([value])
-            except CodecError as unstorable:
-                how = "for later" if head.key is None else "with its key"
-                error = CodecError(f"{cell.name}.{head.method}: its result cannot be stored {how}: {unstorable}")
-        ending = Ending(RunStatus.DONE.value, packed, None, None)
-        if error is not None:
+        cell, head, store, seconds = self._cell, run.head, self._cell.store, self._seconds_kept(run)
+        if error is None:
+            ending = Ending(RunStatus.DONE.value, self._result_to_store(run, value), None, None)
+        else:
             is_cancellation = all(isinstance(leaf, RunCancelled) for leaf in leaves(error))
             failure = head.failure or stored_error(
                 mark_final(error), cell.host.node_id, store.codec, store.max_state_bytes
@@ -142,6 +138,27 @@ class Endings:
             task.add_done_callback(self._tasks.discard)
         else:
             self._save_end(run, value, error, ending)
+
+    def _result_to_store(self, run: Run, value: Any) -> bytes | list[Any]:
+        """Return the `Ending.outcome` of a result. If that cannot be stored, set `Run.unstored`."""
+        cell, store, is_kept = self._cell, self._cell.store, bool(self._seconds_kept(run))
+        if not (is_kept or keys_of(run.head, self._table.facts(run))):
+            return b""
+        try:
+            packed = store.codec.pack([value])
+        except CodecError:
+            reason = "it cannot be encoded"
+            detail = str(store.codec.explain(value, "result"))
+        else:
+            if not is_kept or len(packed) <= store.max_state_bytes:  # the reply to a key has no limit
+                return packed
+            reason = "it is too large"
+            most = f"NodeConfig(max_state_bytes={store.max_state_bytes}) is the most"
+            detail = f"it takes {len(packed)} bytes, and {most}. Return its location instead"
+        run.unstored = unstored_result(f"{cell.name}.{run.head.method}", reason, detail)
+        fields = {"actor": cell.name, "method": run.head.method, "id": run.id, "reason": detail}
+        cell.host.log.warning("a run has completed, but its result cannot be stored", **fields)
+        return stored_error(run.unstored, cell.host.node_id, store.codec, store.max_state_bytes)
 
     def _options(self, run: Run) -> RunOptions:
         return run_options(self._cell.kind.actor.messages.get(run.head.method))
@@ -161,7 +178,7 @@ class Endings:
 
     def _save_end(self, run: Run, value: Any, error: BaseException | None, ending: Ending) -> None:
         cell, table, head, seconds = self._cell, self._table, run.head, self._seconds_kept(run)
-        outcome = (value,) if error is None else (None, ending.outcome)
+        outcome = (value,) if isinstance(ending.outcome, bytes) else (None, ending.outcome, ending.status)
         replies = [
             stored_result(cell, head.method, key, arguments, *outcome, seconds=min(seconds or KEEP, KEEP))
             for key, arguments in keys_of(head, table.facts(run)).items()  # a call may be joining it

@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, cast
 
-from ringcast.errors import RemoteError, RingcastError
+from ringcast.errors import CodecError, RemoteError, RingcastError
 
 from ....actors.run_handle import FINAL
 from ...codec.exceptions import error_from_wire, error_to_wire
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 _raised: weakref.WeakValueDictionary[str, type[BaseException]] = weakref.WeakValueDictionary()
 """The last class of each name that was stored as a base class. Several may have one name."""
 
+_UNSTORED = "why_unstored"
 
 TEXT_MAX = 16_384
 """The characters that are kept of an exception's message, and of its traceback."""
@@ -74,6 +75,18 @@ def mark_final(error: BaseException) -> BaseException:
 def is_final(error: BaseException) -> bool:
     """Return whether an error is known to be the end of a call, which asking again would only repeat."""
     return not isinstance(error, RingcastError) or isinstance(error, RemoteError) or FINAL in vars(error)
+
+
+def unstored_result(handler: str, reason: str, detail: str) -> CodecError:
+    """Return the error that stands for the result of a run that is done. `reason` must be fit for an HTTP user."""
+    error = CodecError(f"{handler} has completed, but its result cannot be stored, because {reason}: {detail}")
+    vars(error).update({FINAL: True, _UNSTORED: reason})
+    return error
+
+
+def why_unstored(error: BaseException) -> str | None:
+    """Return the reason of an `unstored_result`, or None for any other error."""
+    return vars(error).get(_UNSTORED)
 
 
 def leaves(error: BaseException) -> Iterator[BaseException]:

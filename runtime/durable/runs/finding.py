@@ -32,13 +32,17 @@ class Replied(NamedTuple):
     """A run of which only the reply under its idempotency key is left."""
 
     value: Any
-    failure: list[Any] | None
+    failure: list[Any] | None = None
+    stored_status: str | None = None
+    """It comes with a failure, except from release 0.3."""
 
     @property
     def status(self) -> str:
         """How it has ended."""
         if self.failure is None:
             return "done"
+        if self.stored_status is not None:
+            return self.stored_status
         return "cancelled" if self.failure[0] == f"{RunCancelled.__module__}:{RunCancelled.__name__}" else "failed"
 
 
@@ -89,8 +93,7 @@ async def find_run(runs: Runs, handler: Message, id: object, envelope: Envelope)
     if kept and kept[0][0] in items[:count]:
         return kept[0][1]
     if own is not None and (reply := await cell.store.reply(cell.row.name, reply_key(handler.name, own))) is not None:
-        _, value, *failure = cell.store.codec.unpack_stored(reply, value_at=1)
-        return Replied(value, failure[0] if failure else None)
+        return Replied(*cell.store.codec.unpack_stored(reply, value_at=1)[1:4])
     return other or next((ended for _, ended in kept if owner == "" or has_handle(ended.facts)), None)
 
 

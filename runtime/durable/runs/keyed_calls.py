@@ -63,7 +63,7 @@ def stored_result(
 ) -> Reply:
     """Return the reply to store for some seconds under the idempotency key of a run, or raise `CodecError`.
 
-    `outcome` is the result, or None and the exception. That makes a third part, so an earlier release refuses it.
+    `outcome` is the result, or None, the exception and the run's status. Releases before 0.3 refuse a third part.
     """
     return _reply(cell, reply_key(method, key), [arguments, *outcome], seconds)
 

@@ -63,6 +63,7 @@ class Run:
         feed: Its events, once it has emitted or is followed.
         is_held: Whether it gets a pass when it is no longer queued.
         reached: How far its last pass has come, if `replay` has put that away.
+        unstored: The error that is stored in place of its result, if that cannot be.
     """
 
     id: str
@@ -79,6 +80,7 @@ class Run:
     feed: Feed | None = None
     is_held: bool = False
     reached: Reached | None = None
+    unstored: Exception | None = None
 
     @property
     def status(self) -> RunStatus:

@@ -158,7 +158,7 @@ class Watchers:
             finally:
                 if asker in found.askers:
                     runs.askers.remove(found, asker)
-            value, error = waiter.outcome
+            value, error = waiter.outcome if found.unstored is None else (None, found.unstored)
         else:
             value, error = await outcome_of(cell, handler, found)
         if error is None:

@@ -23,7 +23,7 @@ from ....actors.messages import TIMEOUT_MAX, Message
 from ....actors.ref import ActorRef, CallOptions, ref_class
 from ....actors.run_handle import ID_MAX, RunEvent, RunHandle
 from ....actors.run_verbs import verb_name
-from ...durable.runs.failures import is_final
+from ...durable.runs.failures import is_final, why_unstored
 from ...durable.runs.names import FOR_HTTP_USER
 from ...links.calls import Call
 from ...routing.router import Router
@@ -122,11 +122,16 @@ class RunAddress:
             try:
                 value = await run.result(None if status in _ENDED else self._wait)
             except Exception as error:
-                if is_final(error) and not isinstance(error, UnknownRun):
-                    outcome = b', "error": ' + explain(error).body()
-                elif not isinstance(error, CallTimeout):
+                is_outcome = is_final(error) and not isinstance(error, UnknownRun)
+                if not (is_outcome or isinstance(error, CallTimeout)):
                     raise
                 status = await run.status()
+                if status == "done" and (why := why_unstored(error)):  # a failed run may have that of its child
+                    what = f"The run has completed, but its result could not be stored, because {why}."
+                    problem = Problem(500, f"{what} The node's log has the details.", EXECUTED, name="CodecError")
+                    outcome = b', "error": ' + problem.body()
+                elif is_outcome:
+                    outcome = b', "error": ' + explain(error).body()
             else:
                 status, outcome = "done", b', "result": ' + encode(value)
         body = json.dumps({"id": run.id, "status": status}).encode()[:-1] + outcome + b"}"

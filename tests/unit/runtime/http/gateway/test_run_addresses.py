@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import threading
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 
@@ -38,6 +39,19 @@ class Chat(DurableActor[int], name="addresses.Chat", expose=True):
     @handler(resumable=True)
     async def quick(self) -> str:
         return "private"
+
+    @handler(resumable=True)
+    async def report(self, kind: str) -> object:
+        if kind == "parent":
+            return await self.context.step("child", self.context.ref(Chat, "child").report, "lock")
+        await self.context.step("count", self._count)
+        return {"private": threading.Lock()} if kind == "lock" else bytes(NodeConfig().max_state_bytes)
+
+    def _count(self) -> None:
+        self.state += 1
+
+    async def count(self) -> int:
+        return self.state
 
     async def plain(self) -> None:
         pass
@@ -100,6 +114,24 @@ async def test_a_run_is_started_awaited_and_followed(web: httpx.AsyncClient) -> 
     assert events_in(await web.get(address, headers=EVENTS | {"Last-Event-ID": events[1]["id"]})) == events[2:]
     assert events_in(await web.get(address, headers=EVENTS, params={"after": events[3]["id"]})) == events[4:]
     problem(await web.delete(address), 409)
+
+
+@pytest.mark.parametrize(("kind", "why"), [("lock", "it cannot be encoded"), ("large", "it is too large")])
+async def test_a_run_whose_result_cannot_be_stored_is_done(web: httpx.AsyncClient, kind: str, why: str) -> None:
+    address = (await web.post("/api/Chat/a/report", json={"kind": kind}, headers=TELL)).headers["location"]
+    for headers in ({"Prefer": "wait=30"}, {}):
+        response = await web.get(address, headers=headers)
+        shown = response.json()
+        assert (shown["status"], "result" in shown, shown["error"]["certainty"]) == ("done", False, "EXECUTED")
+        assert f"has completed, but its result could not be stored, because {why}." in shown["error"]["detail"]
+        assert "private" not in response.text
+    assert (await web.post("/api/Chat/a/count")).json() == 1
+
+
+async def test_a_run_that_lacks_its_childs_result_is_not_said_to_have_completed(web: httpx.AsyncClient) -> None:
+    address = (await web.post("/api/Chat/a/report", json={"kind": "parent"}, headers=TELL)).headers["location"]
+    shown = (await web.get(address, headers={"Prefer": "wait=30"})).json()
+    assert (shown["status"], "completed" in shown["error"]["detail"]) == ("failed", False)
 
 
 async def test_a_run_fails_or_is_cancelled(web: httpx.AsyncClient) -> None:
