@@ -27,7 +27,7 @@ from ..security.trust import Trust
 from .address import is_wildcard, split_address
 from .agreement.joining import Founding
 from .agreement.waiting_reason import WaitingReason
-from .cluster_row import OTHER_HOSTS, ROW, RowUse, is_decided_by_store
+from .cluster_row import OTHER_HOSTS, ROW, RowUse
 from .driver import Driver
 from .lease_gate import Gate
 from .member import FORMER, MACHINE, Event, Member, View, ViewChanged
@@ -49,7 +49,7 @@ from .transport.sockets import advertised_address, bind, private_hosts
 __all__ = ["Membership"]
 
 _LEAVING_WAITS = 4
-"""How many times the drain time a node with a lease waits for the view in which it leaves, if the store decides."""
+"""How many times the drain time a node with a lease waits for the view in which it leaves."""
 
 
 _HOSTS_MAX = 6
@@ -328,7 +328,7 @@ class Membership:
         """Mark this node as leaving. Wait until a view shows it as leaving or alone, at most for the drain time.
 
         When all members leave, the views keep one as a voter. Its actors serve the others' last turns during this wait.
-        Where the store decides, a view also waits for the store, so the wait is repeated while that view can come.
+        A slow store or a busy voter delays that view, so the wait is repeated while this node has its lease.
         """
 
         def leave(member: Member) -> Member:
@@ -345,7 +345,7 @@ class Membership:
                 return
             if all(member.leaving or member.id == self._record.id for member in self.view.members):
                 return
-            if waits == _LEAVING_WAITS or not (self._gate.is_open and is_decided_by_store(self.view)):
+            if waits == _LEAVING_WAITS or not self._gate.is_open:
                 after = waits * self._profile.drain
                 self._log.warning("no view has confirmed that this node is leaving; leaving anyway", after=after)
                 return

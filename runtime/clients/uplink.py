@@ -66,6 +66,8 @@ FLUSH_TIMEOUT = 1.0
 class GatewayLink(Link):
     """A client's side of its connection."""
 
+    __slots__ = ("_uplink", "address", "expiry", "renewal_token", "shown", "takes_carried")  # see those of `Outbound`
+
     def __init__(self, router: Router, uplink: Uplink) -> None:
         """Create a disconnected link."""
         kinds = router.host.kinds

@@ -99,6 +99,8 @@ class Link(Outbound):
         """Whether backpressure keeps new messages to the peer in their routes."""
         self.is_silent = False
         """Whether the peer is suspected and has not answered since, so that new messages stay in their routes."""
+        self._received_before: int | None = None
+        """The value of `received` when a doubted connection was attached; None for any other."""
         self.is_pinged = False
         """Whether messages wait for the answer to a ping."""
         self.is_answering = False
@@ -152,6 +154,7 @@ class Link(Outbound):
         self.trouble = ""
         self.read_at = monotonic()
         if is_doubted and has_receipts:
+            self._received_before = self.received
             self.doubt()
             self.router.routes.release(self)  # calls between nodes do not wait
         else:
@@ -190,6 +193,12 @@ class Link(Outbound):
         self._end_peers_calls()
         self.router.routes.link_down(self, why)
         self.is_silent = self.is_pinged = False
+        self._received_before = None
+
+    @property
+    def is_unheard(self) -> bool:
+        """Whether nothing has come over an accepted connection, which its dialler may have given up before."""
+        return self._received_before == self.received
 
     def drop(self, connection: Connection, why: str) -> None:
         """Like `down`, but discard what is not written yet. A peer that closes its end too would never read it."""
@@ -285,8 +294,8 @@ class Link(Outbound):
             del self._forwarding[actor]
 
     def is_forwarding(self, kind: Kind, key: Any) -> bool:
-        """Return whether a large message that is passed on to an actor is still being sent."""
-        return (kind, key) in self._forwarding
+        """Return whether a message that is passed on to an actor has yet to be sent in full."""
+        return (kind, key) in self._forwarding or any((one.kind, one.key) == (kind, key) for one in self.backlog)
 
     def take_backlog(self) -> list[Forwarded]:
         """Remove and return the forwarded messages of which nothing has been sent."""

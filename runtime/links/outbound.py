@@ -7,6 +7,7 @@ only while the node holds its lease. An `Outbound` is also the `Sink` for the pe
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -41,8 +42,11 @@ if TYPE_CHECKING:
 FLUSH_AT = 128
 """Batch size, in frames, that triggers an early write, so the peer can start while more frames are produced."""
 
-ANSWERS_KEPT = 1.0
-"""Seconds a reply waits for a connection to the caller's node."""
+ANSWERS_KEPT = 30.0
+"""Seconds a reply waits for a connection to the caller's node, which takes several dials if either node is busy."""
+
+HANDOVER_HELD = 1.0
+"""Seconds for which such a reply delays handovers. Later it counts as written, like one that the network delays."""
 
 NO, READ, TICK = range(3)
 """Batching modes: off, until the current read has been processed, or until the end of the tick."""
@@ -61,8 +65,10 @@ class Outbound:
         "_controls",
         "_defined",
         "_gathers",
+        "_holds_handovers",
         "_is_granted",
         "_kept",
+        "_kept_timer",
         "_out",
         "_waited",
         "_writes_at_once",
@@ -119,6 +125,8 @@ class Outbound:
         """By call number: stream frames that are queued behind a large item of the same stream."""
         self._kept: list[tuple[int, int, bytes, list[memoryview]]] = []
         """Replies that wait for a connection: (caller's incarnation, call number, frame, buffers)."""
+        self._kept_timer: asyncio.TimerHandle | None = None
+        self._holds_handovers = False
         self._controls = 0
         self._gathers = NO
         self._writes_at_once = False
@@ -513,15 +521,25 @@ class Outbound:
             self.incoming.host.break_stream(self, number)
             return
         if not self._kept:
-            self.loop.call_later(ANSWERS_KEPT, self._drop_kept)
-            self.incoming.host.ownership.links_with_unsent_replies += 1
+            self._kept_timer = self.loop.call_later(HANDOVER_HELD, self._keep_longer)
+            self._hold_handovers(True)
             self.connect_soon()
         self._kept.append((member.incarnation, number, frame, buffers))
 
+    def _keep_longer(self) -> None:
+        self._hold_handovers(False)
+        self._kept_timer = self.loop.call_later(ANSWERS_KEPT - HANDOVER_HELD, self._drop_kept)
+
+    def _hold_handovers(self, holds: bool) -> None:
+        self.incoming.host.ownership.links_with_unsent_replies += holds - self._holds_handovers
+        self._holds_handovers = holds
+
     def _take_kept(self) -> list[tuple[int, int, bytes, list[memoryview]]]:
         kept, self._kept = self._kept, []
-        if kept:
-            self.incoming.host.ownership.links_with_unsent_replies -= 1
+        if self._kept_timer is not None:
+            self._kept_timer.cancel()
+            self._kept_timer = None
+            self._hold_handovers(False)
         return kept
 
     def _drop_kept(self) -> None:

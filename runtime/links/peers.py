@@ -14,7 +14,6 @@ being renewed (see `certificate_renewal`).
 from __future__ import annotations
 
 import asyncio
-import math
 import random
 import socket
 from collections.abc import Callable
@@ -53,10 +52,21 @@ if TYPE_CHECKING:
 FIRST_RETRY = 0.05
 LAST_RETRY = 2.0
 LINGER = 1.0
-"""Seconds a leaving node waits for its peers' last messages, and for its own to be written."""
+"""Seconds a leaving node waits at least for its peers' last messages, and for its own to be written."""
+
+SLOW_PEER = 5.0
+"""Seconds it waits for either at most. A busy peer may learn of the leave late, and send calls until it does."""
 
 REMOVED_MAX = 1024
 """The number of removed members that a node remembers."""
+
+
+async def _linger(is_done: Callable[[], bool], patience: float) -> None:
+    """Wait for a condition for about `patience` seconds, but for no less than `LINGER` and no more than `SLOW_PEER`."""
+    for _ in range(round(min(max(patience, LINGER), SLOW_PEER) / 0.005)):
+        if is_done():
+            break
+        await asyncio.sleep(0.005)
 
 
 class Peers:
@@ -273,7 +283,7 @@ class Peers:
             # The peer keeps forwarding messages until it receives BYE, and then closes the connection.
             link.send_frame([BYE])
             self._lingering[link] = None
-            self.router.loop.call_later(2 * LINGER, self._close_link, link)
+            self.router.loop.call_later(2 * SLOW_PEER, self._close_link, link)
         else:
             self._close_link(link)
 
@@ -282,6 +292,7 @@ class Peers:
         if (connection := link.connection) is not None:
             link.drop(connection, "the node has left the cluster or was lost")
         else:
+            link.give_up()
             self._routes.peer_gone(link)
 
     def resume(self) -> None:
@@ -429,7 +440,7 @@ class Peers:
             del self._dials[peer]
             attempt.cancel()
         # If this node's loop was slow, the peer may have given the dial up, and would never read what follows.
-        self._up(link, connection, hello, is_doubted=self._routes.ping_after < math.inf)
+        self._up(link, connection, hello, is_doubted=True)
 
     def _ended(self, connection: Connection, why: str) -> None:
         if connection in self._greeting:
@@ -469,13 +480,21 @@ class Peers:
 
     # ---- shutdown ----------------------------------------------------------------------------
 
-    async def wait_for_byes(self) -> None:
-        """Wait until every connected member has sent BYE, for about `LINGER` seconds at most."""
-        for _ in range(round(LINGER / 0.005)):
+    async def wait_for_byes(self, patience: float) -> None:
+        """Wait until every connected member has sent BYE, and what came before it is passed on.
+
+        A member sends BYE when its view drops this node. One that leaves too may get no such view, so it is told here.
+        """
+        members = {link: self._known[peer] for peer, link in self.links.items() if peer in self._known}
+        for link, member in members.items():
+            if member.leaving:
+                link.send_frame([BYE])
+
+        def is_done() -> bool:
             links = (link for peer, link in self.links.items() if peer in self._known)
-            if all(link.has_sent_bye or not link.is_up for link in links):
-                break
-            await asyncio.sleep(0.005)
+            return all((link.has_sent_bye or not link.is_up) and not link.owes for link in links)
+
+        await _linger(is_done, patience)
 
     async def wait_for_silent(self, seconds: float) -> None:
         """Wait until no message is left to forward to a silent peer: that has answered, or has been removed."""
@@ -484,12 +503,9 @@ class Peers:
                 break
             await asyncio.sleep(0.05)
 
-    async def wait_until_sent(self) -> None:
-        """Wait until pending replies and forwarded messages are written, for about `LINGER` seconds at most."""
-        for _ in range(round(LINGER / 0.01)):
-            if not any(link.owes for link in self.links.values()):
-                break
-            await asyncio.sleep(0.01)
+    async def wait_until_sent(self, patience: float = 0.0) -> None:
+        """Wait until pending replies and forwarded messages are written."""
+        await _linger(lambda: not any(link.owes for link in self.links.values()), patience)
 
     async def stop(self) -> None:
         """Send BYE and close all connections."""

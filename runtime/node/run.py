@@ -304,10 +304,10 @@ class Run:
             await service.leave(patience)
         await parts.system.posted(STOP_NOTICE_TIMEOUT)
         await parts.peers.wait_for_silent(patience)
-        await parts.peers.wait_until_sent()
+        await parts.peers.wait_until_sent(patience)
         parts.lease_watch.end()
         await self.membership.release()
-        await parts.peers.wait_for_byes()
+        await parts.peers.wait_for_byes(patience)
 
     async def _end(self, why: str) -> None:
         """Stop every part and background task."""

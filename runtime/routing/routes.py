@@ -676,6 +676,8 @@ class Routes:
                 again.append(call)
             elif may_be_rerouted and getattr(call, "is_forwarded", False):
                 self._target_gone(call.number, call, link.peer)
+            elif link.is_unheard and getattr(call, "is_forwarded", False):
+                continue  # the peer keeps its reply for the next connection
             elif failed >= TASKS_PER_SLICE and type(call) is Call:
                 later.append(call)
             else:
