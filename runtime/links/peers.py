@@ -480,10 +480,11 @@ class Peers:
 
     # ---- shutdown ----------------------------------------------------------------------------
 
-    async def wait_for_byes(self, patience: float) -> None:
+    async def wait_for_byes(self, patience: float, waited: float) -> None:
         """Wait until every connected member has sent BYE, and what came before it is passed on.
 
         A member sends BYE when its view drops this node. One that leaves too may get no such view, so it is told here.
+        The seconds that this node has `waited` for its removal count, because no BYE comes if that has failed.
         """
         members = {link: self._known[peer] for peer, link in self.links.items() if peer in self._known}
         for link, member in members.items():
@@ -494,7 +495,7 @@ class Peers:
             links = (link for peer, link in self.links.items() if peer in self._known)
             return all((link.has_sent_bye or not link.is_up) and not link.owes for link in links)
 
-        await _linger(is_done, patience)
+        await _linger(is_done, min(patience, SLOW_PEER - waited))
 
     async def wait_for_silent(self, seconds: float) -> None:
         """Wait until no message is left to forward to a silent peer: that has answered, or has been removed."""

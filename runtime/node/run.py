@@ -306,8 +306,9 @@ class Run:
         await parts.peers.wait_for_silent(patience)
         await parts.peers.wait_until_sent(patience)
         parts.lease_watch.end()
+        released = monotonic()
         await self.membership.release()
-        await parts.peers.wait_for_byes(patience)
+        await parts.peers.wait_for_byes(patience, monotonic() - released)
 
     async def _end(self, why: str) -> None:
         """Stop every part and background task."""

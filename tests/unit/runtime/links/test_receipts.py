@@ -79,13 +79,16 @@ async def test_a_read_that_was_sent_once_never_fails_as_not_sent() -> None:
 
 
 @pytest.mark.parametrize("is_client", [False, True])
+@pytest.mark.parametrize(("delay", "outcome"), [(0.1, ([1], [])), (0.4, ([], ["note"]))])
 @simulated(tls=True)
-async def test_a_large_tell_that_its_leaving_node_cannot_finish_is_a_dead_letter(is_client: bool) -> None:
+async def test_a_leaving_node_finishes_a_large_tell_in_seconds_or_makes_it_a_dead_letter(
+    is_client: bool, delay: float, outcome: object
+) -> None:
     async with cluster(3) as c:
         key, letters = far_key(c), c.node(0).dead_letters
         caller: Any = await c.client(0) if is_client else c.node(0)
         await caller.ref(Far, key).note()
-        await c.degrade(0, 1, Quality(delay=0.1, jitter=0))
+        await c.degrade(0, 1, Quality(delay=delay, jitter=0))
 
         async def send(sender: Any) -> None:
             await tell(sender.ref(Far, key).note, bytes(15 << 20))
@@ -95,7 +98,7 @@ async def test_a_large_tell_that_its_leaving_node_cannot_finish_is_a_dead_letter
         await c.until(lambda: c.node(0).stats()["client_calls"] == 2 * is_client, 10, "the node has the tell")
         await c.leave(0)
         await asyncio.sleep(10)
-        assert (ran, [letter.method for letter in letters]) == ([], ["note"])
+        assert (ran, [letter.method for letter in letters]) == outcome
 
 
 class Picky(Actor, expose=True):

@@ -14,6 +14,7 @@ import pytest
 
 from ringcast import MAYBE_EXECUTED, Actor, Client, Node, Unreachable, handler, tell, using
 from ringcast.http import gateway
+from ringcast.runtime.links import outbound
 from ringcast.testing import Cluster, ClusterClient, ClusterNode, cluster, simulated
 
 TELLS = 3
@@ -100,13 +101,25 @@ async def lose_what_is_forwarded(move: Move) -> None:
 @over_http
 @pytest.mark.parametrize("fails", [False, pytest.param(True, marks=pytest.mark.slow)])
 @simulated(tls=True)
-async def test_tells_end_whose_answers_found_no_connection(is_http: bool, fails: bool) -> None:
+async def test_tells_end_whose_answers_found_no_connection(
+    is_http: bool, fails: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(outbound, "ANSWERS_KEPT", outbound.HANDOVER_HELD)
     async with moving(0, is_http=is_http, fails=fails) as move:
         for node in move.others:
             await move.c.reset(0, node)
         await move.c.block(0, 2.5)
         assert await move.outcome() == (TELLS, TELLS, 0)
         assert all("may have been lost" in letter.reason for letter in move.sender.dead_letters)
+
+
+@simulated(tls=True)
+async def test_answers_to_tells_wait_for_a_gateway_that_is_blocked() -> None:
+    async with moving(0, is_http=False) as move:
+        for node in move.others:
+            await move.c.reset(0, node)
+        await move.c.block(0, 2.5)
+        assert await move.outcome() == (TELLS, 0, 0)
 
 
 @over_http
