@@ -294,8 +294,11 @@ class Link(Outbound):
             del self._forwarding[actor]
 
     def is_forwarding(self, kind: Kind, key: Any) -> bool:
-        """Return whether a message that is passed on to an actor has yet to be sent in full."""
-        return (kind, key) in self._forwarding or any((one.kind, one.key) == (kind, key) for one in self.backlog)
+        """Return whether a message that is passed on to an actor may have yet to be sent in full.
+
+        The backlog is not searched: it is sent all at once, and many actors may ask while it waits.
+        """
+        return bool(self.backlog) or (kind, key) in self._forwarding
 
     def take_backlog(self) -> list[Forwarded]:
         """Remove and return the forwarded messages of which nothing has been sent."""

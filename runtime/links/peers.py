@@ -484,6 +484,7 @@ class Peers:
         """Wait until every connected member has sent BYE, and what came before it is passed on.
 
         A member sends BYE when its view drops this node. One that leaves too may get no such view, so it is told here.
+        A node that has left before gets no views any more, and may pass calls on to this one until it closes its link.
         The seconds that this node has `waited` for its removal count, because no BYE comes if that has failed.
         """
         members = {link: self._known[peer] for peer, link in self.links.items() if peer in self._known}
@@ -493,7 +494,8 @@ class Peers:
 
         def is_done() -> bool:
             links = (link for peer, link in self.links.items() if peer in self._known)
-            return all((link.has_sent_bye or not link.is_up) and not link.owes for link in links)
+            is_quiet = all((link.has_sent_bye or not link.is_up) and not link.owes for link in links)
+            return is_quiet and not any(link.is_up for link in self._lingering)
 
         await _linger(is_done, min(patience, SLOW_PEER - waited))
 

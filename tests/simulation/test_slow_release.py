@@ -125,6 +125,33 @@ async def test_a_leave_waits_for_a_blocked_peer_for_seconds_only() -> None:
 
 
 @simulated
+async def test_a_leave_does_not_wait_for_byes_after_its_removal_has_failed() -> None:
+    async with cluster(3, split_brain="majority") as c:
+        await desk_at(c, 0, 1).take(0, 0)
+        await c.pause(1)
+        assert await seconds_to_leave(c, 0) < 15
+        await c.kill(1)
+        await c.kill(2)
+
+
+@pytest.mark.parametrize("split_brain", ["store", "majority"])
+def test_late_calls_are_passed_on_through_a_node_that_leaves_next(split_brain: str) -> None:
+    async def release() -> None:
+        async with cluster(5, split_brain=split_brain) as c:
+            await asyncio.gather(*(desk_at(c, *pair).take(0, 0) for pair in itertools.combinations(range(3), 2)))
+            desks = [c.node(2).ref(Desk, key) for key in range(60) if c.owner(c.ref(Desk, key)) is c.node(0)]
+            await c.degrade(2, 0, Quality(delay=1.5))
+            late = asyncio.gather(*(using(desk, timeout=20).take(1, 0) for desk in desks))
+            await asyncio.sleep(0.002)
+            first = asyncio.ensure_future(c.leave(0))
+            await asyncio.sleep(1.3)
+            await asyncio.gather(first, c.leave(1))
+            assert await late == [1] * len(desks)
+
+    run(release, seed=1)
+
+
+@simulated
 async def test_the_reply_to_a_forwarded_call_waits_for_a_connection_to_its_caller() -> None:
     async with cluster(3) as c:
         desks = [c.node(1).ref(Desk, key) for key in range(40) if c.owner(c.ref(Desk, key)) is c.node(0)]
