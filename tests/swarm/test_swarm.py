@@ -59,6 +59,7 @@ FOUND = {
     "a tree's supervisor outlives all its records": 681000223,
     "a stream's reader leaves during a save": 681000235,
     "an actor is hurried to move while it waits for a reader": 681000580,
+    "a pause uses up the time that a child has to stop": 681001029,
 }
 
 

@@ -9,6 +9,7 @@ from ..record import record
 from ..switches import HARSH
 from ..workload.ballast import ROWS
 from ..workload.ends import WALK
+from ..workload.supervision import SHUTDOWN
 from .promises import Violation
 
 LEAVE = 25.0
@@ -18,6 +19,7 @@ SEARCHES_PER_ERASURE = 2
 
 PLANNED = re.compile("Planned|too many restarts|GeneratorExit")
 OF_THE_STORE = re.compile("StoreError|StaleActivation|VersionConflict")
+TIMED_OUT = re.compile("on_stop failed .*/extra.* exc_info='TimeoutError'")
 
 
 def rest() -> Iterator[Violation]:
@@ -44,6 +46,11 @@ def chores() -> Iterator[Violation]:
         yield Violation("chore-cost", f"each idle row was read {searches:.0f} times, in {walks:.0f} walks")
 
 
+def _was_frozen_throughout(machine: str, now: float) -> bool:
+    """Return whether a machine stood still for the time that an added child has to stop, which ends at `now`."""
+    return all(record.was_frozen(machine, now - ago, now - ago) for ago in (0.01, SHUTDOWN / 2, SHUTDOWN - 0.1))
+
+
 def errors() -> Iterator[Violation]:
     sim = record.cluster.sim
     for process, activity in record.outliving:
@@ -58,5 +65,7 @@ def errors() -> Iterator[Violation]:
         if entry.level not in ("error", "critical"):
             continue
         text = str(entry)
+        if TIMED_OUT.search(text) and _was_frozen_throughout(entry.machine, entry.now):
+            continue
         if not PLANNED.search(text) and not (may_fail_to_save and OF_THE_STORE.search(text)):
             yield Violation(f"error-logged:{entry.event[:40].replace(' ', '-')}", text)

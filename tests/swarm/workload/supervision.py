@@ -14,6 +14,7 @@ from .actors import Child, Top, Watched
 from .calls import Relay, ref_of
 
 NOTICE_WAIT = 30.0
+SHUTDOWN = 3.0
 
 
 async def find_tree(node: Node) -> None:
@@ -43,7 +44,7 @@ async def change_tree(node: Node, rng: Random) -> None:
         return
     name = f"extra{len(record.children)}"
     record.children[name] = None
-    await parent.add_child(ChildSpec(props(Child), name=name, shutdown=3), wait=len(record.children) % 2 == 0)
+    await parent.add_child(ChildSpec(props(Child), name=name, shutdown=SHUTDOWN), wait=len(record.children) % 2 == 0)
     record.children[name] = True
     if rng.random() < 0.5:
         await asyncio.sleep(rng.uniform(0, 3))
