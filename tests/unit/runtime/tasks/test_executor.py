@@ -66,8 +66,8 @@ def test_a_map_raises_in_place(pool: Executor, tmp_path: Path) -> None:
 
 def test_only_waiting_futures_are_cancelled_unless_aborted(pool: Executor, tmp_path: Path) -> None:
     executor = pool.node.executor()
-    running, waiting = executor.submit(work.hold, tmp_path), executor.submit(work.add, 1)
-    results = executor.map(work.add, range(9))
+    running, waiting = executor.submit(work.hold, tmp_path), executor.submit(work.echo, 1)
+    results = executor.map(work.echo, range(9))  # a declared task would wait in another lane, whose turn may come first
     while not running.running():
         time.sleep(0.005)
     executor.shutdown(wait=False, cancel_futures=True)
