@@ -172,7 +172,7 @@ def test_a_planted_bug_is_found(cls: type, name: str, planted: object, monkeypat
     monkeypatch.setattr(cls, name, planted)
 
     def search() -> None:
-        for seed in range(6):
+        for seed in range(30):
             story(seed, PLANNED)
 
     with pytest.raises(AssertionError, match=r"has it since|after one of epoch"):
