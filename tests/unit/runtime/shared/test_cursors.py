@@ -81,6 +81,7 @@ async def test_an_actor_without_a_cursor_takes_its_position_along() -> None:
         await paid(node).publish(100)
         await node.ref(Books, "main").open()
         await node.spawn(props(Clerk), name="clerk")
+        await asyncio.sleep(0.1)  # `spawn` does not wait for `on_start`, which subscribes
         await asyncio.gather(*map(paid(node).publish, range(10)))
 
     booked.clear()
