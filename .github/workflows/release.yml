@@ -12,7 +12,7 @@ jobs:
   check:
     strategy:
       matrix:
-        command: [.ci/run, .ci/full releases]
+        command: [.ci/run, .ci/full upgrades, .ci/full releases]
     uses: ./.github/workflows/stages.yml
     with:
       command: ${{ matrix.command }}

@@ -8,6 +8,7 @@ the code's own suite has unchanged is left to that suite, and one that several r
 A test is a *difference* if it fails four times, and passes twice on its release's own code in between. Each difference
 must be mended, or listed with its reason in differences.toml. The exit code is 1 for a difference that is not listed,
 for a listed one that is gone, and for a test that is skipped, unless it needs a newer Python.
+Each test has four minutes. One that hangs counts as failed, and the tests after it still run.
 
 Where the system allows it, the tests run in a network namespace that has only loopback, so they meet no other cluster.
 """
@@ -26,6 +27,7 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
+import time
 import tomllib
 import venv
 from collections import Counter
@@ -42,8 +44,11 @@ from tests.released.sources import Sources
 PACKAGE = "ringcast", "actors", "discovery", "runtime", "security"
 REASONS = "corrected", "conflict", "private"
 RERUNS = 3
-LIMIT = 3600
-"""Seconds for one run of pytest."""
+LIMIT = old_tests.LIMIT + 60
+"""Seconds after which pytest is killed if no test has begun or ended.
+
+pytest's own limit only raises an exception, which does not end a test that swallows it, or whose clean-up hangs.
+"""
 
 _LOOPBACK = 'ip link set lo up multicast on && ip route add 224.0.0.0/4 dev lo && exec "$@"'
 _APART = "unshare", "--net", "sh", "-c", _LOOPBACK, "sh"
@@ -114,11 +119,26 @@ def python_with(code: Path, folder: Path) -> Path:
     return python
 
 
+def wait_while_it_writes(process: subprocess.Popen[bytes], file: Path, limit: float) -> None:
+    """Wait until a process has ended, or until it has added nothing to a file for `limit` seconds.
+
+    The limit is at least `LIMIT` for the first addition, which comes only after all files of tests are imported.
+    """
+    size = 0
+    deadline = time.monotonic() + max(limit, LIMIT)
+    while process.poll() is None and time.monotonic() < deadline:
+        time.sleep(0.1)
+        if file.stat().st_size != size:
+            size = file.stat().st_size
+            deadline = time.monotonic() + limit
+
+
 class Bench:
     """A release's tests, manual and examples in a folder, around some commit's package."""
 
-    def __init__(self, release: Path, code: Path, folder: Path, apart: tuple[str, ...]) -> None:
+    def __init__(self, release: Path, code: Path, folder: Path, apart: tuple[str, ...], limit: float = LIMIT) -> None:
         self._root, self._apart = folder / "release", apart
+        self._limit = limit
         shutil.copytree(release, self._root, symlinks=True, ignore=lambda at, _: PACKAGE * (at == str(release)))
         for part in PACKAGE:
             (self._root / part).symlink_to(code / part)
@@ -195,8 +215,7 @@ class Bench:
             ) as process,
         ):
             try:
-                with contextlib.suppress(subprocess.TimeoutExpired):
-                    process.wait(LIMIT)
+                wait_while_it_writes(process, outcomes, self._limit)
             finally:
                 with contextlib.suppress(ProcessLookupError, PermissionError):
                     os.killpg(process.pid, signal.SIGKILL)  # also what a failed test has left running

@@ -1,17 +1,22 @@
 """Checks that the names and the stored data of every release go on working. `behaviour` checks what programs do.
 
-    python -m tests.released.check [surface] [data] [store] [upgrade] [RELEASE ...]
+    python -m tests.released.check [surface] [data] [store] [upgrade | newest-upgrade | older-upgrades] [RELEASE ...]
 
 surface   every public name, parameter, command, option, fixture, route and metric of a release is still there; from
           c998b3c on also its environment variables, exit codes and fields of `--json` (surface-RELEASE.json)
 data      what a release has stored in SQLite, PostgreSQL and Redis opens, whole; a node starts on its data_dir; and
-          from c998b3c on its backup is restored (data-RELEASE/)
+          from c998b3c on its backup is restored; from 8f42bf3a on its waiting agents go on, which needs their libraries
+          (data-RELEASE/)
 store     stores that an application wrote against the documented interface still serve a node
 upgrade   a cluster of the release's nodes is replaced, one by one, by nodes of this checkout, under calls: none fails,
           durable state goes on, and from e849f8e on so do shared objects, streams, tasks and clients; from c998b3c on
           also sent messages, stored collections and background calls; from 973eae86 on also runs, indexes, actors that
-          keep running, the cluster's row and a supervision tree. The release's code is taken from this checkout's
-          history, so a shallow clone does not do.
+          keep running, the cluster's row and a supervision tree; from 8f42bf3a on also handles, followers, parents, an
+          SQL view and a tree whose declaration changes. The release's code is taken from this checkout's history, so a
+          shallow clone does not do.
+
+Without a word, all four run. `newest-upgrade` is the upgrade from the newest release alone, which `.ci/run` has, and
+`older-upgrades` are the others, which `.ci/full` has.
 
 It exits with 1 for what falls short. `tests.servers` installs the servers that are missing. Two parts run at a time.
 Nothing is written to this folder, and several checks may run at once. The files in programs/ stand for users' programs:
@@ -48,7 +53,9 @@ SECOND = "e849f8e"
 """The release that has those, but no stored collections, sent messages or backups."""
 THIRD = "c998b3c"
 """The release that has those too, but no runs, indexes or cluster's row."""
-RELEASES = [FIRST, SECOND, THIRD, "973eae86"]
+FOURTH = "973eae86"
+"""The release that has those too, but no handles, agents or SQL views."""
+RELEASES = [FIRST, SECOND, THIRD, FOURTH, "8f42bf3a"]
 """The commits that were released, oldest first."""
 PSQL = ("psql", "-qX", "-v", "ON_ERROR_STOP=1", "-d")
 AT_ONCE = 2
@@ -97,6 +104,9 @@ def surface(releases: list[str]) -> list[Job]:
 def opens(commit: str, address: str, *how: str) -> None:
     if commit not in (FIRST, SECOND, THIRD):
         program("runs.py", "read", address, *how)
+    if commit not in (FIRST, SECOND, THIRD, FOURTH):
+        program("handles.py", "read", address, *how)
+        program("assistants.py", "read", address)
     if commit not in (FIRST, SECOND):
         program("outboxes.py", "read", address)
     if commit != FIRST:
@@ -156,7 +166,7 @@ def upgrade(releases: list[str]) -> list[Job]:
     def roll(commit: str) -> None:
         with tempfile.TemporaryDirectory() as folder:
             extract(commit, Path(folder))
-            work = {FIRST: "actors", SECOND: "objects", THIRD: "sends"}.get(commit, "runs")
+            work = {FIRST: "actors", SECOND: "objects", THIRD: "sends", FOURTH: "runs"}.get(commit, "handles")
             program("rolling.py", folder, CHECKOUT, work)
 
     def roll_trees(commit: str) -> None:
@@ -164,9 +174,17 @@ def upgrade(releases: list[str]) -> list[Job]:
             program("rolling_trees.py", extract(commit, Path(folder)), CHECKOUT)
 
     trees: list[Job] = [
-        (f"trees from {commit}", partial(roll_trees, commit)) for commit in releases if commit == "973eae86"
+        (f"trees from {commit}", partial(roll_trees, commit)) for commit in releases if commit == FOURTH
     ]
     return [*trees, *((f"upgrade from {commit}", partial(roll, commit)) for commit in releases)]
+
+
+def newest_upgrade(releases: list[str]) -> list[Job]:
+    return upgrade([one for one in releases if one == RELEASES[-1]])
+
+
+def older_upgrades(releases: list[str]) -> list[Job]:
+    return upgrade([one for one in releases if one != RELEASES[-1]])
 
 
 CHECKS: dict[str, Callable[[list[str]], list[Job]]] = {
@@ -174,7 +192,10 @@ CHECKS: dict[str, Callable[[list[str]], list[Job]]] = {
     "upgrade": upgrade,
     "data": data,
     "store": store,
+    "newest-upgrade": newest_upgrade,
+    "older-upgrades": older_upgrades,
 }
+EVERYTHING = ["surface", "upgrade", "data", "store"]
 
 
 def passes(job: Job) -> bool:
@@ -196,7 +217,8 @@ def main() -> int:
         print(f"check.py takes any of: {', '.join([*CHECKS, *RELEASES])}")
         return 2
     releases = [word for word in words if word in RELEASES] or RELEASES
-    jobs = [job for name in [word for word in words if word in CHECKS] or CHECKS for job in CHECKS[name](releases)]
+    checks = [word for word in words if word in CHECKS] or EVERYTHING
+    jobs = [job for name in checks for job in CHECKS[name](releases)]
     with apart(), ThreadPoolExecutor(AT_ONCE) as pool:
         failed = [name for (name, _), is_well in zip(jobs, pool.map(passes, jobs), strict=True) if not is_well]
     print("released: " + ("all well" if not failed else f"falls short: {', '.join(failed)}"))

@@ -22,19 +22,39 @@ from typing import Any
 
 import redis
 
-from tests.released.check import HERE, apart, program
+from tests.released.check import HERE, apart, program, run
 from tests.servers import postgresql_server, redis_server
 
 STEPS = [
-    *(("runs.py", "future"), ("objects.py", "future"), ("outboxes.py", "future"), ("ledger.py", "write")),
-    *(("objects.py", "crash"), ("objects.py", "past"), ("outboxes.py", "past"), ("runs.py", "past")),
+    ("handles.py", "future"),
+    ("runs.py", "future"),
+    ("objects.py", "future"),
+    ("outboxes.py", "future"),
+    ("ledger.py", "write"),
+    ("objects.py", "crash"),
+    ("objects.py", "past"),
+    ("outboxes.py", "past"),
+    ("runs.py", "past"),
+    ("assistants.py", "past"),
+    ("handles.py", "past"),
 ]
 """The writers' clocks go back from step to step, so that no step finds an earlier one's reminders due."""
+
+WRITER = """
+import os, runpy, sys
+from ringcast.runtime.durable.retention.agreed_date import AgreedDate
+assert AgreedDate._leads
+AgreedDate._leads = lambda self: (0.0, 0.0)
+del sys.argv[0]
+sys.path[0] = os.path.dirname(sys.argv[0])
+runpy.run_path(sys.argv[0], run_name="__main__")
+"""
+"""Runs a writer as if the store's server had the writer's date. The server's own date would put expiry off."""
 
 
 def write(store: str) -> None:
     for name, step in STEPS:
-        program(name, step, store)
+        run(sys.executable, "-c", WRITER, HERE / "programs" / name, step, store)
 
 
 def impersonal(stored: bytes) -> None:

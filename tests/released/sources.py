@@ -19,7 +19,10 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 
-PUBLIC = re.compile(r"ringcast(\.(errors|testing|http|joblib|dask|tracing|types|stores|runtime\.stores))?")
+PUBLIC = re.compile(
+    r"ringcast(\.(errors|testing|http|joblib|dask|tracing|types|stores|runtime\.stores"
+    r"|pydantic_ai|langgraph|openai_agents))?"
+)
 """The modules that applications import."""
 
 SET_UP = frozenset(

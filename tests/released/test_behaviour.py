@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.released.behaviour import Bench, Failures, Listed, choose, judge, read_listed
-from tests.released.check import CHECKOUT, HERE, SECOND, extract
+from tests.released.check import CHECKOUT, CHECKS, HERE, RELEASES, SECOND, extract
 from tests.released.sources import Sources
 
 TESTS = '''
@@ -106,3 +106,35 @@ def test_a_release_runs_on_the_code_that_it_is_given(tmp_path: Path) -> None:
         bench.adapt(Sources(release), tests, is_reworded=False)
         failed.append(set(bench.run(tests)[0]))
     assert failed == [{crash, missing}, {test, crash, missing}]
+
+
+@pytest.mark.slow
+def test_an_old_test_that_hangs_fails_alone_and_one_with_a_lost_private_import_still_runs(tmp_path: Path) -> None:
+    try:
+        release = extract(RELEASES[-1], tmp_path / "release")
+    except subprocess.CalledProcessError:
+        pytest.skip("the git history is not here")
+    (release / "tests/unit/test_new.py").write_text(
+        "import signal, time\n"
+        "from ringcast.runtime.nowhere import Gone\n"
+        "def test_hangs(): signal.signal(signal.SIGALRM, signal.SIG_IGN); time.sleep(900)\n"
+        "def test_next(): import ringcast\n"
+    )
+    hangs, _ = tests = [f"tests/unit/test_new.py::test_{name}" for name in ("hangs", "next")]
+    bench = Bench(release, CHECKOUT, tmp_path / "today", (), limit=10)
+    bench.adapt(Sources(release), tests, is_reworded=False)
+    failed, skipped = bench.run(tests)
+    assert (list(failed), skipped) == ([hangs], {})
+    assert failed[hangs][0].startswith("it did not end")
+
+
+def test_the_two_stages_together_have_every_rolling_upgrade() -> None:
+    def jobs(check: str) -> list[str]:
+        return [name for name, _ in CHECKS[check](RELEASES)]
+
+    assert jobs("newest-upgrade") == [f"upgrade from {RELEASES[-1]}"]
+    assert sorted(jobs("newest-upgrade") + jobs("older-upgrades")) == sorted(jobs("upgrade"))
+
+
+def test_every_recorded_surface_belongs_to_a_release_that_is_checked() -> None:
+    assert {file.stem.removeprefix("surface-") for file in HERE.glob("surface-*.json")} == set(RELEASES)
