@@ -1,4 +1,4 @@
-"""The names that release 0.1.0 gave to ringcast's own classes. Messages, pickles and stored data still use them."""
+"""The names that earlier releases gave to ringcast's own classes. Messages, pickles and stored data still use them."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ CURRENT_NAMES = {
     "ringcast.discovery.source:Seeds": "ringcast.discovery.sources.source:Seeds",
     "ringcast.runtime.client:Client": "ringcast.runtime.clients.client:Client",
     "ringcast.runtime.dead:DeadLetter": "ringcast.runtime.flow.dead_letters:DeadLetter",
+    "ringcast.runtime.durable.runs.listing:FoundRun": "ringcast.runtime.durable.workflows.handles.listing:FoundRun",
     "ringcast.runtime.guard:ActorName": "ringcast.runtime.links.authorization:ActorName",
     "ringcast.runtime.guard:Authorize": "ringcast.runtime.links.authorization:Authorize",
     "ringcast.runtime.node:Node": "ringcast.runtime.node.node:Node",

@@ -43,7 +43,7 @@ from .actors.supervision import PERMANENT, Restart
 from .actors.supervisor import SupervisorT
 from .discovery.member import Event, Member, View
 from .runtime.clients.client import Client
-from .runtime.durable.runs.listing import FoundRun
+from .runtime.durable.workflows.handles.listing import FoundRun
 from .runtime.flow.dead_letters import DeadLetters
 from .runtime.node.node import Node
 from .runtime.simulation import Machine, Network, Observer, Process, ProcessGone, Quality, Simulation, Stalled

@@ -24,7 +24,7 @@ from .actors.topics import WhenFull
 from .discovery.profile import Profile
 from .discovery.sources.source import Announcement, Source
 from .runtime.activation.middleware import Middleware
-from .runtime.durable.runs.listing import FoundRun
+from .runtime.durable.workflows.handles.listing import FoundRun
 from .runtime.flow.dead_letters import DeadLetters
 from .runtime.tasks.api import Items, MapKeywords
 from .runtime.tasks.executor import TaskExecutor, TaskFuture

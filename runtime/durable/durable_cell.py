@@ -27,10 +27,10 @@ from .outbox.inbox import look_for_receipts, run_sent
 from .outbox.outbox import Outbox
 from .reminders.reminders import KEEP_RUNNING, Reminders
 from .rows.row_format import with_reminders
-from .runs.askers import withdraw_early
-from .runs.keyed_calls import look_for_replies, run_keyed
-from .runs.runs import Runs
 from .turn.cell import RETRY, TransactionalCell
+from .turn.keyed_calls import look_for_replies, run_keyed
+from .workflows.lifecycle.runner import Runs
+from .workflows.lifecycle.waiting_callers import withdraw_early
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -39,8 +39,8 @@ if TYPE_CHECKING:
     from .collections.stored_collections import Collections
     from .outbox.relay import Relay
     from .reminders.alarms import Alarms
-    from .runs.node_runs import NodeRuns
     from .turn.participant import Feature
+    from .workflows.node_workflows import NodeRuns
 
 
 class CellServices(NamedTuple):

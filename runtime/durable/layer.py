@@ -15,7 +15,7 @@ from .outbox.relay import Relay
 from .poll import Poll
 from .reminders.alarms import Alarms
 from .retention.retention import Retention
-from .runs.node_runs import NodeRuns
+from .workflows.node_workflows import NodeRuns
 
 if TYPE_CHECKING:
     from ..activation.host import Host

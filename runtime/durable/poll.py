@@ -33,8 +33,8 @@ if TYPE_CHECKING:
     from .access.node_store import NodeStore
     from .inspection.orphans import Orphans
     from .retention.retention import Retention
-    from .runs.node_runs import NodeRuns
     from .turn.cell import TransactionalCell
+    from .workflows.node_workflows import NodeRuns
 
 PAGE = 500
 """Rows per query."""

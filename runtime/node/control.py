@@ -13,7 +13,7 @@ other invalid request gets ``{"error": text}``.
     {"what": "erase state", … as for locate}                  see `durable.ends.erasure`
     {"what": "find states" | "export states", "class": name}  see `durable.inspection.queries`
     {"what": "unsent" | "retry sent" | "drop sent", "ids": …} the messages that this node's actors have yet to send
-    {"what": "cancel run" | "retry run", …}                   see `durable.runs.operators`
+    {"what": "cancel run" | "retry run", …}                   see `durable.workflows.operator_requests`
     {"what": "queues" | "failed items" | "retry items" | …}   see `shared.queues.operator`
     {"what": "restart", "actor": name, "force": bool}         restart an actor; "restart outcome" asks again
     {"what": "leave", "node": id}                             hand the actors over and leave

@@ -45,7 +45,7 @@ from ...security.material import Certificates
 from ...security.secret import Where
 from ..activation.middleware import Middleware
 from ..config import NodeConfig
-from ..durable.runs.listing import FoundRun
+from ..durable.workflows.handles.listing import FoundRun
 from ..flow.dead_letters import DeadLetters
 from ..links.authorization import Authorize
 from ..logs.setup import set_up_logs

@@ -6,7 +6,7 @@ The same requests arrive on the control channel and, as the verb ``observe``, fr
     actor    the `ActorDetail` of the actor called ``name``
     actors   a listing by ``class``, ``state``, ``waiting``, ``sort`` and ``limit``; with ``count``, totals by class
     tree     the supervised actors, more of them than a report holds
-    runs     the hosted classes that have runs, or the runs of one ``class``; see `durable.runs.operators`
+    runs     the hosted classes that have runs, or the runs of one ``class``; see `durable.workflows.operator_requests`
     run      one of those runs, with its steps
 """
 
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from ..activation.kinds import Kind
     from ..durable.access.node_store import NodeStore
     from ..durable.layer import DurableLayer
-    from ..durable.runs.operators import RunDesk
+    from ..durable.workflows.operator_requests import RunDesk
     from ..routing.node_calls import NodeCalls
     from ..shared.shared import Shared
     from ..supervision.lifecycle import Lifecycle
@@ -216,7 +216,7 @@ class Reports:
 
     def run_desk(self, wanted: str) -> RunDesk:
         """Return the access to the runs of the class with this name."""
-        from ..durable.runs.operators import RunDesk
+        from ..durable.workflows.operator_requests import RunDesk
 
         return RunDesk(self.host, self.store, self.durable.runs, self.kind(wanted))
 

@@ -1,6 +1,6 @@
 """`RunSearch`: lists and finds the runs of a whole cluster, for `ringcast runs` and the dashboard.
 
-Each class's runs are read by one of its hosts; see `durable.runs.operators`.
+Each class's runs are read by one of its hosts; see `durable.workflows.operator_requests`.
 """
 
 from __future__ import annotations

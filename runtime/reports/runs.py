@@ -16,7 +16,7 @@ _LAST_DATE = 253_402_300_799.0
 
 
 def run_row(described: dict[str, Any]) -> RunRow:
-    """Return what `durable.runs.description.describe` says of a run, with bounded texts and dates."""
+    """Return what `durable.workflows.handles.description.describe` says of a run, with bounded texts and dates."""
     return {
         "id": described["id"],
         "method": clipped(described["method"]),

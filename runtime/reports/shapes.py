@@ -261,7 +261,7 @@ class Activity(TypedDict):
 
 
 class StepRow(TypedDict):
-    """A recorded step of a run; see `durable.runs.records.Record`."""
+    """A recorded step of a run; see `durable.workflows.history.records.Record`."""
 
     name: str
     kind: str

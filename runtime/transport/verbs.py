@@ -180,7 +180,7 @@ ERASE: Verb[[str, Key, bytes | None], tuple[bool, str]] = Verb("erase", feature=
 
 DATE: Verb[[], float] = Verb("date")
 
-# ---- to the owner of a run that waits for a child: `durable.runs.parents` ------------------------------------------
+# ---- to the owner of a run that waits for a child: `durable.workflows.steps.children` --------------------------------
 
 WAKE_PARENT: Verb[[str, str], None] = Verb("wake_parent", feature=PARENTS)
 

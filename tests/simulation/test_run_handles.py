@@ -43,7 +43,7 @@ from ringcast import (
     tell,
     using,
 )
-from ringcast.runtime.durable.runs.table import RunTable
+from ringcast.runtime.durable.workflows.history.run_table import RunTable
 from ringcast.runtime.simulation.simulation import SECRET
 from ringcast.security.credential import issue
 from ringcast.security.secret import Secret

@@ -28,7 +28,8 @@ from ringcast import (
     using,
 )
 from ringcast.discovery.member import PARENTS
-from ringcast.runtime.durable.runs import starts, table
+from ringcast.runtime.durable.workflows.handles import starter
+from ringcast.runtime.durable.workflows.history import run_table
 from ringcast.runtime.node.assembly import Parts
 from ringcast.testing import Cluster, cluster, simulated
 
@@ -705,8 +706,8 @@ async def test_an_answered_failure_and_a_step_that_nobody_awaits_are_logged() ->
 
 @simulated()
 async def test_what_cannot_be_written_stops_its_own_run_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    real = table.to_value
-    monkeypatch.setattr(table, "to_value", lambda stored: real(object() if stored[0] == "ship" else stored))  # type: ignore[arg-type]
+    real = run_table.to_value
+    monkeypatch.setattr(run_table, "to_value", lambda stored: real(object() if stored[0] == "ship" else stored))  # type: ignore[arg-type]
     async with cluster(1, hosts=[__name__]) as c:
         await tell(c.ref(Job, "one").run, late_failure)
         await asyncio.sleep(6)
@@ -718,7 +719,7 @@ async def test_what_cannot_be_written_stops_its_own_run_alone(monkeypatch: pytes
 
 @simulated()
 async def test_the_arguments_of_an_actors_runs_have_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(starts, "BYTES_MAX", 1)
+    monkeypatch.setattr(starter, "BYTES_MAX", 1)
     async with cluster(1, hosts=[__name__], config=NodeConfig(max_state_bytes=1024)) as c:
         job = c.ref(Job, "one")
         for _ in range(8):

@@ -668,7 +668,8 @@ async def test_a_run_waits_for_code_that_fits_it(monkeypatch: pytest.MonkeyPatch
         await tell(c.ref(Job, "one").run, approval)
         await asyncio.sleep(20)
         with monkeypatch.context() as release:
-            release.setattr("ringcast.runtime.durable.runs.runs.why_not_bound", Mock(return_value="it takes two now"))
+            checked = "ringcast.runtime.durable.workflows.lifecycle.runner.why_not_bound"
+            release.setattr(checked, Mock(return_value="it takes two now"))
             await c.ref(Job, "one").approve()
             await asyncio.sleep(1)
             [listed] = (await operate(c, "unsent"))["messages"]

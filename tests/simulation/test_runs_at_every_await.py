@@ -22,7 +22,7 @@ import pytest
 
 from ringcast import CallError, Context, DurableActor, StepInterrupted, StoreError, handler, tell, using
 from ringcast.runtime.durable.rows.row_items import decode
-from ringcast.runtime.durable.runs.records import Record
+from ringcast.runtime.durable.workflows.history.records import Record
 from ringcast.runtime.stores import Claim, Write
 from ringcast.testing import Cluster, ClusterNode, ProcessGone, cluster, simulated
 

@@ -31,8 +31,8 @@ from ringcast import (
     Unreachable,
 )
 from ringcast.runtime.durable.outbox.receipts import Senders
-from ringcast.runtime.durable.runs.runs import Runs
 from ringcast.runtime.durable.turn.shared_commit import SharedCommit
+from ringcast.runtime.durable.workflows.lifecycle.runner import Runs
 from ringcast.runtime.simulation.loop import VirtualLoop
 from ringcast.runtime.stores import MemoryStore, Outcome, Write, Written
 from ringcast.runtime.supervision.watch_handover import WatchHandover

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from ..access.node_store import NodeStore
     from ..outbox.outbox import Outbox
     from ..outbox.relay import Relay
-    from ..runs.aside import RunsAside
-    from ..runs.node_runs import NodeRuns
+    from ..workflows.lifecycle.failed_runs import RunsAside
+    from ..workflows.node_workflows import NodeRuns
 
 PEER_PATIENCE = 0.5
 """Seconds that a search for orphaned messages waits for the other members."""

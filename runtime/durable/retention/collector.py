@@ -29,8 +29,8 @@ from ..access import scan
 from ..access.scan import IDLE_SHARE
 from ..outbox.receipts import COLLECTED, OWN_ROWS, PAGE, Receipt, Senders, receipts_of
 from ..rows.row_names import actor_of_row
-from ..runs import step_asks
-from ..runs.step_asks import STEP_RECEIPT
+from ..turn.step_receipts import STEP_RECEIPT
+from ..workflows.history import receipts as step_receipts
 from .rules import SPAN, may_remove_row
 
 if TYPE_CHECKING:
@@ -180,7 +180,7 @@ class Collector:
             self._require_members()
             await self.store.remove_items(batch)
         for names in _batches(of_steps):  # their values are read only now, because they hold replies
-            over = await step_asks.unneeded(self.store, names)
+            over = await step_receipts.unneeded(self.store, names)
             if stored := [one for one in over if one[2]]:
                 await self.store.remove_items(stored)
             unneeded += [(row, key, b"") for row, key, _ in over]

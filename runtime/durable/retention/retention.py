@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from ...stores import Claimed, Store
     from ..access.node_store import NodeStore
     from ..indexes.indexing import Indexing
-    from ..runs.node_runs import NodeRuns
     from ..turn.cell import TransactionalCell
+    from ..workflows.node_workflows import NodeRuns
     from .collector import Collector
     from .expiry import Expiry
 

@@ -41,7 +41,7 @@ AT_ONCE = 1.0
 """The `due` of a row that has work left. It is long past, so whoever owns the actor activates it."""
 
 PARKED = -1e13
-"""The `due` of a row whose runs wait only for their children. Release 0.3 activates it at once; see `runs.parents`."""
+"""The `due` of a row whose runs wait only for their children. Release 0.3 activates it at once."""
 
 AFTER_PARKED = PARKED / 10, ""
 """Where a search for due rows begins that is to skip those."""

@@ -23,8 +23,8 @@ from ....actors.messages import TIMEOUT_MAX, Message
 from ....actors.ref import ActorRef, CallOptions, ref_class
 from ....actors.run_handle import ID_MAX, RunEvent, RunHandle
 from ....actors.run_verbs import verb_name
-from ...durable.runs.failures import is_final, why_unstored
-from ...durable.runs.names import FOR_HTTP_USER
+from ...durable.turn.stored_errors import is_final, why_unstored
+from ...durable.workflows.history.keys import FOR_HTTP_USER
 from ...links.calls import Call
 from ...routing.router import Router
 from .invocation import Backend, Invocation

@@ -10,16 +10,16 @@ import pytest
 
 from ringcast.actors.step_policy import StepPolicy
 from ringcast.runtime.activation import idempotency
-from ringcast.runtime.durable.runs import events
-from ringcast.runtime.durable.runs import keyed_calls as recorded_turns
-from ringcast.runtime.durable.runs.archive import Ended
-from ringcast.runtime.durable.runs.branches import Branches
-from ringcast.runtime.durable.runs.calls import StepCall
-from ringcast.runtime.durable.runs.gate import Gate
-from ringcast.runtime.durable.runs.overlap import Lines
-from ringcast.runtime.durable.runs.runs import Runs
-from ringcast.runtime.durable.runs.steps import Pass
-from ringcast.runtime.durable.runs.waits import Rest, Waits
+from ringcast.runtime.durable.turn import keyed_calls
+from ringcast.runtime.durable.workflows.history import event_log
+from ringcast.runtime.durable.workflows.history.archive import Ended
+from ringcast.runtime.durable.workflows.lifecycle.overlap_queues import Lines
+from ringcast.runtime.durable.workflows.lifecycle.runner import Runs
+from ringcast.runtime.durable.workflows.replay.execution import Pass
+from ringcast.runtime.durable.workflows.replay.scheduler import Gate
+from ringcast.runtime.durable.workflows.replay.tasks import Branches
+from ringcast.runtime.durable.workflows.steps.calls import StepCall
+from ringcast.runtime.durable.workflows.steps.waits import Rest, Waits
 from tests.simulation.workflows.trial import FAULTS, violations
 
 Patch = pytest.MonkeyPatch
@@ -58,7 +58,7 @@ def only_the_running_steps_are_cancelled(patch: Patch) -> None:
 
 
 def a_call_is_found_by_its_arguments(patch: Patch) -> None:
-    for module in (idempotency, recorded_turns):
+    for module in (idempotency, keyed_calls):
         patch.setattr(module, "is_step_ask", lambda envelope: False)
 
 
@@ -77,7 +77,7 @@ def no_run_waits_for_its_turn(patch: Patch) -> None:
 
 
 def a_follower_is_owed_no_restart(patch: Patch) -> None:
-    patch.setattr(events, "_split", Mock(return_value=[]))
+    patch.setattr(event_log, "_split", Mock(return_value=[]))
 
 
 def an_ended_run_is_not_listed(patch: Patch) -> None:

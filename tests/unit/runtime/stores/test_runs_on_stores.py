@@ -13,7 +13,7 @@ import pytest
 import pytest_asyncio
 
 from ringcast import DurableActor, Node, NodeConfig, RunCancelled, RunHandle, handler, start, using
-from ringcast.runtime.durable.runs import listing
+from ringcast.runtime.durable.workflows.handles import listing
 from tests.unit.runtime.cli.beside_nodes import Result, invoke
 from tests.unit.runtime.places import PATIENCE, new_cluster
 from tests.unit.runtime.stores.conftest import KINDS, address, empty

@@ -6,7 +6,14 @@ from random import Random
 
 import pytest
 
-from ringcast.runtime.durable.runs.events import PAGE_BYTES, Emitted, EventLog, Follower, Given, read_page
+from ringcast.runtime.durable.workflows.history.event_log import (
+    PAGE_BYTES,
+    Emitted,
+    EventLog,
+    Follower,
+    Given,
+    read_page,
+)
 
 RUN = "a" * 32
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ringcast.runtime.durable.runs import names
-from ringcast.runtime.durable.runs.names import Listed
+from ringcast.runtime.durable.workflows.history import keys as names
+from ringcast.runtime.durable.workflows.history.keys import Listed
 
 ID, OF_USER = "a" * 32, "http " + "0" * 64
 

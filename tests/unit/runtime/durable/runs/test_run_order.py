@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 
-from ringcast.runtime.durable.runs.order import Order, is_inserted
+from ringcast.runtime.durable.workflows.replay.outcome_order import Order, is_inserted
 
 SAVED = [(1.0, "a"), (2.0, "b"), (4.0, "c")]
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from ringcast.runtime.durable.runs.description import SHOWN, describe, describe_steps
-from ringcast.runtime.durable.runs.records import (
+from ringcast.runtime.durable.rows.printable import printable
+from ringcast.runtime.durable.workflows.handles.description import SHOWN, describe, describe_steps
+from ringcast.runtime.durable.workflows.history.records import (
     CANCEL,
     REOPENED,
     TIMER,
@@ -23,7 +24,6 @@ from ringcast.runtime.durable.runs.records import (
     for_restart,
     for_retry,
     from_value,
-    printable,
     read_runs,
     step_id,
     to_value,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from ringcast.runtime.durable.runs.records import Head
-from ringcast.runtime.durable.runs.status import LOST_TRIES, Event, RunStatus, after, end_of, status_of
+from ringcast.runtime.durable.workflows.history.records import Head
+from ringcast.runtime.durable.workflows.history.status import LOST_TRIES, Event, RunStatus, after, end_of, status_of
 
 HEAD = Head("place", 1.0, lost=2)
 STORED = {

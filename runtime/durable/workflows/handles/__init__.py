@@ -1,0 +1,1 @@
+"""Serves the callers of workflows: start, status, result, follow, cancel and listing."""

@@ -1,0 +1,198 @@
+"""Ended runs that are kept: writes them with the end of their run, reads them, and removes them. `names` has the keys.
+
+They are no part of the row's head or of its due time. So an activation loads none, and they keep no state from
+expiring. One is unknown from its expiry on. Some time later a node finds it by the index, and removes it without a
+write of the row, as it does with receipts.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import AsyncIterator, Iterable, Iterator
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from ringcast.errors import ConfigError
+
+from ....stores import with_removal
+from ...rows.row_items import PAGE, RUNS, Item, RowItems
+from .event_log import PAGE_BYTES, Emitted, read_page
+from .keys import CALL, EVENTS, KEPT, OUTCOME, STEPS, Listed, expiry_entry, is_unique_id, kept_item, key_items
+from .records import Facts, Head, Record, StoredRun, decode, encode, from_value, keys_of, to_value
+from .run_table import Run, RunTable, stored_runs
+
+if TYPE_CHECKING:
+    from ....stores import RemovingStore
+    from ...access.node_store import NodeStore
+
+WHOLE_BYTES_MAX = 32 << 20
+"""The most bytes of arguments and results that are kept of an ended run, so that it can be retried."""
+
+
+class Ended(NamedTuple):
+    """The summary of an ended run.
+
+    Attributes:
+        head: Its last one. `Head.error` describes the exception, if it has raised.
+        expires: The Unix time from which it is unknown.
+        is_whole: Whether its arguments and the results of its steps are kept.
+    """
+
+    id: str
+    head: Head
+    facts: Facts
+    status: str
+    ended: float
+    expires: int
+    is_whole: bool
+
+    @classmethod
+    def read(cls, id: str, value: bytes) -> Ended:
+        """Return what the item of a run's summary holds."""
+        head, facts, status, ended, expires, is_whole, *_ = decode(value)
+        return cls(id, from_value(Head, head), Facts.read(facts), status, ended, expires, is_whole)
+
+    @property
+    def value(self) -> bytes:
+        """The value of its item."""
+        return encode([to_value(self.head), self.facts.value, *self[3:]])
+
+    @property
+    def key_items(self) -> list[str]:
+        """The items that lead to it."""
+        return key_items(self.head.method, list(keys_of(self.head, self.facts)))
+
+    @property
+    def entries(self) -> tuple[str, str]:
+        """Its entries in the index."""
+        listed = Listed.of(self.status, self.head.began, self.id, self.head.key, "")
+        return listed.entry, expiry_entry(self.expires, listed)
+
+
+class Ending(NamedTuple):
+    """The end of a run.
+
+    Attributes:
+        outcome: Its encoded result, or in the wire form its exception or `Run.unstored`.
+        stored: What the store has of it, if that is to be kept whole.
+    """
+
+    status: str
+    outcome: bytes | list[Any]
+    error: str | None
+    stored: StoredRun | None
+
+
+def stage_kept(table: RunTable, run: Run, ending: Ending, now: float, seconds: float) -> None:
+    """Have the open transaction keep a run for some seconds. `RunTable.stage_end` must follow."""
+    head, records, stored = table.head(run), table.records(run), ending.stored
+    assert head is not None
+    results = {} if stored is None else {one.name: one.outcome for one in stored.records.values() if one.has_result}
+    size = sum(len(result or b"") for result in results.values()) + run.call_bytes
+    is_whole = stored is not None and size <= WHOLE_BYTES_MAX
+    records = [one.done(results.get(one.name) if is_whole else None) if one.has_result else one for one in records]
+    head, facts = head._replace(error=ending.error, failure=None), table.facts(run)._replace(entry="")
+    ended = Ended(run.id, head, facts, ending.status, now, math.ceil(now + seconds), is_whole)
+    items = {kept_item(run.id): ended.value, kept_item(run.id, OUTCOME): encode(ending.outcome)}
+    items |= {kept_item(run.id, STEPS, number): page for number, page in enumerate(_pages(map(to_value, records)))}
+    if stored is not None and is_whole:
+        items[kept_item(run.id, CALL)] = stored.call
+    table.stage_kept(items | dict.fromkeys(ended.key_items, run.id.encode()), dict.fromkeys(ended.entries, True))
+
+
+def _pages(values: Iterable[bytes]) -> Iterator[bytes]:
+    page: list[bytes] = []
+    size = 0
+    for value in values:
+        page.append(value)
+        if (size := size + len(value)) >= PAGE_BYTES:
+            yield encode(page)
+            page, size = [], 0
+    if page:
+        yield encode(page)
+
+
+# ---- reading -----------------------------------------------------------------------------------------------------
+
+
+async def find_ended(store: NodeStore, row: str, items: list[str], now: float) -> list[tuple[str, Ended]]:
+    """Return the runs to which some items lead, each with that item: its summary, or one of its `Ended.key_items`."""
+    found = await store.find_items(row, items)
+    ids = {item: item[1:] if is_unique_id(item[1:]) else found[item].decode() for item in items if item in found}
+    if missing := [kept_item(id) for id in ids.values() if kept_item(id) not in found]:
+        found |= await store.find_items(row, missing)
+    runs = [(item, Ended.read(id, found[kept_item(id)])) for item, id in ids.items() if kept_item(id) in found]
+    return [(item, ended) for item, ended in runs if ended.expires > now]
+
+
+async def stored_outcome(store: NodeStore, row: str, id: str) -> bytes | list[Any] | None:
+    """Return the `Ending.outcome` of a run, unless that has just been removed."""
+    found = await store.find_items(row, [item := kept_item(id, OUTCOME)])
+    return decode(found[item]) if found else None
+
+
+async def stored_records(store: NodeStore, row: str, id: str) -> list[Record]:
+    """Return the records of an ended run."""
+    pages = [page async for _, page in items_under(store, row, kept_item(id, STEPS))]
+    return [from_value(Record, value) for page in pages for value in decode(page)]
+
+
+async def stored_events(store: NodeStore, row: str, id: str) -> AsyncIterator[list[Emitted]]:
+    """Yield the saved events of a run, page by page."""
+    async for _, page in items_under(store, row, kept_item(id, EVENTS)):
+        yield read_page(page)
+
+
+async def items_under(store: NodeStore, row: str, prefix: str, most: int = 4) -> AsyncIterator[Item]:
+    """Yield the items whose keys extend `prefix`, reading `most` at a time."""
+    after = prefix
+    while True:
+        page = [item for item in await store.items(row, after, most) if item[0].startswith(prefix)]
+        for item in page:
+            yield item
+        if len(page) < most:
+            return
+        after = page[-1][0]
+
+
+# ---- removing ----------------------------------------------------------------------------------------------------
+
+
+async def remove_ended(
+    store: NodeStore, removing: RemovingStore, index: str, row: str, ended: Ended, value: bytes
+) -> None:
+    """Remove a run whose summary has a `value`. Its expiry goes last, so that a removal which is cut off goes on."""
+    parts = [(row, *item) async for item in items_under(store, row, f"{kept_item(ended.id)}:", 8)]
+    keys = [(row, item, ended.id.encode()) for item in ended.key_items]  # unless they lead to a later run by now
+    listed, expiry = ((index, entry, row.encode()) for entry in ended.entries)
+    for batch in ([*parts, *keys, listed], [(row, kept_item(ended.id), value), expiry]):
+        for start in range(0, len(batch), PAGE):
+            await removing.remove_items(batch[start : start + PAGE])
+
+
+async def remove_all(store: NodeStore, index: str, row: str, head: bytes | None) -> bool:
+    """Remove the ended runs of a row that nobody writes, and the events and entries of its others. Return if any."""
+    try:
+        removing, has_any = with_removal(store.item_store()), False
+    except ConfigError:
+        return False
+    others = await stored_runs(items) if head and RUNS in (items := RowItems(store, row, head)).committed else []
+    entries = [run.facts.entry for run in others if run.facts.entry]
+    kept: list[tuple[str, str, bytes]] = []
+
+    async def flush() -> None:
+        listed = [(index, entry, row.encode()) for entry in entries]
+        for batch in (listed, kept):
+            for start in range(0, len(batch), PAGE):
+                await removing.remove_items(batch[start : start + PAGE])
+        entries.clear()
+        kept.clear()
+
+    async for key, value in items_under(store, row, KEPT, 32):
+        has_any = True
+        kept.append((row, key, value))
+        if is_unique_id(key[1:]):
+            entries += Ended.read(key[1:], value).entries
+        if len(kept) == 32:
+            await flush()
+    await flush()
+    return has_any

@@ -1,0 +1,374 @@
+"""The runs of one actor as they are saved, and what the open transaction changes of them."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from operator import itemgetter
+from typing import TYPE_CHECKING, Any
+
+from ....activation.envelope import Envelope
+from ....stores import Write
+from ...rows.row_items import PAGE, RUNS, Extent, RowItems
+from .keys import EVENTS, Listed, kept_item
+from .records import (
+    CANCEL,
+    FACTS,
+    NO_FACTS,
+    OWN,
+    Cancellation,
+    Facts,
+    Head,
+    Record,
+    Status,
+    StoredRun,
+    encode,
+    facts_record,
+    keys_of,
+    read_runs,
+    step_id,
+    to_value,
+)
+from .status import Event, RunStatus, after, status_of
+
+if TYPE_CHECKING:
+    from ..replay.execution import Pass
+    from ..replay.replay_check import Reached
+    from .event_feed import Feed
+
+SMALL = 1024
+"""The least `Extent.largest` of runs, so that most records leave the row's head as it is."""
+
+_EVENT_PAGE_BYTES = 1 << 20
+_key = itemgetter(0)
+
+
+@dataclass(slots=True, eq=False)
+class Run:
+    """One call of a resumable handler.
+
+    Attributes:
+        id: Names it for good.
+        head: Its condition as of the last write.
+        call: Its encoded arguments, trace field and caller. They are dropped once a pass has them.
+        call_bytes: The size of that.
+        records: Its steps by name, as of the last write. Results are dropped once the handler has them.
+        cause: For the span of its first pass; see `Envelope.cause`.
+        askers: The asks that wait for its end; see `Askers`.
+        current: Its pass in this activation.
+        misfit: Why this node's code cannot go on with it. Another release may, so that is not saved.
+        order: The highest order of its records.
+        facts: The rest of its condition as of the last write.
+        feed: Its events, once it has emitted or is followed.
+        is_held: Whether it gets a pass when it is no longer queued.
+        reached: How far its last pass has come, if `replay` has put that away.
+        unstored: The error that is stored in place of its result, if that cannot be.
+    """
+
+    id: str
+    head: Head
+    call: bytes
+    records: dict[str, Record] = field(default_factory=dict[str, Record])
+    cause: object = None
+    askers: dict[Envelope, None] = field(default_factory=dict[Envelope, None])
+    current: Pass | None = None
+    misfit: str | None = None
+    order: int = 0
+    call_bytes: int = 0
+    facts: Facts = NO_FACTS
+    feed: Feed | None = None
+    is_held: bool = False
+    reached: Reached | None = None
+    unstored: Exception | None = None
+
+    @property
+    def status(self) -> RunStatus:
+        """Its status as of the last write."""
+        return status_of(self.head, has_begun=not self.facts.is_queued, fits=self.misfit is None)
+
+    @property
+    def is_withdrawn(self) -> bool:
+        """Whether it was cancelled before it began, so that it ends without a pass."""
+        is_waiting = self.facts.is_queued and self.head.is_cancelled and self.head.error is None
+        return is_waiting and all(name[0] == OWN for name in self.records)
+
+    @property
+    def trouble(self) -> str | None:
+        """Why it does not go on by itself, if it is failed or blocked."""
+        return self.misfit if self.head.error is None else self.head.error
+
+
+class RunTable:
+    """The saved runs, oldest first. The methods that begin with ``stage`` add to the open transaction.
+
+    Attributes:
+        settled_at: The due time that the open transaction gives the row, if it settles that. A record unsettles it.
+        call_bytes: The bytes of the saved runs' arguments.
+        has_kept: Whether this activation may have kept an ended run.
+    """
+
+    def __init__(self, items: RowItems, index: str | None, *, is_keyed: bool) -> None:
+        """Start with no run. `index` is the id of the class's index, if the store keeps one.
+
+        Only the runs of an actor that `is_keyed` are listed. The first write of a spawned one has another index's
+        entry.
+        """
+        self._is_listed = is_keyed and index is not None
+        self._index, self.has_kept, self._last_began = index, False, -math.inf
+        self._facts: dict[Run, Facts] = {}
+        self._entries: dict[str, bool] = {}
+        self.settled_at: float | None = None
+        self._items = items
+        self._prefix = (items.committed.get(RUNS) or Extent.new("p")).prefix
+        self._runs: dict[str, Run] = {}
+        self.call_bytes = 0
+        self._by_key: dict[str, dict[str, Run]] = {}
+        """By idempotency key, then by handler."""
+        self._heads: dict[Run, Head | None] = {}
+        """The staged heads; None ends a run."""
+        self._records: list[tuple[Run, str, Record | None]] = []
+
+    def __len__(self) -> int:
+        """Return the number of saved runs."""
+        return len(self._runs)
+
+    def __iter__(self) -> Iterator[Run]:
+        """Iterate over the saved runs."""
+        return iter(self._runs.values())
+
+    def __contains__(self, run: Run) -> bool:
+        """Return whether a run is saved, and has not ended."""
+        return run.id in self._runs
+
+    def get(self, id: str) -> Run | None:
+        """Return the saved run of a unique id."""
+        return self._runs.get(id)
+
+    def next_began(self, now: float) -> float:
+        """Return the `Head.began` of a new run. It gives the order of the runs, also if the date stands or falls."""
+        self._last_began = max(now, self._last_began + 2e-6)
+        return self._last_began
+
+    def with_key(self, method: str | None, key: str) -> Run | None:
+        """Return the run that an ask with this idempotency key has started or joined, at one handler or at any."""
+        found = self._by_key.get(key, {})
+        return next(iter(found.values()), None) if method is None else found.get(method)
+
+    def item_of(self, run: Run, name: str) -> str:
+        """Return the key of the item that holds a step's record."""
+        return f"{self._prefix}{run.id}:{step_id(run.id, name)}"
+
+    async def load(self) -> None:
+        """Read the stored runs."""
+        for stored in await stored_runs(self._items):
+            run = Run(stored.id, stored.head, stored.call, stored.records, misfit=stored.damage, facts=stored.facts)
+            self._last_began = max(self._last_began, run.head.began, run.facts.retried)
+            run.order = int(max((record.order for record in run.records.values()), default=0))
+            self._add(run)
+
+    async def reload(self, run: Run) -> None:
+        """Read a run's call and records again, with the results that have left memory."""
+        for stored in await stored_runs(self._items, run.id):
+            run.call, run.records = stored.call, stored.records
+
+    def _add(self, run: Run) -> None:
+        self._runs[run.id] = run
+        run.call_bytes = len(run.call)
+        self.call_bytes += run.call_bytes
+        self._note_keys(run)
+
+    def _note_keys(self, run: Run) -> None:
+        for key in keys_of(run.head, run.facts):
+            self._by_key.setdefault(key, {})[run.head.method] = run
+
+    def _remove(self, run: Run) -> None:
+        del self._runs[run.id]
+        self.call_bytes -= run.call_bytes
+        for key in keys_of(run.head, run.facts):
+            if (found := self._by_key.get(key, {})).get(run.head.method) is run:
+                del found[run.head.method]
+                if not found:
+                    del self._by_key[key]
+
+    # ---- the open transaction --------------------------------------------------------------------
+
+    @property
+    def has_changes(self) -> bool:
+        """Whether there is anything to write."""
+        return self.settled_at is not None or bool(self._heads or self._records)
+
+    @property
+    def will_have_runs(self) -> bool:
+        """Whether the row has a run after the next write."""
+        return RUNS in self._items.extents
+
+    def head(self, run: Run) -> Head | None:
+        """Return a run's head as the open transaction sees it; None if the run has ended."""
+        return self._heads.get(run, run.head if run.id in self._runs else None)
+
+    def records(self, run: Run) -> list[Record]:
+        """Return a run's records as the open transaction sees them."""
+        seen = {**run.records, **{name: record for its, name, record in self._records if its is run}}
+        return [record for record in seen.values() if record is not None]
+
+    def facts(self, run: Run) -> Facts:
+        """Return a run's facts as the open transaction sees them."""
+        return self._facts.get(run, run.facts)
+
+    def staged(self) -> list[Run]:
+        """Return the runs whose heads or facts the open transaction has."""
+        return list(self._heads)
+
+    def stage_new(self, run: Run, **facts: Any) -> None:
+        """Add a run, with some facts."""
+        self._heads[run] = run.head
+        self._set(run.id, to_value(run.head), 1)
+        self._set(f"{run.id}:", run.call)
+        self.stage_facts(run, **facts)
+
+    def stage_facts(self, run: Run, **changes: Any) -> None:
+        """Change some of a run's facts, and list the run under its status."""
+        if (head := self.head(run)) is None:
+            return
+        old = self.facts(run)
+        new = old._replace(**changes) if changes else old
+        if (entry := self._entry(run, head, new)) != old.entry:
+            self._entries |= {old.entry: False, entry: True}
+            new = new._replace(entry=entry)
+        if new != old:
+            self._heads[run], self._facts[run] = head, new
+            self._set(f"{run.id}:{step_id(run.id, FACTS)}", to_value(facts_record(new)))
+
+    def _entry(self, run: Run, head: Head, facts: Facts) -> str:
+        status = status_of(head, has_begun=not facts.is_queued, fits=run.misfit is None)
+        return Listed.of(status, head.began, run.id, head.key, self._prefix).entry if self._is_listed else ""
+
+    def is_listed(self, run: Run) -> bool:
+        """Return whether the index has a run under its status. Release 0.3 lists none."""
+        return run.facts.entry == self._entry(run, run.head, run.facts)
+
+    def stage_events(self, run: Run) -> None:
+        """Save the events of a run that are new."""
+        log = None if run.feed is None else run.feed.log
+        if log is not None and len(log.events) > (saved := self.facts(run).events) and self.head(run) is not None:
+            self._items.changes |= {kept_item(run.id, EVENTS, first): page for first, page in log.pages(saved)}
+            self.stage_facts(run, events=len(log.events))
+
+    def stage_kept(self, items: Mapping[str, bytes | None], entries: Mapping[str, bool]) -> None:
+        """Change the items and the entries of ended runs."""
+        self.has_kept = True
+        self._items.changes |= items
+        self._entries |= entries
+
+    def with_entries(self, write: Write) -> Write:
+        """Add the changes of the index to a write."""
+        if not any(self._entries) or self._index is None:
+            return write
+        return write._replace(index_id=self._index, entries=(*write.entries, *filter(_key, self._entries.items())))
+
+    def stage(self, run: Run, event: Event, error: str = "", failure: list[Any] | None = None) -> None:
+        """Change a run's head by an event; see `status.after`."""
+        if (head := self.head(run)) is not None and (new := after(head, event, error, failure)) != head:
+            self._set(run.id, to_value(new))
+            self._heads[run] = new
+            self.stage_facts(run)
+
+    def stage_record(self, run: Run, record: Record, order: float | None = None) -> None:
+        """Add or replace a step's record. By default it follows all others."""
+        if (head := self.head(run)) is None:
+            return
+        if order is None:
+            order = run.order = run.order + 1
+        record, self.settled_at = record.numbered(order), None
+        self._set(f"{run.id}:{step_id(run.id, record.name)}", to_value(record))
+        self._records.append((run, record.name, record))
+        if run.feed is not None:
+            self.stage_events(run)
+        if head.is_resting or head.lost:
+            self.stage(run, Event.STIRRED if record.is_open else Event.PROGRESSED)
+
+    def stage_cancellation(self, run: Run, how: Cancellation | None = None) -> None:
+        """Add a cancellation to a run's outcomes."""
+        self.stage(run, Event.CANCELLED)
+        self.stage_record(
+            run, Record(f"{OWN}{CANCEL} {run.order + 1}", CANCEL, Status.DONE, outcome=how and encode(how))
+        )
+
+    def stage_removal(self, run: Run, name: str) -> None:
+        """Remove a step's record."""
+        if self.head(run) is not None:
+            self._records.append((run, name, None))
+            self._set(f"{run.id}:{step_id(run.id, name)}", None)
+
+    def stage_end(self, run: Run, *, is_kept: bool = False) -> None:
+        """Remove a run, and its events unless it `is_kept`."""
+        if self.head(run) is None:
+            return
+        self._heads[run], self._entries[self.facts(run).entry] = None, False
+        if self.facts(run).events and not is_kept:
+            self._items.discard(kept_item(run.id), f"{kept_item(run.id)};", _EVENT_PAGE_BYTES)
+        names = {FACTS, *run.records, *(name for its, name, _ in self._records if its is run)}
+        largest = self._items.extents[RUNS].largest
+        self._set(run.id, None, -1)
+        if len(names) > PAGE or run.misfit is not None:  # the names of damaged records are not known
+            self._items.discard(self._prefix + run.id, f"{self._prefix}{run.id};", largest)
+        else:
+            start = f"{self._prefix}{run.id}:"
+            self._items.changes.update(dict.fromkeys([start, *[start + step_id(run.id, one) for one in sorted(names)]]))
+
+    def _set(self, key: str, value: bytes | None, runs: int = 0) -> None:
+        """Change an item, and the number of runs."""
+        items = self._items
+        items.changes[self._prefix + key] = value
+        _, _, count, largest = items.extents.get(RUNS) or Extent(self._prefix, largest=SMALL)
+        if runs or len(value or b"") > largest:
+            items.resize(RUNS, Extent(self._prefix, 0, count + runs, max(largest, len(value or b""))))
+
+    def commit(self) -> list[tuple[Run, Head | None]]:
+        """Take the changes as saved. Return each run whose head has changed, with the one before; None if it is new."""
+        heads, records = self._heads, self._records
+        for run, facts in self._facts.items():
+            has_joined, run.facts = facts.joined is not run.facts.joined, facts
+            if has_joined and run in self:
+                self._note_keys(run)
+        self.roll_back()
+        for run, name, record in records:
+            if record is None:
+                run.records.pop(name, None)
+            else:
+                run.records[name] = record
+                if run.current is not None and not record.is_open:
+                    run.current.saved(record)
+        changed: list[tuple[Run, Head | None]] = []
+        for run, head in heads.items():
+            changed.append((run, before := run.head if run in self else None))
+            if head is None:
+                self._remove(run)
+            else:
+                run.head = head
+                if before is None:
+                    self._add(run)
+        return changed
+
+    def roll_back(self) -> None:
+        """Forget the changes since the last write."""
+        self._heads, self._records, self._facts, self._entries, self.settled_at = {}, [], {}, {}, None
+
+    def draft(self) -> Any:
+        """Return a copy of what handlers have changed since the last write, for `restore`."""
+        return dict(self._heads), list(self._records), dict(self._facts), dict(self._entries)
+
+    def restore(self, draft: Any) -> None:
+        """Replace those changes by a `draft`, or by none."""
+        heads, records, facts, entries = draft or ((), (), (), ())
+        self._heads, self._records, self._facts, self._entries = dict(heads), list(records), dict(facts), dict(entries)
+
+
+async def stored_runs(items: RowItems, id: str = "") -> list[StoredRun]:
+    """Read the runs of a row, or the one of an id."""
+    if (extent := items.committed.get(RUNS)) is None:
+        return []
+    start, until = (extent.prefix + id[:-1], f"{extent.prefix}{id};") if id else (extent.prefix, extent.bound)
+    found = read_runs(extent.prefix, [item async for item in items.between(start, until, extent.largest)])
+    return [run for run in found if run.id.startswith(id)]

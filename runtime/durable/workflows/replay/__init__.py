@@ -1,0 +1,1 @@
+"""Executes a workflow's handler, and replays its history so that it makes the same decisions again."""

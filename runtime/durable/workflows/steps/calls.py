@@ -1,0 +1,440 @@
+"""`StepCall`: makes the tries of one step, in the way that suits what it calls.
+
+* A method of the actor runs as a turn, with copies of its arguments, and is saved with the step's record.
+* A handler of a durable actor is asked so that it takes effect once; see `step_asks`.
+* Anything else is called outside any turn.
+
+The options hold for all three. With ``once``, the beginning is saved first: here, or by the actor that is asked. And a
+try that ends because an actor or the store is away does not count.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from ringcast.clock import unix_time
+from ringcast.errors import (
+    MAYBE_EXECUTED,
+    NOT_SENT,
+    CallTimeout,
+    CodecError,
+    MailboxFull,
+    NodeStopped,
+    RingcastError,
+    StepInterrupted,
+    StoreError,
+    UnknownRun,
+    Unreachable,
+)
+
+from .....actors.messages import Message
+from .....actors.method_names import own_message
+from .....actors.ref import ActorRef, display
+from .....actors.run_handle import cancel_child
+from .....actors.step_policy import StepPolicy
+from .....actors.turn import AskingStep, Turn, running_turn, set_turn
+from .....actors.verbs import using
+from ....activation import alongside
+from ....activation.delivery import Unanswered
+from ....activation.envelope import Envelope
+from ....activation.explicit_turn import ExplicitTurn
+from ...turn.step_receipts import StepAsk, is_parking
+from ...turn.stored_errors import is_final
+from ..history.event_feed import feed_of
+from ..history.records import Record, Status, call_key, cancellations, step_id
+from ..replay.active_step import Step, Wait
+
+if TYPE_CHECKING:
+    from ..replay.execution import Pass
+
+LONGEST_PAUSE, LONGEST_PAUSE_OF_FUNCTION = 2.0, 30.0
+"""Seconds at most before a try is repeated that an outage has cut short. A function may do much else before that."""
+
+_AWAY = (CallTimeout, MailboxFull, NodeStopped, StoreError, Unreachable)
+
+
+class StepCall:
+    """One step of one pass."""
+
+    __slots__ = ("_call", "_cell", "_once", "_outages", "_pass", "_policy")
+
+    def __init__(self, of: Pass, call: Callable[[], Any], policy: StepPolicy) -> None:
+        """See `Context.step`. `call` has its arguments."""
+        self._pass, self._cell, self._call, self._policy, self._once = of, of.cell, call, policy, policy.once
+        self._outages = 0
+
+    async def __call__(self, step: Step) -> None:
+        """Take the step from its last record until its outcome is saved."""
+        of, cell, record = self._pass, self._cell, step.record
+        id, function = step_id(of.run.id, record.name), _unwrapped(self._call)
+        owner = getattr(function, "__self__", None)
+        is_turn = owner is cell.actor and not _holds_no_turn(own_message(cell.kind.actor, cell.actor, function))
+        is_keyed = isinstance(owner, ActorRef) and self._takes_key(owner, function)
+        if (unsaved := of.runs.node.unsaved_steps.take(id)) is not None:
+            if unsaved[1]:
+                await (feed := feed_of(cell, of.run)).begin_try(record.name)
+                for item in unsaved[1]:
+                    feed.add(record.name, item)
+            await of.finish(step, unsaved[0])
+            return
+        was_begun = record.status == Status.BEGUN or (self._once and record.status == Status.ABANDONED and record.tries)
+        if was_begun and (record.status == Status.BEGUN or not is_keyed):
+            await of.finish(step, of.failed(record, self._interrupted("a crash or a move", record.name)))
+            return
+        step.record = record if record.is_open else record._replace(status=Status.WAITING)
+        while True:
+            if step.record.due is not None:
+                await of.waits.until_due(step, None)
+            try:
+                if await self._try(step, id, is_turn, is_keyed):
+                    return
+            except _Ending:  # the try has let go of the actor, or the end would wait for it
+                await of.stay()
+
+    def _takes_key(self, ref: ActorRef, method: object) -> bool:
+        """Return whether a message is saved with its reply, or changes nothing, so that it may be asked again."""
+        message: Message | None = getattr(method, "__ringcast_message__", None)
+        if message is None or not message.is_transaction or message.streams:
+            return False
+        has_own_key = bool(ref._options and ref._options.idempotency_key)
+        return not (self._once and (message.options.read_only or (has_own_key and not message.options.resumable)))
+
+    def _interrupted(self, by: str, name: str) -> Exception:
+        what = (
+            f"{self._pass.name}: its step {name!r} was cut off by {by}, and may have taken effect. "
+            f"It has once=True, so it does not run again: find out what happened, in a further step"
+        )
+        return self._cell.error(StepInterrupted, self._pass.message, what, MAYBE_EXECUTED)
+
+    async def _try(self, step: Step, id: str, is_turn: bool, is_keyed: bool) -> bool:
+        """Make one try, and save what came of it. Return whether the step has ended."""
+        of, cell = self._pass, self._cell
+        if not (cell.life.is_serving and cell.is_sound and cell.host.gate.is_open):
+            await self._may_call()
+        if of.run.feed is not None or of.run.facts.events:
+            await feed_of(cell, of.run).begin_try(step.record.name)
+        of.check_open(step)
+        step.record = step.record.timed(unix_time(), is_over=False)
+        before, store_failures = step.record, cell.store.failures.count
+        record = before.tried()
+        with _Calling(of, step, record.tries, id, is_keyed=is_keyed):
+            if self._once and not is_keyed:
+                await of.save(step, record._replace(status=Status.BEGUN))
+                of.check_open(step)
+            step.is_outside = not (is_turn or is_keyed)
+            try:
+                if is_turn:
+                    await self._call_as_turn(step, record)
+                    return True
+                value = await self._limited(
+                    self._ask(step, id) if is_keyed else self._called(self._call), record, is_keyed
+                )
+            except _Unstorable as unstorable:
+                ended = of.failed(record, unstorable.args[0])
+            except Exception as error:
+                if not is_keyed and self._is_outage(
+                    error, has_store_failed=cell.store.failures.count != store_failures
+                ):
+                    if not self._once or self._has_done_nothing(error):
+                        await self._plan_repetition(step, before, error)
+                        return False
+                    if is_turn:
+                        error = self._interrupted(f"an outage ({error})", record.name)
+                record, usual = self._spent(step, error) if is_keyed else record, cell.kind.actor.options.supervision
+                try:
+                    pause, ended = (
+                        self._policy.pause(error, record.tries, usual.backoff, cell.host.rng),
+                        of.failed(record, error),
+                    )
+                except Exception as of_policy:
+                    pause, ended = None, of.failed(record, of_policy)
+                if pause is not None:
+                    await self._plan_try(step, ended, pause)
+                    return False
+            else:
+                try:
+                    ended = record.done(of.packed(record, value))
+                except CodecError as error:
+                    ended = of.failed(record, error)
+            await of.finish(step, ended)
+            return True
+
+    def _limited(self, calling: Awaitable[Any], record: Record, is_keyed: bool) -> Awaitable[Any]:
+        """Return a try under the step's timeout, if it has one."""
+        return (
+            calling if self._policy.timeout is None else self._within(self._policy.timeout, calling, record, is_keyed)
+        )
+
+    async def _within(self, seconds: float, calling: Awaitable[Any], record: Record, is_keyed: bool) -> Any:
+        of, scope = self._pass, asyncio.timeout(seconds)
+        try:
+            async with scope:
+                return await calling
+        except TimeoutError:
+            if not scope.expired():
+                raise
+        if self._once and not is_keyed:  # the next try of an ask only waits for the same call
+            raise self._interrupted(f"its timeout of {seconds} s", record.name)
+        what = (
+            f"{of.name}: try {record.tries} of its step {record.name!r} has not ended within its timeout of {seconds} s"
+        )
+        raise self._cell.error(CallTimeout, of.message, what, MAYBE_EXECUTED)
+
+    async def _called(self, call: Callable[[], Any]) -> Any:
+        try:
+            value = call()
+            return await value if inspect.isawaitable(value) else value
+        except asyncio.CancelledError as cancelled:
+            if self._pass.is_cut_off or (task := asyncio.current_task()) is None or task.cancelling():
+                raise
+            # Otherwise the step would count as given up by its handler, and each later pass would wait at it.
+            what = "a step raised CancelledError, although nobody has cancelled it: did it await a cancelled task?"
+            raise RuntimeError(what) from cancelled
+
+    async def _may_call(self) -> None:
+        """Wait for the lease. Raise `_Ending` if the run may not go on in this activation."""
+        cell = self._cell
+        if not cell.host.gate.is_open:
+            try:
+                await cell.host.lease_watch.permit()
+            except Unreachable:
+                cell.retire("moved")
+        if not (cell.is_sound and cell.host.gate.is_open and self._pass.may_go_on):
+            raise _Ending
+
+    # ---- another try -----------------------------------------------------------------------------
+
+    def _is_outage(self, error: Exception, *, has_store_failed: bool) -> bool:
+        """Return whether an error says that an actor or the store is away, and nothing about the step itself."""
+        if not isinstance(error, _AWAY) or is_final(error):
+            return False
+        if isinstance(error, StoreError):
+            return error.is_transient or has_store_failed
+        if isinstance(error, CallTimeout):  # a slow handler, or a limit that the step has set itself
+            return False
+        return error.actor is not None or error.node is not None
+
+    def _has_done_nothing(self, error: Exception) -> bool:
+        """Return whether the step is one call of ringcast's own, which has certainly not begun."""
+        owner = getattr(_unwrapped(self._call), "__self__", None)
+        is_ours = isinstance(owner, ActorRef) or type(owner).__module__.startswith("ringcast.")
+        return is_ours and getattr(error, "certainty", None) is NOT_SENT
+
+    async def _plan_repetition(self, step: Step, before: Record, error: Exception) -> None:
+        """Have a try made again without counting it. Saving that waits for this actor's store, if that is away."""
+        cell = self._cell
+        self._outages += 1
+        what = "a step has met an actor or a store that is away, and is called again"
+        cell.host.log.warning(what, actor=cell.name, step=before.name, error=str(error))
+        is_function = step.is_outside and not self._has_done_nothing(error)
+        pause = _pause_after(self._outages, LONGEST_PAUSE_OF_FUNCTION if is_function else LONGEST_PAUSE)
+        await self._save_pause(step, before, pause)
+
+    async def _plan_try(self, step: Step, failed: Record, pause: float) -> None:
+        cell = self._cell
+        fields = {"method": self._pass.message.name, "step": failed.name, "tries": failed.tries, "error": failed.error}
+        self._pass.check_open(step)
+        cell.host.log.warning("a step has failed, and is tried again", actor=cell.name, **fields)
+        await self._save_pause(step, failed, pause)
+
+    async def _save_pause(self, step: Step, record: Record, seconds: float) -> None:
+        self._pass.check_open(step)
+        step.is_outside = False
+        self._cell.wake()
+        now = self._cell.host.dates.now()
+        await self._pass.save(step, record._replace(status=Status.WAITING, due=now + seconds).timed(now, is_over=True))
+
+    # ---- a method --------------------------------------------------------------------------------
+
+    async def _call_as_turn(self, step: Step, record: Record) -> None:
+        """Run a method of the actor in one transaction with its record."""
+        of, cell = self._pass, self._cell
+        try:
+            async with ExplicitTurn(cell):
+                of.check_open(step)
+                if cell.life.fault is not None:
+                    raise _Ending
+                value = await self._limited(self._called(self._with_copies(self._call)), record, False)
+                try:
+                    of.stage_finish(step, record.done(of.packed(record, value)))
+                except CodecError as error:
+                    raise _Unstorable(error) from None
+        except Exception:
+            if not cell.is_sound:  # the next activation knows whether it was saved
+                raise _Ending from None
+            raise
+
+    def _with_copies(self, call: Callable[[], Any]) -> Callable[[], Any]:
+        """Return a call whose arguments the state and the run cannot share, as far as they can be stored."""
+
+        def copied(value: object) -> object:
+            try:
+                return self._cell.store.codec.copy(value)
+            except CodecError:
+                return value
+
+        if not isinstance(call, partial):
+            return call
+        function: Callable[..., Any] = call.func
+        return partial(function, *map(copied, call.args), **{name: copied(one) for name, one in call.keywords.items()})
+
+    # ---- a handler of a durable actor ------------------------------------------------------------
+
+    def _spent(self, step: Step, error: Exception) -> Record:
+        """Return the record of a try whose ask has raised. The other actor may remember that under the key."""
+        message: Message = _unwrapped(self._call).__ringcast_message__
+        record = step.record.tried()
+        return record.with_next_attempt() if (message.options.resumable or self._once) and is_final(error) else record
+
+    async def _ask(self, step: Step, id: str) -> Any:
+        """Ask a durable actor under one key, again and again until its handler has answered."""
+        of, cell, call, turn = self._pass, self._cell, self._call, running_turn()
+        assert isinstance(call, partial)
+        assert turn is not None
+        method: Any = call.func
+        ref: ActorRef = method.__self__
+        message: Message = method.__ringcast_message__
+        options, target, is_child = ref._options, display(ref._type_name, ref._key), message.options.resumable
+        has_own_key = bool(options and options.idempotency_key)
+        keyed = ref if has_own_key else using(ref, idempotency_key=call_key(id, step.record.attempt))
+        is_limited = bool(options and options.timeout) or bool(message.options.timeout and not is_child)
+        item, parents, repeats = of.runs.table.item_of(of.run, step.record.name), of.runs.node.parents, 0
+        may_park = is_child and not is_limited and self._policy.timeout is None and parents.can_wake(cell)
+        while True:
+            ask = StepAsk(cell.row.name, item, may_park, step.record.is_parked, self._once, is_limited)
+            turn.envelope.chain = () if has_own_key else ask.as_chain()
+            with parents.listening(item) as woken:  # before the ask, whose answer the wake may overtake
+                try:
+                    if not is_child:
+                        return await getattr(keyed, message.name)(*call.args, **call.keywords)
+                    with of.waits.waiting(step, Wait(is_child=True, outlasts_activation=False)):
+                        return await getattr(keyed, message.name)(*call.args, **call.keywords)
+                except _AWAY as error:
+                    if is_parking(error):
+                        await self._wait_for_child(step, woken)
+                        continue
+                    if not _is_worth_asking_again(error, target, is_limited=is_limited):
+                        raise
+                    if not (isinstance(error, CallTimeout) and is_child):
+                        what = "a step has no answer from its actor, and asks again"
+                        cell.host.log.warning(what, actor=cell.name, target=target, error=str(error))
+            await asyncio.sleep(_pause_after(repeats := repeats + 1, LONGEST_PAUSE))
+            await self._may_call()
+
+    def cancel_child(self, step: Step) -> Coroutine[Any, Any, None] | None:
+        """Return what cancels the step's child, if it may have one and the run was cancelled with its children."""
+        of, method = self._pass, _unwrapped(self._call)
+        ref, message = getattr(method, "__self__", None), getattr(method, "__ringcast_message__", None)
+        if not (isinstance(ref, ActorRef) and message is not None and message.options.resumable):
+            return None
+        if not (count := sum(one.children for one in cancellations(of.run.records.values()))):
+            return None
+        id = step_id(of.run.id, step.record.name)
+        key = (ref._options and ref._options.idempotency_key) or call_key(id, step.record.attempt)
+
+        async def cancel() -> None:
+            try:
+                await cancel_child(method, key, f"{id} {count}")
+            except UnknownRun:  # it has not begun
+                pass
+            except RingcastError as error:
+                what = "the child of a cancelled run could not be cancelled, and goes on"
+                self._cell.host.log.warning(what, actor=self._cell.name, step=step.record.name, error=str(error))
+
+        return cancel()
+
+    async def _wait_for_child(self, step: Step, woken: asyncio.Future[None]) -> None:
+        of = self._pass
+        of.check_open(step)
+        if not step.record.is_parked:
+            await of.save(step, step.record.parked()._replace(due=None))
+        with of.waits.waiting(step, Wait(is_child=True), woken):
+            await woken
+        await self._may_call()
+
+
+class _Ending(BaseException):
+    """Ends a try without an outcome, which is left to the next activation."""
+
+
+class _Unstorable(Exception):
+    """Rolls back the turn of a step whose result cannot be stored. Its argument is the error."""
+
+
+def _pause_after(repeats: int, longest: float) -> float:
+    return min(0.05 * 2.0 ** min(repeats, 10), longest)
+
+
+def _is_worth_asking_again(error: Exception, target: str, *, is_limited: bool) -> bool:
+    """Return whether an ask has failed to reach the handler of `target`, or to bring back its answer."""
+    actor = getattr(error, "actor", None)
+    if is_final(error) or (isinstance(error, CallTimeout) and (is_limited or actor not in (None, target))):
+        return False
+    return not isinstance(error, StoreError) or actor is None or error.is_transient  # or else its turn is refused
+
+
+def _unwrapped(call: Callable[[], Any]) -> Any:
+    return call.func if isinstance(call, partial) else call
+
+
+def _holds_no_turn(message: Message | None) -> bool:
+    return message is not None and (message.options.background or message.options.resumable)
+
+
+class AsTurn:
+    """Runs a block as the code of a turn."""
+
+    __slots__ = ("_outer", "_turn")
+
+    def __init__(self, turn: Turn) -> None:
+        """Prepare to replace the running turn."""
+        self._turn, self._outer = turn, running_turn()
+
+    def __enter__(self) -> None:
+        """Make the turn the running one."""
+        set_turn(self._turn)
+
+    def __exit__(self, *_: object) -> None:
+        """Go back to the outer turn."""
+        if running_turn() is self._turn:  # the garbage collector closes a coroutine in another context
+            set_turn(self._outer)
+
+
+class _Calling(AsTurn):
+    """Runs a block as the code of a step. A move waits for it, unless it is an ask that can be made again."""
+
+    __slots__ = ("_pass", "_step")
+
+    def __init__(self, of: Pass, step: Step, tries: int, id: str, *, is_keyed: bool) -> None:
+        cell, run = of.cell, of.envelope
+        assert isinstance(run.sink, Unanswered)
+        sink = Unanswered(run.sink.peer, id, run.sink.caller, run.sink.run_id, tries, self._emit)
+        envelope = Envelope(of.message, sink=sink, trace=run.trace)
+        cell.number += 1
+        self._turn, self._outer = (AskingStep if is_keyed else Turn)(cell, cell.number, envelope), running_turn()
+        self._pass: Pass | None = of
+        self._step, step.calling = step, tries
+        if not is_keyed:
+            alongside.add(cell, cell.number, envelope, step.task)
+
+    def _emit(self, item: object) -> None:
+        of, name = self._pass, self._step.record.name
+        if of is None or asyncio._get_running_loop() is not of.cell.host.loop:
+            raise RuntimeError(
+                f"emit() was called from another thread, or after the try of the step {name!r} has ended: let the "
+                f"step's own coroutine emit, or a task that it awaits"
+            )
+        feed_of(of.cell, of.run).emit(name, item)
+
+    def __exit__(self, *_: object) -> None:
+        AsTurn.__exit__(self)
+        of, self._pass, self._step.calling = self._pass, None, 0
+        if of is not None and not of.cell.life.is_serving:
+            of.runs.watchers.release()
+        self._step.is_outside &= not self._step.record.is_open
+        if type(self._turn) is Turn:
+            alongside.end(self._turn.cell, self._turn.number)

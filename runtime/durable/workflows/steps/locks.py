@@ -1,0 +1,137 @@
+"""`RunLocks`: the cluster's locks, semaphores and limiters, when a run uses them between its steps.
+
+Entering one is a step, and so is leaving a lock. So each has its place in the order, and a later pass neither pays a
+limiter again nor takes a lock whose block is over. A run stays in memory while it holds a lock. If a move or a crash
+ends the activation all the same, the next pass takes the lock again before it does anything else.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from ...rows.printable import printable
+from ..history.records import OWN, Status
+from ..replay.active_step import Step
+from .calls import AsTurn
+
+if TYPE_CHECKING:
+    from ..replay.execution import Pass
+
+RETRY = 1.0
+"""Seconds between two tries to take a lock again whose ``timeout`` is short."""
+
+
+@dataclass(slots=True, eq=False)
+class _Block:
+    """The block of a lock. `is_lost` says that an earlier pass has lost the lock during it."""
+
+    what: str
+    name: str
+    task: asyncio.Task[Any]
+    is_held: bool = False
+    is_lost: bool = False
+    has_cancelled: bool = False
+
+
+class RunLocks:
+    """The blocks of one pass."""
+
+    __slots__ = ("_blocks", "_entered", "_pass")
+
+    def __init__(self, of: Pass) -> None:
+        """Start outside any block."""
+        self._pass = of
+        self._blocks: list[_Block] = []
+        self._entered: Counter[str] | None = None
+
+    @property
+    def held(self) -> bool:
+        """Whether the run holds a lock."""
+        return any(block.is_held for block in self._blocks)
+
+    async def pay(self, what: str, enter: Callable[[], Awaitable[None]]) -> None:
+        """Enter a limiter, unless an earlier pass has."""
+        await self._step(self._name(what), enter)
+
+    async def take(self, what: str, enter: Callable[[], Awaitable[int]]) -> int:
+        """Enter a lock, and return its fence. `release` must follow in any case."""
+        of, task = self._pass, asyncio.current_task()
+        assert task is not None
+        self._blocks.append(block := _Block(what, self._name(what), task))
+
+        async def acquire() -> int:
+            fence = await enter()
+            block.is_held = True
+            return fence
+
+        fence: int = await self._step(block.name, acquire)
+        if (end := of.run.records.get(f"{block.name} end")) is not None:
+            block.is_lost = end.status == Status.FAILED
+        elif not block.is_held:
+            fence = await self._take_again(what, acquire)
+        return fence
+
+    async def _take_again(self, what: str, acquire: Callable[[], Awaitable[int]]) -> int:
+        of, gate = self._pass, self._pass.gate
+        event = "a run takes its lock again after a move or a crash; another may have held it meanwhile"
+        of.cell.host.log.warning(event, actor=of.cell.name, method=of.message.name, lock=what)
+        gate.locks_awaited += 1
+        try:
+            with AsTurn(of.turn):
+                while True:
+                    try:
+                        return await acquire()
+                    except TimeoutError:  # the run has acted on having got it
+                        await asyncio.sleep(RETRY)
+        finally:
+            gate.locks_awaited -= 1
+            gate.reactions.look_soon()
+
+    async def release(self, what: str, leave: Callable[[], Awaitable[None]], *, has_entered: bool = True) -> None:
+        """Leave the innermost block of a lock, or the one that `take` has failed to enter."""
+        mine = [block for block in self._blocks if block.what == what]
+        block = next((one for one in reversed(mine) if one.task is asyncio.current_task()), mine[-1])
+        self._blocks.remove(block)
+
+        async def let_go() -> None:
+            if block.is_held:
+                block.is_held = False
+                await leave()
+
+        try:
+            if block.has_cancelled:
+                block.task.uncancel()
+            if has_entered:
+                await self._step(f"{block.name} end", let_go, is_sure=True)
+        finally:
+            with AsTurn(self._pass.turn):
+                await let_go()
+
+    def repeat_loss(self) -> None:
+        """Cancel the block of a lock that an earlier pass has lost, as that loss did."""
+        for block in self._blocks:
+            if block.is_lost and not block.has_cancelled:
+                block.has_cancelled = block.task.cancel()
+
+    def _name(self, what: str) -> str:
+        entered = self._entered = self._entered or Counter[str]()
+        entered[what] += 1
+        return printable(f"{OWN}{what} {entered[what]}")
+
+    def _step(self, name: str, call: Callable[[], Awaitable[Any]], *, is_sure: bool = False) -> Awaitable[Any]:
+        of = self._pass
+
+        async def work(step: Step) -> None:
+            try:
+                outcome = step.record.done(of.packed(step.record, await call()))
+            except Exception as error:
+                if of.is_cut_off or not of.cell.is_sound:  # the node is going, which is no outcome
+                    await of.stay()
+                outcome = of.failed(step.record, error)
+            await of.finish(step, outcome)
+
+        return of.visit(name, "lock", work, None, is_sure)
