@@ -43,7 +43,7 @@ class CurrentRun:
     @property
     def cancellations(self) -> int:
         """Between steps, how often the run has been cancelled, even if the `RunCancelled` was swallowed."""
-        return cast("int", _pass("cancellations").gate.branches.cancellations)
+        return cast("int", _workflow("cancellations").scheduler.tasks.cancellations)
 
     @contextmanager
     def self_contained(self) -> Generator[None]:
@@ -51,16 +51,16 @@ class CurrentRun:
 
         While the block lasts, such a wait keeps no run in memory. Use it around a library's loop of several tasks.
         """
-        branches = _pass("self_contained()").gate.branches
-        branches.containments += 1
+        tasks = _workflow("self_contained()").scheduler.tasks
+        tasks.containments += 1
         try:
             yield
         finally:
-            branches.containments -= 1
+            tasks.containments -= 1
 
     def numbered(self, name: str) -> str:
         """Between steps, return `name` the first time, and then ``name #2`` and so on, for steps whose names repeat."""
-        counts: dict[str, int] = _pass("numbered()").counts
+        counts: dict[str, int] = _workflow("numbered()").counts
         count = counts[name] = counts.get(name, 0) + 1
         return name if count == 1 else f"{name} #{count}"
 
@@ -93,7 +93,7 @@ class CurrentRun:
         emit(item)
 
 
-def _pass(what: str) -> Any:
+def _workflow(what: str) -> Any:
     if type(turn := running_turn()) is not BetweenSteps:
         raise RuntimeError(f"current_run().{what} is for the code between the steps of a run, and this is none")
     return turn.steps

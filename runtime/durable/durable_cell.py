@@ -29,7 +29,7 @@ from .reminders.reminders import KEEP_RUNNING, Reminders
 from .rows.row_format import with_reminders
 from .turn.cell import RETRY, TransactionalCell
 from .turn.keyed_calls import look_for_replies, run_keyed
-from .workflows.lifecycle.runner import Runs
+from .workflows.lifecycle.runner import WorkflowRunner
 from .workflows.lifecycle.waiting_callers import withdraw_early
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from .outbox.relay import Relay
     from .reminders.alarms import Alarms
     from .turn.participant import Feature
-    from .workflows.node_workflows import NodeRuns
+    from .workflows.node_workflows import NodeWorkflows
 
 
 class CellServices(NamedTuple):
@@ -50,7 +50,7 @@ class CellServices(NamedTuple):
     features: Sequence[Feature]
     alarms: Alarms
     relay: Relay
-    runs: NodeRuns
+    runs: NodeWorkflows
     collections: Collections
 
 
@@ -70,9 +70,9 @@ class DurableCell(TransactionalCell):
         return self.participant(Outbox)
 
     @property
-    def runs(self) -> Runs | None:
+    def runs(self) -> WorkflowRunner | None:
         """Its runs, once it has had any."""
-        return self.participant(Runs)
+        return self.participant(WorkflowRunner)
 
     # ---- beginning -------------------------------------------------------------------------------
 
@@ -153,7 +153,7 @@ class DurableCell(TransactionalCell):
         return run_keyed(self, sink, envelope) if isinstance(sink, Remembered) else None
 
     async def _call_run(self, envelope: Envelope) -> Any:
-        return await self.open_runs().starts.call(envelope)
+        return await self.open_runs().starter.call(envelope)
 
     @property
     def is_paced(self) -> bool:
@@ -175,9 +175,9 @@ class DurableCell(TransactionalCell):
         The only streams that come here are those of a `RunHandle`.
         """
         if envelope.message.options.resumable:
-            return self.open_runs().starts.begin(envelope)
+            return self.open_runs().starter.begin(envelope)
         if envelope.message.streams:
-            return self.open_runs().watchers.serve(envelope)
+            return self.open_runs().streams.serve(envelope)
         return self.host.invoke(self, envelope)
 
     def calls(self) -> list[Envelope]:
@@ -186,7 +186,7 @@ class DurableCell(TransactionalCell):
 
     def cancel_call(self, sink: Sink, number: int, expired: bool) -> bool:
         """Cancel a call like `Cell.cancel_call`. An ask that waits for a run only stops waiting."""
-        if self.runs is not None and self.runs.askers.withdraw(sink, number, expired=expired):
+        if self.runs is not None and self.runs.callers.withdraw(sink, number, expired=expired):
             return True
         if not expired and isinstance(getattr(self.kind.actor.cls, "state", None), GuardedState):
             withdraw_early(self, sink, number)
@@ -199,7 +199,7 @@ class DurableCell(TransactionalCell):
         self.state.note_collection_use()
         return self.services.collections.open(self, declared)
 
-    def open_runs(self) -> Runs:
+    def open_runs(self) -> WorkflowRunner:
         """Return the runs; see `open_items` for errors."""
         return self.services.runs.open(self)
 
@@ -230,7 +230,7 @@ class DurableCell(TransactionalCell):
         """End the activation like `Cell.retire`. Those who wait for its runs ask the next one."""
         super().retire(reason)
         if self.runs is not None:
-            self.runs.watchers.release()
+            self.runs.streams.release()
 
     def finishing_seconds(self) -> float:
         """Return for how long steps may finish after the actor has failed, or has lost track of its row."""

@@ -15,7 +15,7 @@ from .outbox.relay import Relay
 from .poll import Poll
 from .reminders.alarms import Alarms
 from .retention.retention import Retention
-from .workflows.node_workflows import NodeRuns
+from .workflows.node_workflows import NodeWorkflows
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -32,7 +32,7 @@ class DurableLayer:
         self._host, self.store = host, store
         self.alarms = Alarms(host, store)
         self.relay = Relay(host, store)
-        self.runs = NodeRuns(host, store, self.alarms, self.relay)
+        self.runs = NodeWorkflows(host, store, self.alarms, self.relay)
         self.indexing = Indexing(host, store, system.timeout)
         self.retention = Retention(host, store, self.runs, self.indexing)
         self.unsent = Unsent(host, store, self.relay, self.runs)

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from .inspection.orphans import Orphans
     from .retention.retention import Retention
     from .turn.cell import TransactionalCell
-    from .workflows.node_workflows import NodeRuns
+    from .workflows.node_workflows import NodeWorkflows
 
 PAGE = 500
 """Rows per query."""
@@ -54,7 +54,9 @@ _ClassOf = Callable[[str], ActorType | None]
 class Poll:
     """The polling of one node."""
 
-    def __init__(self, host: Host, store: NodeStore, runs: NodeRuns, retention: Retention, orphans: Orphans) -> None:
+    def __init__(
+        self, host: Host, store: NodeStore, runs: NodeWorkflows, retention: Retention, orphans: Orphans
+    ) -> None:
         self._host, self._store, self._runs, self._retention, self._orphans = host, store, runs, retention, orphans
         self._suspect_until = 0.0
         """Until the next poll has ended: the due time up to which rows may have been planned at a wrong date."""

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from ..activation.kinds import Kind
     from ..durable.access.node_store import NodeStore
     from ..durable.layer import DurableLayer
-    from ..durable.workflows.operator_requests import RunDesk
+    from ..durable.workflows.operator_requests import OperatorRequests
     from ..routing.node_calls import NodeCalls
     from ..shared.shared import Shared
     from ..supervision.lifecycle import Lifecycle
@@ -214,11 +214,11 @@ class Reports:
             names |= {actor.name for actor in placed if is_named(actor.name, wanted)}
         return kinds.named(full_name(wanted, names - {SYSTEM}))
 
-    def run_desk(self, wanted: str) -> RunDesk:
+    def run_desk(self, wanted: str) -> OperatorRequests:
         """Return the access to the runs of the class with this name."""
-        from ..durable.workflows.operator_requests import RunDesk
+        from ..durable.workflows.operator_requests import OperatorRequests
 
-        return RunDesk(self.host, self.store, self.durable.runs, self.kind(wanted))
+        return OperatorRequests(self.host, self.store, self.durable.runs, self.kind(wanted))
 
     # ---- when actors started ---------------------------------------------------------------------
 

@@ -131,5 +131,5 @@ def _dates_in_memory(node: SimulatedNode) -> Iterator[float]:
     for cell in node._host.walk():
         if isinstance(cell, DurableCell):
             yield cell.reminders.known.unfired.earliest()
-            yield from () if cell.runs is None else cell.runs.settling.deadlines()
+            yield from () if cell.runs is None else cell.runs.wakeups.deadlines()
         yield from (timer.date for timer in cell.timers or () if isinstance(timer, CellTimer))

@@ -32,7 +32,7 @@ from ringcast import (
 )
 from ringcast.runtime.durable.outbox.receipts import Senders
 from ringcast.runtime.durable.turn.shared_commit import SharedCommit
-from ringcast.runtime.durable.workflows.lifecycle.runner import Runs
+from ringcast.runtime.durable.workflows.lifecycle.runner import WorkflowRunner
 from ringcast.runtime.simulation.loop import VirtualLoop
 from ringcast.runtime.stores import MemoryStore, Outcome, Write, Written
 from ringcast.runtime.supervision.watch_handover import WatchHandover
@@ -374,7 +374,7 @@ async def receipts_stay(real: Method, *args: Any) -> None:
 # ---- resumable handlers --------------------------------------------------------------------------------------
 
 
-@bug("run-stopped", "runs leave", around(Runs, "resume"))
+@bug("run-stopped", "runs leave", around(WorkflowRunner, "resume"))
 def runs_are_not_resumed(real: Method, *args: Any) -> None:
     pass
 

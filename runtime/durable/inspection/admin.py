@@ -50,7 +50,7 @@ class ShownActor(StoredActor):
                 unsent = [self._message(Sent.from_item(item, codec)) for item in listed[OUTBOX]]
                 shown["unsent"] = {"count": extents[OUTBOX].size, "first": unsent}
             if runs:
-                first = [describe(run.id, run.head, run.records.values(), None, run.facts) for run in runs[:SHOWN]]
+                first = [describe(run.id, run.header, run.records.values(), None, run.metadata) for run in runs[:SHOWN]]
                 shown["runs"] = {"count": len(runs), "first": first}
             content = json.dumps(plain(shown))
         except (CodecError, TypeError, ValueError, RecursionError) as error:

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from ..access.node_store import NodeStore
     from ..outbox.outbox import Outbox
     from ..outbox.relay import Relay
-    from ..workflows.lifecycle.failed_runs import RunsAside
-    from ..workflows.node_workflows import NodeRuns
+    from ..workflows.lifecycle.failed_runs import FailedRuns
+    from ..workflows.node_workflows import NodeWorkflows
 
 PEER_PATIENCE = 0.5
 """Seconds that a search for orphaned messages waits for the other members."""
@@ -32,11 +32,11 @@ LISTED = 1000
 class Unsent:
     """The answers to `ringcast state unsent`, `retry` and `drop` on one node."""
 
-    def __init__(self, host: Host, store: NodeStore, relay: Relay, runs: NodeRuns) -> None:
+    def __init__(self, host: Host, store: NodeStore, relay: Relay, runs: NodeWorkflows) -> None:
         self._host, self._store, self._relay, self._runs = host, store, relay, runs
 
     @property
-    def _holders(self) -> list[Outbox | RunsAside]:
+    def _holders(self) -> list[Outbox | FailedRuns]:
         return [*self._relay.outboxes, *self._runs.failed.values()]
 
     def stats(self) -> dict[str, int]:

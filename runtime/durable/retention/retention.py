@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from ..access.node_store import NodeStore
     from ..indexes.indexing import Indexing
     from ..turn.cell import TransactionalCell
-    from ..workflows.node_workflows import NodeRuns
+    from ..workflows.node_workflows import NodeWorkflows
     from .collector import Collector
     from .expiry import Expiry
 
@@ -32,7 +32,7 @@ class Retention(Feature):
         expired: The number of states that this node has deleted because they had expired.
     """
 
-    def __init__(self, host: Host, store: NodeStore, runs: NodeRuns, indexing: Indexing) -> None:
+    def __init__(self, host: Host, store: NodeStore, runs: NodeWorkflows, indexing: Indexing) -> None:
         self.host, self.store, self.runs, self.indexing = host, store, runs, indexing
         self.alarms, self._relay = runs.alarms, runs.relay
         self.collector: Collector | None = None

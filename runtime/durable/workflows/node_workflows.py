@@ -1,4 +1,4 @@
-"""`NodeRuns`: what the runs of all actors on one node share."""
+"""`NodeWorkflows`: what the runs of all actors on one node share."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any
 from ..rows.row_items import RUNS
 from ..turn.participant import Feature
 from .handles.listing import RunIndex
-from .lifecycle.runner import Runs
+from .lifecycle.runner import WorkflowRunner
 from .replay.unsaved_steps import UnsavedSteps
-from .steps.children import Parents
+from .steps.children import ParentWakeups
 
 if TYPE_CHECKING:
     from ...activation.host import Host
@@ -19,10 +19,10 @@ if TYPE_CHECKING:
     from ..outbox.relay import Relay
     from ..reminders.alarms import Alarms
     from ..turn.cell import TransactionalCell
-    from .lifecycle.failed_runs import RunsAside
+    from .lifecycle.failed_runs import FailedRuns
 
 
-class NodeRuns(Feature):
+class NodeWorkflows(Feature):
     """The runs of one node.
 
     Attributes:
@@ -32,10 +32,10 @@ class NodeRuns(Feature):
 
     def __init__(self, host: Host, store: NodeStore, alarms: Alarms, relay: Relay) -> None:
         self.alarms, self.relay = alarms, relay
-        self.parents = Parents(host, store, relay)
+        self.parents = ParentWakeups(host, store, relay)
         self.index, self.replays = RunIndex(host, store), False
         self.unsaved_steps = UnsavedSteps()
-        self.failed: dict[tuple[Kind, Any], RunsAside] = {}
+        self.failed: dict[tuple[Kind, Any], FailedRuns] = {}
 
     async def load(self, cell: TransactionalCell, claimed: Claimed) -> Claimed:
         """Read a row's runs."""
@@ -43,14 +43,14 @@ class NodeRuns(Feature):
             await self.open(cell).load()
         return claimed
 
-    def of(self, cell: TransactionalCell) -> Runs | None:
+    def of(self, cell: TransactionalCell) -> WorkflowRunner | None:
         """Return a cell's runs, if it has had any."""
-        return cell.participant(Runs)
+        return cell.participant(WorkflowRunner)
 
-    def open(self, cell: TransactionalCell) -> Runs:
+    def open(self, cell: TransactionalCell) -> WorkflowRunner:
         """Return a cell's runs, or raise `ConfigError` if the store keeps no items."""
-        runs = cell.participant(Runs)
-        return cell.join(Runs(self, cell, cell.open_items())) if runs is None else runs
+        runner = cell.participant(WorkflowRunner)
+        return cell.join(WorkflowRunner(self, cell, cell.open_items())) if runner is None else runner
 
     def forget(self, kind: Kind, key: Any) -> None:
         """Stop listing an actor's failed runs, because its row is read anew or deleted."""

@@ -20,10 +20,10 @@ from ..rows.row_names import actor_of_row
 from .handles.description import describe_steps
 from .handles.listing import PAGE, STATUSES, FoundRun
 from .handles.requests import stage_cancel, steps_of
-from .history.archive import Ended, find_ended, items_under, stored_records
-from .history.keys import CALL, OUTCOME, STEPS, Listed, id_of, is_unique_id, kept_item
-from .history.records import CANCEL, PARENT, Cancellation, Head, Record, for_restart
-from .history.run_table import Run, stored_runs
+from .history.archive import ArchivedRun, find_ended, items_under, stored_records
+from .history.keys import CALL, OUTCOME, STEPS, IndexEntry, id_of, is_unique_id, kept_item
+from .history.records import CANCEL, PARENT, Cancellation, RunHeader, StepRecord, for_restart
+from .history.run_table import WorkflowRun, stored_runs
 from .history.status import status_of
 
 if TYPE_CHECKING:
@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from ...activation.kinds import Kind
     from ..access.node_store import NodeStore
     from ..turn.cell import TransactionalCell
-    from .lifecycle.runner import Runs
-    from .node_workflows import NodeRuns
+    from .lifecycle.runner import WorkflowRunner
+    from .node_workflows import NodeWorkflows
 
 STEPS_SHOWN = 5000
 """The most steps of one run that an operator sees: the latest."""
@@ -40,10 +40,10 @@ STEPS_SHOWN = 5000
 Answer = dict[str, Any]
 
 
-class RunDesk:
+class OperatorRequests:
     """An operator's access to the runs of one class."""
 
-    def __init__(self, host: Host, store: NodeStore, node: NodeRuns, kind: Kind) -> None:
+    def __init__(self, host: Host, store: NodeStore, node: NodeWorkflows, kind: Kind) -> None:
         """Raise `ValueError` unless `kind` is a durable class that this node has."""
         if not kind.is_durable:
             raise ValueError(f"{kind.name} is not a durable class on node {host.node_id}")
@@ -66,7 +66,7 @@ class RunDesk:
         return {"runs": [self._row(one) async for one in page]}
 
     def _row(self, found: FoundRun) -> Answer:
-        place = Listed.of(found.status, found.began, found.unique_id, None, "").place
+        place = IndexEntry.of(found.status, found.began, found.unique_id, None, "").place
         described = self._described(found.key, found.unique_id, found.id, found.method, found.status)
         return described | {"began": found.began, "ended": found.ended, "error": found.error, "place": place}
 
@@ -99,26 +99,26 @@ class RunDesk:
         (key, id), store, now = await self._named(request), self._store, self._host.dates.now()
 
         def answer(
-            head: Head, status: str, steps: list[Answer], error: str | None, ended: float | None = None
+            header: RunHeader, status: str, steps: list[Answer], error: str | None, ended: float | None = None
         ) -> Answer:
-            described = self._described(key, id, id_of(id, head.key), head.method, status)
-            times = {"began": head.began, "ended": ended, "now": now}
+            described = self._described(key, id, id_of(id, header.key), header.method, status)
+            times = {"began": header.began, "ended": ended, "now": now}
             return described | times | {"failure": error, "step_count": len(steps), "steps": steps[-STEPS_SHOWN:]}
 
         cell = cast("TransactionalCell | None", self._kind.cells.get(key))
-        runs = None if cell is None or not cell.is_sound else self._node.of(cell)
-        if runs is not None and (run := runs.table.get(id)) is not None:
-            return answer(run.head, run.status, await steps_of(runs, run), run.trouble)
+        runner = None if cell is None or not cell.is_sound else self._node.of(cell)
+        if runner is not None and (run := runner.table.get(id)) is not None:
+            return answer(run.header, run.status, await steps_of(runner, run), run.stop_reason)
         for row in await store.index_store().read_rows(await store.rows_of(self._kind.actor, key), kept_item(id)):
-            head = split_head(row.payload)[1]
-            for one in [] if head is None else await stored_runs(RowItems(store, row.id, head), id):
-                is_blocked = one.damage or getattr(Listed.read(one.facts.entry), "status", "") == "blocked"
-                status = status_of(one.head, has_begun=not one.facts.is_queued, fits=not is_blocked)
-                steps = describe_steps(one.records.values(), one.facts, has_ended=one.head.error is not None)
-                return answer(one.head, status, steps, one.head.error or one.damage)
-            if row.item is not None and (ended := Ended.read(id, row.item)).expires > now:
-                steps = describe_steps(await stored_records(store, row.id, id), ended.facts, has_ended=True)
-                return answer(ended.head, ended.status, steps, ended.head.error, ended.ended)
+            header = split_head(row.payload)[1]
+            for one in [] if header is None else await stored_runs(RowItems(store, row.id, header), id):
+                is_blocked = one.damage or getattr(IndexEntry.read(one.metadata.entry), "status", "") == "blocked"
+                status = status_of(one.header, has_begun=not one.metadata.is_queued, fits=not is_blocked)
+                steps = describe_steps(one.records.values(), one.metadata, has_ended=one.header.error is not None)
+                return answer(one.header, status, steps, one.header.error or one.damage)
+            if row.item is not None and (ended := ArchivedRun.read(id, row.item)).expires > now:
+                steps = describe_steps(await stored_records(store, row.id, id), ended.metadata, has_ended=True)
+                return answer(ended.header, ended.status, steps, ended.header.error, ended.ended)
         raise self._unknown(key, id)
 
     async def act(self, request: Mapping[str, Any], *, is_retry: bool) -> Answer:
@@ -127,18 +127,18 @@ class RunDesk:
         cell = cast("TransactionalCell", self._node.relay.cell_of(self._kind, key))
 
         async def stage() -> None:
-            runs, step = self._node.open(cell), request.get("from")
-            run = runs.table.get(id)
+            runner, step = self._node.open(cell), request.get("from")
+            run = runner.table.get(id)
             kept = (
                 [] if run else await find_ended(self._store, cell.row.name, [kept_item(id)], cell.host.dates.latest())
             )
-            if runs.is_closed:
+            if runner.is_closed:
                 raise ValueError("its activation has ended; try again")
             if run is None and not kept:
                 raise self._unknown(key, id)
             if is_retry:
-                _retry(runs, run, step) if run is not None else await _revive(runs, kept[0][1], step)
-            elif run is None or not stage_cancel(runs, run, Cancellation(bool(request.get("children")))):
+                _retry(runner, run, step) if run is not None else await _revive(runner, kept[0][1], step)
+            elif run is None or not stage_cancel(runner, run, Cancellation(bool(request.get("children")))):
                 raise ValueError("the run has ended" + f"; `ringcast state drop {id}` removes it" * (run is not None))
 
         if (why := await cell.maintenance.run(stage)) is not None:
@@ -146,46 +146,46 @@ class RunDesk:
         return {}
 
 
-def _changes(records: list[Record], steps: list[Answer], step: str | None) -> dict[str, Record | None]:
+def _changes(records: list[StepRecord], steps: list[Answer], step: str | None) -> dict[str, StepRecord | None]:
     if step is not None and all(one["name"] != step for one in steps):
         raise ValueError(f"the run has no step {step!r:.100}; `ringcast runs show` lists them")
     return {} if step is None else for_restart(records, step)
 
 
-def _retry(runs: Runs, run: Run, step: str | None) -> None:
+def _retry(runner: WorkflowRunner, run: WorkflowRun, step: str | None) -> None:
     """Have the open transaction resume a run that is put aside. A cancellation of it stands."""
-    if run.head.error is None or run.misfit is not None or runs.endings.is_ending(run):
+    if run.header.error is None or run.blocked_reason is not None or runner.finisher.is_ending(run):
         raise ValueError(f"the run is {run.status}; only one that has failed or ended can be retried")
     records = list(run.records.values())
-    for name, record in _changes(records, describe_steps(records, run.facts), step).items():
+    for name, record in _changes(records, describe_steps(records, run.metadata), step).items():
         if record is not None:
-            runs.table.stage_record(run, record)
+            runner.table.stage_record(run, record)
         elif run.records[name].kind != CANCEL:
-            runs.table.stage_removal(run, name)
-    runs.stage_retry(run)
+            runner.table.stage_removal(run, name)
+    runner.stage_retry(run)
 
 
-async def _revive(runs: Runs, ended: Ended, step: str | None) -> None:
+async def _revive(runner: WorkflowRunner, ended: ArchivedRun, step: str | None) -> None:
     """Have the open transaction take a run out of the archive, and resume it. Its parent has had its outcome."""
-    store, row, table, id = runs.cell.store, runs.cell.row.name, runs.table, ended.id
+    store, row, table, id = runner.cell.store, runner.cell.row.name, runner.table, ended.id
     if step is None and ended.status != "failed":
         raise ValueError(f"the run is {ended.status}; to repeat a part of it, name a step with --from")
     if not ended.is_whole:
         raise ValueError("its arguments and results are not kept: they were too large, or its handler has no keep=")
-    if runs.cell.open_items().has_garbage:  # which may have the keys that the run would get
+    if runner.cell.open_items().has_garbage:  # which may have the keys that the run would get
         raise ValueError("its former records are still being deleted; try again")
     records = [one for one in await stored_records(store, row, id) if one.kind != PARENT]
-    changes = _changes(records, describe_steps(records, ended.facts), step)
+    changes = _changes(records, describe_steps(records, ended.metadata), step)
     records = [one for one in records if one.name not in changes]
     pages = [item async for item, _ in items_under(store, row, kept_item(id, STEPS))]
     call = (await store.find_items(row, [kept_item(id, CALL)]))[kept_item(id, CALL)]
     is_cancelled = any(one.kind == CANCEL for one in records)
-    head = Head(*ended.head[:4], is_cancelled=is_cancelled)
-    run = Run(id, head, call, order=int(max((one.order for one in records), default=0)))
+    header = RunHeader(*ended.header[:4], is_cancelled=is_cancelled)
+    run = WorkflowRun(id, header, call, order=int(max((one.order for one in records), default=0)))
     gone = [kept_item(id), kept_item(id, OUTCOME), kept_item(id, CALL), *pages, *ended.key_items]
     table.stage_kept(dict.fromkeys(gone), dict.fromkeys(ended.entries, False))
-    table.stage_new(run, is_started=True, events=ended.facts.events, joined=ended.facts.joined)
-    runs.lines.stage_return(run)
+    table.stage_new(run, is_started=True, events=ended.metadata.events, joined=ended.metadata.joined)
+    runner.queues.stage_return(run)
     for record in records:
         table.stage_record(run, record, record.order)
     for record in filter(None, changes.values()):

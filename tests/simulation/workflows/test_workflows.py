@@ -12,14 +12,14 @@ from ringcast.actors.step_policy import StepPolicy
 from ringcast.runtime.activation import idempotency
 from ringcast.runtime.durable.turn import keyed_calls
 from ringcast.runtime.durable.workflows.history import event_log
-from ringcast.runtime.durable.workflows.history.archive import Ended
-from ringcast.runtime.durable.workflows.lifecycle.overlap_queues import Lines
-from ringcast.runtime.durable.workflows.lifecycle.runner import Runs
-from ringcast.runtime.durable.workflows.replay.execution import Pass
-from ringcast.runtime.durable.workflows.replay.scheduler import Gate
-from ringcast.runtime.durable.workflows.replay.tasks import Branches
+from ringcast.runtime.durable.workflows.history.archive import ArchivedRun
+from ringcast.runtime.durable.workflows.lifecycle.overlap_queues import OverlapQueues
+from ringcast.runtime.durable.workflows.lifecycle.runner import WorkflowRunner
+from ringcast.runtime.durable.workflows.replay.execution import Execution
+from ringcast.runtime.durable.workflows.replay.scheduler import ReplayScheduler
+from ringcast.runtime.durable.workflows.replay.tasks import WorkflowTasks
 from ringcast.runtime.durable.workflows.steps.calls import StepCall
-from ringcast.runtime.durable.workflows.steps.waits import Rest, Waits
+from ringcast.runtime.durable.workflows.steps.waits import Idleness, Waits
 from tests.simulation.workflows.trial import FAULTS, violations
 
 Patch = pytest.MonkeyPatch
@@ -37,16 +37,18 @@ def test_workflows_go_on_where_they_were(seed: int) -> None:
 
 
 def outcomes_come_as_they_are_reached(patch: Patch) -> None:
-    real = Gate.may_end
-    patch.setattr(Gate, "may_end", lambda gate, step: step.record.order <= gate._replayed_at or real(gate, step))
+    real = ReplayScheduler.may_end
+    patch.setattr(
+        ReplayScheduler, "may_end", lambda gate, step: step.record.order <= gate._replayed_at or real(gate, step)
+    )
 
 
 def any_wait_lets_a_run_leave(patch: Patch) -> None:
-    patch.setattr(Waits, "rest", property(lambda waits: Rest(True, True)))
+    patch.setattr(Waits, "rest", property(lambda waits: Idleness(True, True)))
 
 
 def messages_overtake_the_resumption(patch: Patch) -> None:
-    patch.setattr(Runs, "_is_catching_up", lambda runs, run: False)
+    patch.setattr(WorkflowRunner, "_is_catching_up", lambda runner, run: False)
 
 
 def a_method_shares_its_arguments(patch: Patch) -> None:
@@ -54,7 +56,7 @@ def a_method_shares_its_arguments(patch: Patch) -> None:
 
 
 def only_the_running_steps_are_cancelled(patch: Patch) -> None:
-    patch.setattr(Branches, "cancel", lambda branches: None)
+    patch.setattr(WorkflowTasks, "cancel", lambda branches: None)
 
 
 def a_call_is_found_by_its_arguments(patch: Patch) -> None:
@@ -63,17 +65,17 @@ def a_call_is_found_by_its_arguments(patch: Patch) -> None:
 
 
 def once_is_ignored_for_a_method(patch: Patch) -> None:
-    real = Pass.step
+    real = Execution.step
 
-    def step(of: Pass, name: str, call: Any, policy: StepPolicy) -> Any:
+    def step(of: Execution, name: str, call: Any, policy: StepPolicy) -> Any:
         once = policy.once and getattr(call.func, "__self__", None) is not of.cell.actor
         return real(of, name, call, policy._replace(once=once))
 
-    patch.setattr(Pass, "step", step)
+    patch.setattr(Execution, "step", step)
 
 
 def no_run_waits_for_its_turn(patch: Patch) -> None:
-    patch.setattr(Lines, "must_wait", Mock(return_value=False))
+    patch.setattr(OverlapQueues, "must_wait", Mock(return_value=False))
 
 
 def a_follower_is_owed_no_restart(patch: Patch) -> None:
@@ -81,7 +83,7 @@ def a_follower_is_owed_no_restart(patch: Patch) -> None:
 
 
 def an_ended_run_is_not_listed(patch: Patch) -> None:
-    patch.setattr(Ended, "entries", ())
+    patch.setattr(ArchivedRun, "entries", ())
 
 
 RULES: list[tuple[Callable[[Patch], None], tuple[str, ...], str]] = [

@@ -27,9 +27,9 @@ from ...indexes.entries import index_id
 from ...indexes.keys import END, brief, cursor_of, key_of_cursor
 from ...rows.class_names import stored_name
 from ...rows.row_names import actor_of_row
-from ..history.archive import Ended, remove_all, remove_ended
-from ..history.keys import EXPIRIES, Listed, digest, id_of, kept_item, listed_after, read_expiry
-from ..history.records import Head, from_value
+from ..history.archive import ArchivedRun, remove_all, remove_ended
+from ..history.keys import EXPIRIES, IndexEntry, digest, id_of, kept_item, listed_after, read_expiry
+from ..history.records import RunHeader, from_value
 from ..history.status import status_of
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ REMOVED_AT_ONCE = 8
 GRACE = 60.0
 """Seconds after its expiry for which a run is not removed, so that no node whose date is behind still uses it."""
 
-Entry = tuple[Listed, str]
+Entry = tuple[IndexEntry, str]
 """An entry, and the row of its run."""
 
 
@@ -116,7 +116,7 @@ class RunIndex:
     async def behind(
         self, actor: ActorType, status: str | None, place: str, left: int | None
     ) -> AsyncIterator[FoundRun]:
-        """Yield at most `left` runs behind a `Listed.place`."""
+        """Yield at most `left` runs behind a `IndexEntry.place`."""
         try:
             await self._store.index_store_for(actor)
             entries = self._entries(actor, STATUSES if status is None else [status], place, min(left or PAGE, PAGE))
@@ -147,7 +147,7 @@ class RunIndex:
 
         async def read(status: str) -> None:
             items = await self._store.items(index_id(stored_name(actor)), afters.pop(status), size)
-            page = [(Listed.read(key), row.decode()) for key, row in items]
+            page = [(IndexEntry.read(key), row.decode()) for key, row in items]
             pages[status] += [(listed, row) for listed, row in page if listed is not None and listed.status == status]
             if len(pages[status]) == size:
                 afters[status] = items[-1][0]
@@ -175,10 +175,10 @@ class RunIndex:
         salt, now = _salt(actor), self._host.dates.earliest()
         for listed, row in page:
             if row in stored and (found := _condition(listed, stored[row], now)) is not None:
-                head, status, ended = found
+                header, status, ended = found
                 id, cursor = listed.unique_id, cursor_of(listed.place + END, salt)
-                described = cast("RunStatus", status), head.began, ended, head.error, cursor
-                runs.append(FoundRun(keys[row], head.method, id_of(id, head.key), id, *described))
+                described = cast("RunStatus", status), header.began, ended, header.error, cursor
+                runs.append(FoundRun(keys[row], header.method, id_of(id, header.key), id, *described))
         await self._remove_stale(
             actor, [(one, row) for one, row in page if one.extent and _is_gone(one, stored.get(row))]
         )
@@ -194,10 +194,10 @@ class RunIndex:
                 store = with_removal(self._store.item_store())
                 await store.remove_items([(index, listed.entry, row.encode()) for listed, row in stale])
 
-    async def forget(self, row: str, head: bytes | None) -> bool:
+    async def forget(self, row: str, header: bytes | None) -> bool:
         """See `archive.remove_all`."""
         named = actor_of_row(row)  # an actor whose key is too long has no runs
-        return named is not None and await remove_all(self._store, index_id(named[0]), row, head)
+        return named is not None and await remove_all(self._store, index_id(named[0]), row, header)
 
     async def sweep(self, store: RemovingStore) -> None:
         """Remove the expired runs of the actors that this node owns."""
@@ -216,11 +216,11 @@ class RunIndex:
             key = (actor_of_row(row) or ("", row))[1]
             return is_spawned(key) or host.kinds.owner_or_none(kind, key) == host.node_id
 
-        async def remove(entry: str, row: str, expires: int, listed: Listed) -> None:
+        async def remove(entry: str, row: str, expires: int, listed: IndexEntry) -> None:
             found = await self._store.find_items(row, [kept_item(id := listed.unique_id)])
             if not found:  # release 0.3 has erased its actor, whose key both entries still hold
                 await store.remove_items([(index, one, row.encode()) for one in (listed.entry, entry)])
-            elif (ended := Ended.read(id, found[kept_item(id)])).expires == expires:
+            elif (ended := ArchivedRun.read(id, found[kept_item(id)])).expires == expires:
                 await remove_ended(self._store, store, index, row, ended, found[kept_item(id)])
             else:
                 await store.remove_items([(index, entry, row.encode())])
@@ -239,23 +239,27 @@ async def _taken(entries: AsyncIterator[Entry], count: int) -> list[Entry]:
     return page
 
 
-def _is_gone(listed: Listed, items: dict[str, bytes] | None) -> bool:
+def _is_gone(listed: IndexEntry, items: dict[str, bytes] | None) -> bool:
     return items is not None and items.keys().isdisjoint(
         (listed.extent + listed.unique_id, kept_item(listed.unique_id))
     )
 
 
-def _condition(listed: Listed, items: dict[str, bytes], now: float) -> tuple[Head, str, float | None] | None:
+def _condition(listed: IndexEntry, items: dict[str, bytes], now: float) -> tuple[RunHeader, str, float | None] | None:
     """Return the head, the status and the end of an entry's run, given its items; None if it is gone."""
     id = listed.unique_id
     if (value := items.get(listed.extent + id)) is not None:
         try:
-            head = from_value(Head, value)
+            header = from_value(RunHeader, value)
         except ValueError:
-            head = Head("?", 0.0)
-        return head, status_of(head, has_begun=listed.status != "queued", fits=listed.status != "blocked").value, None
-    if (value := items.get(kept_item(id))) is not None and (ended := Ended.read(id, value)).expires > now:
-        return ended.head, ended.status, ended.ended
+            header = RunHeader("?", 0.0)
+        return (
+            header,
+            status_of(header, has_begun=listed.status != "queued", fits=listed.status != "blocked").value,
+            None,
+        )
+    if (value := items.get(kept_item(id))) is not None and (ended := ArchivedRun.read(id, value)).expires > now:
+        return ended.header, ended.status, ended.ended
     return None
 
 

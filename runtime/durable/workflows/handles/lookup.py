@@ -18,14 +18,14 @@ from ....activation.envelope import Envelope
 from ....activation.idempotency import Remembered
 from ...rows.row_names import reply_key
 from ...turn.stored_errors import mark_final, raised_again
-from ..history.archive import Ended, find_ended, stored_outcome
+from ..history.archive import ArchivedRun, find_ended, stored_outcome
 from ..history.keys import FOR_HTTP_USER, bare_key, id_of, is_of_member, is_unique_id, kept_item, key_item
-from ..history.records import Facts, keys_of
-from ..history.run_table import Run
+from ..history.records import RunMetadata, keys_of
+from ..history.run_table import WorkflowRun
 
 if TYPE_CHECKING:
     from ...turn.cell import TransactionalCell
-    from ..lifecycle.runner import Runs
+    from ..lifecycle.runner import WorkflowRunner
 
 
 class Replied(NamedTuple):
@@ -46,7 +46,7 @@ class Replied(NamedTuple):
         return "cancelled" if self.failure[0] == f"{RunCancelled.__module__}:{RunCancelled.__name__}" else "failed"
 
 
-Found = Run | Ended | Replied
+Found = WorkflowRun | ArchivedRun | Replied
 
 
 def names_of(cell: TransactionalCell, handler: Message) -> list[str]:
@@ -55,32 +55,32 @@ def names_of(cell: TransactionalCell, handler: Message) -> list[str]:
     return list(dict.fromkeys([handler.name, *others]))
 
 
-async def find_run(runs: Runs, handler: Message, id: object, envelope: Envelope) -> Found | None:
+async def find_run(runner: WorkflowRunner, handler: Message, id: object, envelope: Envelope) -> Found | None:
     """Return a handler's run of an id, as the sender of `envelope` may see it. Raise `StoreError` if that is away."""
     if not isinstance(id, str) or len(id.removeprefix(FOR_HTTP_USER)) > ID_MAX:
         return None
-    cell, methods, owner = runs.cell, names_of(runs.cell, handler), _owner(envelope)
+    cell, methods, owner = runner.cell, names_of(runner.cell, handler), _owner(envelope)
     sharers = [""]
     if id.startswith(FOR_HTTP_USER):
         id, sharers, owner = id.removeprefix(FOR_HTTP_USER), [owner, ""] if owner else sharers, None
     own = None if owner is None else owner + id
     shared = [sharer + id for sharer in sharers if owner != "" and is_of_member(id)]
 
-    def has_handle(facts: Facts) -> bool:
-        return facts.is_started or run_options(handler).keep is not None
+    def has_handle(metadata: RunMetadata) -> bool:
+        return metadata.is_started or run_options(handler).keep is not None
 
-    def with_key(key: str | None) -> Run | None:
-        found = (runs.table.with_key(method, key) for method in methods) if key is not None else ()
+    def with_key(key: str | None) -> WorkflowRun | None:
+        found = (runner.table.with_key(method, key) for method in methods) if key is not None else ()
         return next(filter(None, found), None)
 
-    def among_others() -> Run | None:
+    def among_others() -> WorkflowRun | None:
         if owner != "":
-            return next((run for run in map(with_key, shared) if run is not None and has_handle(run.facts)), None)
-        found = (run for run in runs.table if run.head.method in methods)
-        return next((run for run in found if id in map(bare_key, keys_of(run.head, run.facts))), None)
+            return next((run for run in map(with_key, shared) if run is not None and has_handle(run.metadata)), None)
+        found = (run for run in runner.table if run.header.method in methods)
+        return next((run for run in found if id in map(bare_key, keys_of(run.header, run.metadata))), None)
 
-    if (run := runs.table.get(id) or with_key(own)) is not None:
-        return run if run.head.method in methods else None
+    if (run := runner.table.get(id) or with_key(own)) is not None:
+        return run if run.header.method in methods else None
     other = among_others()
     items = [kept_item(id)] if is_unique_id(id) else []
     items += [key_item(method, own) for method in methods if own is not None]
@@ -89,12 +89,12 @@ async def find_run(runs: Runs, handler: Message, id: object, envelope: Envelope)
         items += [key_item(method, key) for key in shared for method in methods]
         items += [key_item(method, id, is_bare=True) for method in methods if owner == ""]
     kept = await find_ended(cell.store, cell.row.name, items, cell.host.dates.earliest()) if items else []
-    kept = [(item, ended) for item, ended in kept if ended.head.method in methods]
+    kept = [(item, ended) for item, ended in kept if ended.header.method in methods]
     if kept and kept[0][0] in items[:count]:
         return kept[0][1]
     if own is not None and (reply := await cell.store.reply(cell.row.name, reply_key(handler.name, own))) is not None:
         return Replied(*cell.store.codec.unpack_stored(reply, value_at=1)[1:4])
-    return other or next((ended for _, ended in kept if owner == "" or has_handle(ended.facts)), None)
+    return other or next((ended for _, ended in kept if owner == "" or has_handle(ended.metadata)), None)
 
 
 def id_for(envelope: Envelope, unique_id: str, key: str | None) -> str:
@@ -122,11 +122,11 @@ def unknown_run(cell: TransactionalCell, handler: Message, id: object) -> BaseEx
 
 
 async def outcome_of(
-    cell: TransactionalCell, handler: Message, found: Ended | Replied
+    cell: TransactionalCell, handler: Message, found: ArchivedRun | Replied
 ) -> tuple[Any, BaseException | None]:
     """Return the result of an ended run, or its exception."""
     codec = cell.store.codec
-    if isinstance(found, Ended):
+    if isinstance(found, ArchivedRun):
         if (outcome := await stored_outcome(cell.store, cell.row.name, found.id)) is None:
             return None, unknown_run(cell, handler, found.id)
         if isinstance(outcome, bytes):

@@ -1,4 +1,4 @@
-"""`Starts`: the turn of a message to a resumable handler, which saves a new run or finds the one that it means."""
+"""`RunStarter`: the turn of a message to a resumable handler, which saves a new run or finds the one that it means."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ from ...turn.keyed_calls import require_retry, stored_reply
 from ...turn.step_receipts import StepAsk
 from ...turn.stored_errors import mark_final, raised_again
 from ...turn.transaction import transact
-from ..history.archive import Ended, find_ended
+from ..history.archive import ArchivedRun, find_ended
 from ..history.keys import bare_key, key_item
-from ..history.records import Head, keys_of
-from ..history.run_table import Run
+from ..history.records import RunHeader, keys_of
+from ..history.run_table import WorkflowRun
 from ..steps.children import parent_in, parent_record
 from .lookup import id_for, names_of, outcome_of
 from .requests import answer
 
 if TYPE_CHECKING:
-    from ..lifecycle.runner import Runs
+    from ..lifecycle.runner import WorkflowRunner
 
 RUNS_MAX, BYTES_MAX = 10_000, 64 << 20
 """The most runs of one actor, and the most bytes of their arguments. While it is active, all are in memory."""
@@ -39,12 +39,12 @@ JOINED_MAX = 100
 """The most idempotency keys that a run remembers of the calls that ``overlap="skip"`` has made join it."""
 
 
-class Starts:
+class RunStarter:
     """Begins the runs of one activation."""
 
-    def __init__(self, runs: Runs) -> None:
+    def __init__(self, runner: WorkflowRunner) -> None:
         """Work on an activation's runs."""
-        self._runs, self._cell, self._table = runs, runs.cell, runs.table
+        self._runner, self._cell, self._table = runner, runner.cell, runner.table
 
     async def call(self, envelope: Envelope) -> Any:
         """Run the turn of an ask, a tell, or a verb of a `RunHandle`."""
@@ -55,15 +55,15 @@ class Starts:
             return await self._ask(envelope)
         call = envelope.copy()
         call.message = self._cell.kind.actor.messages[name]
-        return await (self._start(call) if verb == "start" else answer(self._runs, verb, call))
+        return await (self._start(call) if verb == "start" else answer(self._runner, verb, call))
 
     async def _ask(self, envelope: Envelope) -> Any:
         """Start a call's run or find it, and let an ask wait for the end."""
-        runs, cell, sink, step, run = self._runs, self._cell, envelope.sink, StepAsk.of(envelope), None
+        runner, cell, sink, step, run = self._runner, self._cell, envelope.sink, StepAsk.of(envelope), None
         if isinstance(sink, Remembered):
             if (run := self._table.with_key(None if step else envelope.message.name, sink.key)) is not None:
-                require_retry(cell, keys_of(run.head, run.facts)[sink.key], sink, envelope)
-                if step is not None and run.head.key == sink.key:  # one that has only joined it is not its parent
+                require_retry(cell, keys_of(run.header, run.metadata)[sink.key], sink, envelope)
+                if step is not None and run.header.key == sink.key:  # one that has only joined it is not its parent
                     await self._adopt(run, step, envelope)
             elif (found := await stored_reply(cell, sink, envelope)) is not None:
                 sink.forget()  # the store knows when it expires
@@ -81,12 +81,12 @@ class Starts:
         if sink is not None and envelope.deadline != math.inf and not (isinstance(sink, ClientSink) and sink.is_told):
             if isinstance(sink, Remembered):
                 sink.forget()  # each further ask comes here, with its own deadline
-            runs.askers.add(run, envelope.copy())
+            runner.callers.add(run, envelope.copy())
             envelope.sink = None
-            if run.head.failure is not None:
-                runs.endings.returned(run, None, raised_again(run.head.failure, cell.store.codec))
+            if run.header.failure is not None:
+                runner.finisher.returned(run, None, raised_again(run.header.failure, cell.store.codec))
             elif step is not None:
-                runs.endings.note_parent(run, is_new=is_new)
+                runner.finisher.note_parent(run, is_new=is_new)
         return None
 
     async def _start(self, envelope: Envelope) -> tuple[str, str | None]:
@@ -94,31 +94,31 @@ class Starts:
         cell, sink, run = self._cell, envelope.sink, None
         if isinstance(sink, Remembered):
             if (run := self._table.with_key(envelope.message.name, sink.key)) is not None:
-                require_retry(cell, keys_of(run.head, run.facts)[sink.key], sink, envelope)
+                require_retry(cell, keys_of(run.header, run.metadata)[sink.key], sink, envelope)
             elif (ended := await self._kept(sink, envelope)) is not None:
-                return id_for(envelope, ended.id, ended.head.key), ended.id
+                return id_for(envelope, ended.id, ended.header.key), ended.id
             elif await self._has_reply(sink, envelope):
                 return bare_key(sink.key), None
 
-        async def stage() -> Run:
+        async def stage() -> WorkflowRun:
             started = run or await self.begin(envelope, is_started=True)
-            if not (self._table.facts(started).is_started or self._runs.endings.is_ending(started)):
-                self._table.stage_facts(started, is_started=True)
+            if not (self._table.metadata(started).is_started or self._runner.finisher.is_ending(started)):
+                self._table.stage_metadata(started, is_started=True)
             return started
 
-        if run is None or not run.facts.is_started:
+        if run is None or not run.metadata.is_started:
             run = await transact(cell, stage(), envelope)
         assert run is not None
-        return id_for(envelope, run.id, run.head.key), run.id if run.facts.is_started else None
+        return id_for(envelope, run.id, run.header.key), run.id if run.metadata.is_started else None
 
-    async def _kept(self, sink: Remembered, envelope: Envelope) -> Ended | None:
+    async def _kept(self, sink: Remembered, envelope: Envelope) -> ArchivedRun | None:
         """Return the ended run of a call's key, if that is kept."""
         cell = self._cell
         if cell.row.is_new and not self._table.has_kept:
             return None
         items = [key_item(method, sink.key) for method in names_of(cell, envelope.message)]
         for _, ended in await find_ended(cell.store, cell.row.name, items, cell.host.dates.earliest()):
-            require_retry(cell, keys_of(ended.head, ended.facts).get(sink.key), sink, envelope)
+            require_retry(cell, keys_of(ended.header, ended.metadata).get(sink.key), sink, envelope)
             return ended
         return None
 
@@ -129,7 +129,7 @@ class Starts:
         except CodecError:  # its result does not load
             return True
 
-    async def _adopt(self, run: Run, step: StepAsk, envelope: Envelope) -> None:
+    async def _adopt(self, run: WorkflowRun, step: StepAsk, envelope: Envelope) -> None:
         """Record the parent of a run that release 0.3 has begun, or whose step a release has changed."""
 
         async def stage() -> None:
@@ -139,29 +139,37 @@ class Starts:
         if (known := parent_in(run.records)) != StepAsk(*step[:3]):
             await transact(self._cell, stage(), envelope)
 
-    async def begin(self, envelope: Envelope, *, is_started: bool = False) -> Run:
+    async def begin(self, envelope: Envelope, *, is_started: bool = False) -> WorkflowRun:
         """Add a new run to the open transaction, unless its handler's ``overlap`` has the call join another."""
-        cell, table, lines, message, sink = self._cell, self._table, self._runs.lines, envelope.message, envelope.sink
-        call, overlap = self._packed_call(envelope), lines.overlap(message.name)
+        cell, table, queues, message, sink = (
+            self._cell,
+            self._table,
+            self._runner.queues,
+            envelope.message,
+            envelope.sink,
+        )
+        call, overlap = self._packed_call(envelope), queues.overlap(message.name)
         key, arguments = (sink.key, sink.arguments) if isinstance(sink, Remembered) else (None, None)
         is_cancelled = (
             isinstance(sink, Delivery)
             and (outbox := cell.participant(Outbox)) is not None
             and outbox.is_cancelled(sink)
         )
-        for other in list(lines.of(message.name)) if overlap in ("skip", "replace") and not is_cancelled else ():
-            if overlap == "skip" and not self._runs.endings.is_ending(other):
-                joined = dict(table.facts(other).joined)
+        for other in list(queues.of(message.name)) if overlap in ("skip", "replace") and not is_cancelled else ():
+            if overlap == "skip" and not self._runner.finisher.is_ending(other):
+                joined = dict(table.metadata(other).joined)
                 if key is not None and len(joined) < JOINED_MAX:
-                    table.stage_facts(other, joined=tuple(({key: arguments} | joined).items()))
+                    table.stage_metadata(other, joined=tuple(({key: arguments} | joined).items()))
                 return other
-            if overlap == "replace" and (head := table.head(other)) and not head.is_cancelled:  # it may compensate
+            if (
+                overlap == "replace" and (header := table.header(other)) and not header.is_cancelled
+            ):  # it may compensate
                 table.stage_cancellation(other)
-        run = Run(
-            os.urandom(16).hex(), Head(message.name, table.next_began(cell.host.dates.now()), key, arguments), call
+        run = WorkflowRun(
+            os.urandom(16).hex(), RunHeader(message.name, table.next_began(cell.host.dates.now()), key, arguments), call
         )
         run.cause = envelope.cause
-        table.stage_new(run, is_queued=lines.must_wait(message.name), is_started=is_started)
+        table.stage_new(run, is_queued=queues.must_wait(message.name), is_started=is_started)
         if (step := StepAsk.of(envelope)) is not None:
             table.stage_record(run, parent_record(step))
         if is_cancelled:

@@ -1,4 +1,4 @@
-"""`Watchers`: serves the verbs of a `RunHandle` that are streams, ``result`` and ``follow``.
+"""`RunStreams`: serves the verbs of a `RunHandle` that are streams, ``result`` and ``follow``.
 
 They hold no turn, and no actor that is to move: each is cut off as soon as its run calls no step there, and its handle
 asks again. ``result`` gives ``[]`` while the run goes on, and then ``[result]`` or its exception. ``follow`` gives
@@ -22,16 +22,16 @@ from .....actors.run_verbs import split_verb
 from ....activation.envelope import ClientSink, Envelope, Sink
 from ....activation.streams import serve_stream
 from ...turn.stored_errors import mark_final, raised_again
-from ..history.archive import Ended, stored_events
+from ..history.archive import ArchivedRun, stored_events
 from ..history.event_feed import feed_of
-from ..history.event_log import Follower, Given
+from ..history.event_log import Follower, FollowerEvent
 from ..history.keys import FOR_HTTP_USER
-from ..history.run_table import Run
+from ..history.run_table import WorkflowRun
 from .lookup import Found, find_run, outcome_of, unknown_run
 from .requests import steps_of
 
 if TYPE_CHECKING:
-    from ..lifecycle.runner import Runs
+    from ..lifecycle.runner import WorkflowRunner
 
 BATCH_BYTES = 16 << 10
 """About the most bytes in one item of a follower's stream."""
@@ -42,13 +42,13 @@ GATHER = 0.002
 """Seconds for which events that come faster than this are gathered, so that they travel together."""
 
 
-class Watchers:
+class RunStreams:
     """The streams of the handles of one activation's runs."""
 
-    def __init__(self, runs: Runs) -> None:
+    def __init__(self, runner: WorkflowRunner) -> None:
         """Start with none."""
-        self._runs, self._cell = runs, runs.cell
-        self._watched: dict[Envelope, Run | None] = {}
+        self._runner, self._cell = runner, runner.cell
+        self._watched: dict[Envelope, WorkflowRun | None] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._beats = 0
 
@@ -78,7 +78,9 @@ class Watchers:
         """Cut off the streams whose runs are calling no step, because the activation ends."""
         side = self._cell.side
         for envelope, run in list(self._watched.items()) if side is not None else ():
-            steps = () if run is None or run.current is None or self._runs.is_closed else run.current.steps.values()
+            steps = (
+                () if run is None or run.execution is None or self._runner.is_closed else run.execution.steps.values()
+            )
             assert side is not None
             assert envelope.sink is not None
             turn = side.turn_of(envelope.sink, envelope.number)
@@ -89,7 +91,7 @@ class Watchers:
         cell, sink, (name, verb) = self._cell, envelope.sink, split_verb(envelope.message.name)
         handler, (id, after, *_) = cell.kind.actor.messages[name], (*envelope.args, None, None)
         assert sink is not None
-        if (found := await find_run(self._runs, handler, id, envelope)) is None:
+        if (found := await find_run(self._runner, handler, id, envelope)) is None:
             sink.fail(envelope.number, unknown_run(cell, handler, id))
         elif verb == "result":
             async for answer in self._result(envelope, handler, found):
@@ -107,13 +109,15 @@ class Watchers:
                     yield self._decoded(given[start : start + BATCH_EVENTS])
             yield None
 
-    def _decoded(self, given: Iterable[Given]) -> list[list[Any]]:
+    def _decoded(self, given: Iterable[FollowerEvent]) -> list[list[Any]]:
         unpack = self._cell.store.codec.unpack_stored
         return [[at, step, item is None, item and unpack(item, value_at=0)[0]] for at, step, item in given]
 
-    async def _events(self, envelope: Envelope, found: Found, follower: Follower) -> AsyncGenerator[list[Given], None]:
+    async def _events(
+        self, envelope: Envelope, found: Found, follower: Follower
+    ) -> AsyncGenerator[list[FollowerEvent], None]:
         cell = self._cell
-        if isinstance(found, Run):
+        if isinstance(found, WorkflowRun):
             self._watched[envelope], feed, beats = found, feed_of(cell, found), -1  # the first item comes at once
             log, sent = feed.log or await feed.loaded(), -math.inf
             while True:
@@ -123,41 +127,41 @@ class Watchers:
                     if is_hasty and follower.index == len(log.events):
                         await asyncio.sleep(GATHER)
                         sent = monotonic()
-                elif found not in self._runs.table or found.head.error is not None:
+                elif found not in self._runner.table or found.header.error is not None:
                     break
                 elif beats != (beats := self._beats):
                     yield []
                 else:
                     await feed.changed()
-        elif isinstance(found, Ended) and found.facts.events:
+        elif isinstance(found, ArchivedRun) and found.metadata.events:
             async for page in stored_events(cell.store, cell.row.name, found.id):
                 yield follower.read(page)
         if follower.may_be_owed:
-            yield follower.finish(step["name"] for step in await steps_of(self._runs, found))
+            yield follower.finish(step["name"] for step in await steps_of(self._runner, found))
 
     async def _result(self, envelope: Envelope, handler: Message, found: Found) -> AsyncGenerator[list[Any], None]:
-        runs, cell, sink = self._runs, self._cell, envelope.sink
+        runner, cell, sink = self._runner, self._cell, envelope.sink
         assert sink is not None
-        if isinstance(found, Run) and found not in runs.table:  # it has ended while others were looked for
+        if isinstance(found, WorkflowRun) and found not in runner.table:  # it has ended while others were looked for
             return
-        if isinstance(found, Run):
+        if isinstance(found, WorkflowRun):
             self._watched[envelope], feed, beats = found, feed_of(cell, found), self._beats
             waiter = _Waiter(sink, feed.wake)
-            runs.askers.add(found, asker := Envelope(handler, sink=waiter, deadline=math.inf))
+            runner.callers.add(found, asker := Envelope(handler, sink=waiter, deadline=math.inf))
             try:
-                if found.head.failure is not None:  # now a caller sees it
-                    runs.endings.returned(found, None, raised_again(found.head.failure, cell.store.codec))
+                if found.header.failure is not None:  # now a caller sees it
+                    runner.finisher.returned(found, None, raised_again(found.header.failure, cell.store.codec))
                 while waiter.outcome is None:
-                    if found.head.error is not None and found.head.failure is None:
-                        what = f"{cell.name}.{handler.name} is put aside, because {found.head.error}"
+                    if found.header.error is not None and found.header.failure is None:
+                        what = f"{cell.name}.{handler.name} is put aside, because {found.header.error}"
                         waiter.fail(0, mark_final(cell.error(CallError, handler, what, MAYBE_EXECUTED)))
                     elif beats != (beats := self._beats):
                         yield []
                     else:
                         await feed.changed()
             finally:
-                if asker in found.askers:
-                    runs.askers.remove(found, asker)
+                if asker in found.callers:
+                    runner.callers.remove(found, asker)
             value, error = waiter.outcome if found.unstored is None else (None, found.unstored)
         else:
             value, error = await outcome_of(cell, handler, found)

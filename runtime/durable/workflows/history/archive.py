@@ -15,10 +15,10 @@ from ringcast.errors import ConfigError
 
 from ....stores import with_removal
 from ...rows.row_items import PAGE, RUNS, Item, RowItems
-from .event_log import PAGE_BYTES, Emitted, read_page
-from .keys import CALL, EVENTS, KEPT, OUTCOME, STEPS, Listed, expiry_entry, is_unique_id, kept_item, key_items
-from .records import Facts, Head, Record, StoredRun, decode, encode, from_value, keys_of, to_value
-from .run_table import Run, RunTable, stored_runs
+from .event_log import PAGE_BYTES, EmittedEvent, read_page
+from .keys import CALL, EVENTS, KEPT, OUTCOME, STEPS, IndexEntry, expiry_entry, is_unique_id, kept_item, key_items
+from .records import RunHeader, RunMetadata, StepRecord, StoredRun, decode, encode, from_value, keys_of, to_value
+from .run_table import RunTable, WorkflowRun, stored_runs
 
 if TYPE_CHECKING:
     from ....stores import RemovingStore
@@ -28,51 +28,51 @@ WHOLE_BYTES_MAX = 32 << 20
 """The most bytes of arguments and results that are kept of an ended run, so that it can be retried."""
 
 
-class Ended(NamedTuple):
+class ArchivedRun(NamedTuple):
     """The summary of an ended run.
 
     Attributes:
-        head: Its last one. `Head.error` describes the exception, if it has raised.
+        header: Its last one. `RunHeader.error` describes the exception, if it has raised.
         expires: The Unix time from which it is unknown.
         is_whole: Whether its arguments and the results of its steps are kept.
     """
 
     id: str
-    head: Head
-    facts: Facts
+    header: RunHeader
+    metadata: RunMetadata
     status: str
     ended: float
     expires: int
     is_whole: bool
 
     @classmethod
-    def read(cls, id: str, value: bytes) -> Ended:
+    def read(cls, id: str, value: bytes) -> ArchivedRun:
         """Return what the item of a run's summary holds."""
-        head, facts, status, ended, expires, is_whole, *_ = decode(value)
-        return cls(id, from_value(Head, head), Facts.read(facts), status, ended, expires, is_whole)
+        header, metadata, status, ended, expires, is_whole, *_ = decode(value)
+        return cls(id, from_value(RunHeader, header), RunMetadata.read(metadata), status, ended, expires, is_whole)
 
     @property
     def value(self) -> bytes:
         """The value of its item."""
-        return encode([to_value(self.head), self.facts.value, *self[3:]])
+        return encode([to_value(self.header), self.metadata.value, *self[3:]])
 
     @property
     def key_items(self) -> list[str]:
         """The items that lead to it."""
-        return key_items(self.head.method, list(keys_of(self.head, self.facts)))
+        return key_items(self.header.method, list(keys_of(self.header, self.metadata)))
 
     @property
     def entries(self) -> tuple[str, str]:
         """Its entries in the index."""
-        listed = Listed.of(self.status, self.head.began, self.id, self.head.key, "")
+        listed = IndexEntry.of(self.status, self.header.began, self.id, self.header.key, "")
         return listed.entry, expiry_entry(self.expires, listed)
 
 
-class Ending(NamedTuple):
+class RunOutcome(NamedTuple):
     """The end of a run.
 
     Attributes:
-        outcome: Its encoded result, or in the wire form its exception or `Run.unstored`.
+        outcome: Its encoded result, or in the wire form its exception or `WorkflowRun.unstored`.
         stored: What the store has of it, if that is to be kept whole.
     """
 
@@ -82,16 +82,16 @@ class Ending(NamedTuple):
     stored: StoredRun | None
 
 
-def stage_kept(table: RunTable, run: Run, ending: Ending, now: float, seconds: float) -> None:
+def stage_kept(table: RunTable, run: WorkflowRun, ending: RunOutcome, now: float, seconds: float) -> None:
     """Have the open transaction keep a run for some seconds. `RunTable.stage_end` must follow."""
-    head, records, stored = table.head(run), table.records(run), ending.stored
-    assert head is not None
+    header, records, stored = table.header(run), table.records(run), ending.stored
+    assert header is not None
     results = {} if stored is None else {one.name: one.outcome for one in stored.records.values() if one.has_result}
     size = sum(len(result or b"") for result in results.values()) + run.call_bytes
     is_whole = stored is not None and size <= WHOLE_BYTES_MAX
     records = [one.done(results.get(one.name) if is_whole else None) if one.has_result else one for one in records]
-    head, facts = head._replace(error=ending.error, failure=None), table.facts(run)._replace(entry="")
-    ended = Ended(run.id, head, facts, ending.status, now, math.ceil(now + seconds), is_whole)
+    header, metadata = header._replace(error=ending.error, failure=None), table.metadata(run)._replace(entry="")
+    ended = ArchivedRun(run.id, header, metadata, ending.status, now, math.ceil(now + seconds), is_whole)
     items = {kept_item(run.id): ended.value, kept_item(run.id, OUTCOME): encode(ending.outcome)}
     items |= {kept_item(run.id, STEPS, number): page for number, page in enumerate(_pages(map(to_value, records)))}
     if stored is not None and is_whole:
@@ -114,29 +114,29 @@ def _pages(values: Iterable[bytes]) -> Iterator[bytes]:
 # ---- reading -----------------------------------------------------------------------------------------------------
 
 
-async def find_ended(store: NodeStore, row: str, items: list[str], now: float) -> list[tuple[str, Ended]]:
-    """Return the runs to which some items lead, each with that item: its summary, or one of its `Ended.key_items`."""
+async def find_ended(store: NodeStore, row: str, items: list[str], now: float) -> list[tuple[str, ArchivedRun]]:
+    """Return the runs that items lead to, each with that item: its summary, or one of its `ArchivedRun.key_items`."""
     found = await store.find_items(row, items)
     ids = {item: item[1:] if is_unique_id(item[1:]) else found[item].decode() for item in items if item in found}
     if missing := [kept_item(id) for id in ids.values() if kept_item(id) not in found]:
         found |= await store.find_items(row, missing)
-    runs = [(item, Ended.read(id, found[kept_item(id)])) for item, id in ids.items() if kept_item(id) in found]
+    runs = [(item, ArchivedRun.read(id, found[kept_item(id)])) for item, id in ids.items() if kept_item(id) in found]
     return [(item, ended) for item, ended in runs if ended.expires > now]
 
 
 async def stored_outcome(store: NodeStore, row: str, id: str) -> bytes | list[Any] | None:
-    """Return the `Ending.outcome` of a run, unless that has just been removed."""
+    """Return the `RunOutcome.outcome` of a run, unless that has just been removed."""
     found = await store.find_items(row, [item := kept_item(id, OUTCOME)])
     return decode(found[item]) if found else None
 
 
-async def stored_records(store: NodeStore, row: str, id: str) -> list[Record]:
+async def stored_records(store: NodeStore, row: str, id: str) -> list[StepRecord]:
     """Return the records of an ended run."""
     pages = [page async for _, page in items_under(store, row, kept_item(id, STEPS))]
-    return [from_value(Record, value) for page in pages for value in decode(page)]
+    return [from_value(StepRecord, value) for page in pages for value in decode(page)]
 
 
-async def stored_events(store: NodeStore, row: str, id: str) -> AsyncIterator[list[Emitted]]:
+async def stored_events(store: NodeStore, row: str, id: str) -> AsyncIterator[list[EmittedEvent]]:
     """Yield the saved events of a run, page by page."""
     async for _, page in items_under(store, row, kept_item(id, EVENTS)):
         yield read_page(page)
@@ -158,7 +158,7 @@ async def items_under(store: NodeStore, row: str, prefix: str, most: int = 4) ->
 
 
 async def remove_ended(
-    store: NodeStore, removing: RemovingStore, index: str, row: str, ended: Ended, value: bytes
+    store: NodeStore, removing: RemovingStore, index: str, row: str, ended: ArchivedRun, value: bytes
 ) -> None:
     """Remove a run whose summary has a `value`. Its expiry goes last, so that a removal which is cut off goes on."""
     parts = [(row, *item) async for item in items_under(store, row, f"{kept_item(ended.id)}:", 8)]
@@ -169,14 +169,14 @@ async def remove_ended(
             await removing.remove_items(batch[start : start + PAGE])
 
 
-async def remove_all(store: NodeStore, index: str, row: str, head: bytes | None) -> bool:
+async def remove_all(store: NodeStore, index: str, row: str, header: bytes | None) -> bool:
     """Remove the ended runs of a row that nobody writes, and the events and entries of its others. Return if any."""
     try:
         removing, has_any = with_removal(store.item_store()), False
     except ConfigError:
         return False
-    others = await stored_runs(items) if head and RUNS in (items := RowItems(store, row, head)).committed else []
-    entries = [run.facts.entry for run in others if run.facts.entry]
+    others = await stored_runs(items) if header and RUNS in (items := RowItems(store, row, header)).committed else []
+    entries = [run.metadata.entry for run in others if run.metadata.entry]
     kept: list[tuple[str, str, bytes]] = []
 
     async def flush() -> None:
@@ -191,7 +191,7 @@ async def remove_all(store: NodeStore, index: str, row: str, head: bytes | None)
         has_any = True
         kept.append((row, key, value))
         if is_unique_id(key[1:]):
-            entries += Ended.read(key[1:], value).entries
+            entries += ArchivedRun.read(key[1:], value).entries
         if len(kept) == 32:
             await flush()
     await flush()

@@ -1,4 +1,4 @@
-"""`Feed`: takes what the steps of one run emit, and wakes its followers. `events` has the rules."""
+"""`EventFeed`: takes what the steps of one run emit, and wakes its followers. `events` has the rules."""
 
 from __future__ import annotations
 
@@ -9,26 +9,26 @@ from ringcast.delays import delays
 from ringcast.errors import CodecError, StoreError
 
 from .archive import stored_events
-from .event_log import OVERHEAD, Emitted, EventLog
+from .event_log import OVERHEAD, EmittedEvent, EventLog
 
 if TYPE_CHECKING:
     from ...turn.cell import TransactionalCell
-    from .run_table import Run
+    from .run_table import WorkflowRun
 
 STEPS_IN_A_RUN = 8
 """A run may emit as much as this many steps. One try of a step may emit ``max_state_bytes``."""
 
 
-class Feed:
+class EventFeed:
     """The events of one run in one activation. Followers read the same log, so one that is slow costs no memory.
 
     Attributes:
         log: None until the stored events are read.
     """
 
-    def __init__(self, cell: TransactionalCell, run: Run) -> None:
+    def __init__(self, cell: TransactionalCell, run: WorkflowRun) -> None:
         """Use `feed_of`."""
-        self.log = None if run.facts.events else EventLog()
+        self.log = None if run.metadata.events else EventLog()
         self._cell, self._run = cell, run
         self._waiters: dict[asyncio.Future[None], None] = {}
         self._loading = asyncio.Lock()
@@ -67,12 +67,12 @@ class Feed:
         self.add(step, packed)
 
     def _refusal(self, step: str, what: str) -> CodecError:
-        return CodecError(f"{self._cell.name}.{self._run.head.method}: its step {step!r} emits {what}")
+        return CodecError(f"{self._cell.name}.{self._run.header.method}: its step {step!r} emits {what}")
 
     def add(self, step: str, packed: bytes | None) -> None:
         """Append an encoded item, or with None a restart."""
         assert self.log is not None, "a try begins with the log"
-        self.log.add(Emitted(step, packed, self._cell.epoch, self._run.facts.events))
+        self.log.add(EmittedEvent(step, packed, self._cell.epoch, self._run.metadata.events))
         if self._waiters:
             self.wake()
 
@@ -92,8 +92,8 @@ class Feed:
             self._waiters.pop(waiter, None)
 
 
-def feed_of(cell: TransactionalCell, run: Run) -> Feed:
+def feed_of(cell: TransactionalCell, run: WorkflowRun) -> EventFeed:
     """Return a run's feed, which is made when first needed."""
     if run.feed is None:
-        run.feed = Feed(cell, run)
+        run.feed = EventFeed(cell, run)
     return run.feed

@@ -28,7 +28,7 @@ _TAG = 8
 _POSITION = re.compile(r"([0-9a-f]{1,16})-([0-9a-f]{1,8})-((?:[0-9a-f]{8})*)-((?:[0-9a-f]{8})*)-([0-9a-f]{8})")
 
 
-class Emitted(NamedTuple):
+class EmittedEvent(NamedTuple):
     """One event in the log.
 
     Attributes:
@@ -43,7 +43,7 @@ class Emitted(NamedTuple):
     saved: int
 
 
-Given: TypeAlias = tuple[str, str, bytes | None]
+FollowerEvent: TypeAlias = tuple[str, str, bytes | None]
 """The position, the step and the item of an event for one follower."""
 
 
@@ -55,15 +55,15 @@ class EventLog:
         shown: By step, the bytes of its items since its last restart.
     """
 
-    def __init__(self, saved: Iterable[Emitted] = ()) -> None:
+    def __init__(self, saved: Iterable[EmittedEvent] = ()) -> None:
         """Begin with the stored events."""
-        self.events: list[Emitted] = []
+        self.events: list[EmittedEvent] = []
         self.size = 0
         self.shown: dict[str, int] = {}
         for event in saved:
             self.add(event)
 
-    def add(self, event: Emitted) -> None:
+    def add(self, event: EmittedEvent) -> None:
         """Append an event."""
         self.events.append(event)
         if event.item is None:
@@ -81,7 +81,7 @@ class EventLog:
                 items.clear() if event.item is None else items.append(event.item)
         return items
 
-    def part(self, start: int, most_bytes: int) -> list[Emitted]:
+    def part(self, start: int, most_bytes: int) -> list[EmittedEvent]:
         """Return the events from the index `start` on, up to the first that reaches `most_bytes`."""
         end = start
         while end < len(self.events) and most_bytes > 0:
@@ -97,10 +97,10 @@ class EventLog:
             start += len(events)
 
 
-def read_page(page: bytes) -> list[Emitted]:
+def read_page(page: bytes) -> list[EmittedEvent]:
     """Return the events in one of `EventLog.pages`."""
     steps, rows = decode(page)
-    return [Emitted(steps[step], item, epoch, saved) for step, item, epoch, saved in rows]
+    return [EmittedEvent(steps[step], item, epoch, saved) for step, item, epoch, saved in rows]
 
 
 class Follower:
@@ -129,9 +129,9 @@ class Follower:
             self._skips = int(found[1], 16), int(found[2], 16), _split(found[3])
             self._owed = dict.fromkeys(_split(found[4]))
 
-    def read(self, events: Sequence[Emitted]) -> list[Given]:
+    def read(self, events: Sequence[EmittedEvent]) -> list[FollowerEvent]:
         """Take the next events of the log, and return those to give."""
-        given: list[Given] = []
+        given: list[FollowerEvent] = []
         for event in events:
             if self._skips is not None and (self.index >= self._skips[1] or event.epoch > self._skips[0]):
                 self._arrive()
@@ -142,7 +142,7 @@ class Follower:
                 given.append((self._position(), event.step, event.item))
         return given
 
-    def finish(self, steps: Iterable[str]) -> list[Given]:
+    def finish(self, steps: Iterable[str]) -> list[FollowerEvent]:
         """Return the restarts that are still owed at the end of a run with these steps: they have lost all items."""
         self._arrive()
         lost = [step for step in steps if not self._has_items.get(step)] if self._owed else []
@@ -158,7 +158,7 @@ class Follower:
             self._owed |= dict.fromkeys(self._skips[2])
         self._skips = None
 
-    def _note(self, event: Emitted) -> None:
+    def _note(self, event: EmittedEvent) -> None:
         is_same = event.saved == self._saved and event.step in self._unsaved
         self.index += 1
         self._has_items[event.step] = event.item is not None

@@ -80,7 +80,7 @@ def key_items(method: str, keys: list[str]) -> list[str]:
     return list(dict.fromkeys([*(key_item(method, key) for key in keys), *bare]))
 
 
-class Listed(NamedTuple):
+class IndexEntry(NamedTuple):
     """The entry that lists a run under its status.
 
     Attributes:
@@ -95,13 +95,13 @@ class Listed(NamedTuple):
     extent: str
 
     @classmethod
-    def of(cls, status: str, began: float, unique_id: str, key: str | None, extent: str) -> Listed:
+    def of(cls, status: str, began: float, unique_id: str, key: str | None, extent: str) -> IndexEntry:
         """Return the entry of a run."""
         age = _LAST_MICROSECOND - min(max(round(began * 1e6), 0), _LAST_MICROSECOND)
         return cls(status, f"{age:014x}{unique_id}", digest(id_of(unique_id, key), 8), extent)
 
     @classmethod
-    def read(cls, entry: str) -> Listed | None:
+    def read(cls, entry: str) -> IndexEntry | None:
         """Return what the key of an entry says; None if it lists no run."""
         found = _LISTED.fullmatch(entry)
         return None if found is None else cls(_STATUSES[found[1]], found[2] + found[3], found[4], found[5])
@@ -122,13 +122,13 @@ def listed_after(status: str, place: str) -> str:
     return f"!{_LETTERS[status]}{place}{place and '~'}"
 
 
-def expiry_entry(expires: int, listed: Listed) -> str:
+def expiry_entry(expires: int, listed: IndexEntry) -> str:
     """Return the key of the entry by which an ended run and its other entry are removed at a Unix time."""
     return f"{EXPIRIES}{expires:010x}{listed.entry}"
 
 
-def read_expiry(entry: str) -> tuple[int, Listed] | None:
+def read_expiry(entry: str) -> tuple[int, IndexEntry] | None:
     """Return the arguments of `expiry_entry`; None for any other entry."""
-    if (found := _EXPIRY.fullmatch(entry)) is None or (listed := Listed.read(found[2])) is None:
+    if (found := _EXPIRY.fullmatch(entry)) is None or (listed := IndexEntry.read(found[2])) is None:
         return None
     return int(found[1], 16), listed

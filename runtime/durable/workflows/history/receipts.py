@@ -8,13 +8,13 @@ from typing import Any
 
 from ....stores import ItemStore
 from ...rows.row_items import PAGE, decode
-from .records import Record, Status, from_value
+from .records import StepRecord, StepStatus, from_value
 
 Receipt = tuple[str, str, bytes]
 """The row, the key and the value of a receipt's item."""
 
 
-async def waiting_steps(store: ItemStore, row: str, items: list[str]) -> dict[str, Record | None]:
+async def waiting_steps(store: ItemStore, row: str, items: list[str]) -> dict[str, StepRecord | None]:
     """Return those of some steps whose runs are stored, each with its record if it has one that can be read."""
     found: dict[str, bytes] = {}
     keys = list(dict.fromkeys([*(item.rpartition(":")[0] for item in items), *items]))
@@ -23,9 +23,9 @@ async def waiting_steps(store: ItemStore, row: str, items: list[str]) -> dict[st
     return {item: _record(found.get(item)) for item in items if item.rpartition(":")[0] in found}
 
 
-def _record(value: bytes | None) -> Record | None:
+def _record(value: bytes | None) -> StepRecord | None:
     try:
-        return None if value is None else from_value(Record, value)
+        return None if value is None else from_value(StepRecord, value)
     except ValueError:
         return None
 
@@ -49,6 +49,6 @@ async def unneeded(store: ItemStore, receipts: Iterable[tuple[str, str]]) -> lis
     for asker, its in by_asker.items():
         steps = await waiting_steps(store, asker, [item for item, _ in its])
         for item, receipt in its:  # an operator's retry may repeat a step that has failed
-            if item not in steps or ((record := steps[item]) is not None and record.status == Status.DONE):
+            if item not in steps or ((record := steps[item]) is not None and record.status == StepStatus.DONE):
                 over.append(receipt)
     return over

@@ -2,14 +2,17 @@
 
 The runs of an actor are items of its row, in the extent `RUNS`. Each has these, in the order of their keys:
 
-* ``<id>``, its `Head`: small, and written again when its status changes.
+* ``<id>``, its `RunHeader`: small, and written again when its status changes.
 * ``<id>:``, its call: the arguments, the trace field and the caller, written once.
-* ``<id>:<step id>``, a `Record` for each step. The step's id is a digest of its name, so its position does not matter.
+* ``<id>:<step id>``, a `StepRecord` for each step. The step's id is a digest of its name, so its position
+does not matter.
 
-Release 0.3 builds `Head` and `Record` from all stored fields, so neither may gain one. It ignores a record that no step
-asks for, and deletes it with the run. So whatever else a run must remember is a record whose name begins with `OWN`: a
+Release 0.3 builds `RunHeader` and `StepRecord` from all stored fields, so neither may gain one. It ignores a
+record that no step
+asks for, and deletes it with the run. So whatever else a run must remember is a record whose name begins
+with `INTERNAL`: a
 cancellation, a timer of asyncio that has fired, a lock, the step of another run that waits for this one, and its
-`Facts`.
+`RunMetadata`.
 """
 
 from __future__ import annotations
@@ -26,26 +29,26 @@ import msgpack
 
 _Packer = cast("Any", msgpack).Packer
 _decode: Callable[..., Any] = cast("Any", msgpack).unpackb
-_new: Callable[[type[Record], tuple[Any, ...]], Record] = cast("Any", tuple).__new__
+_new: Callable[[type[StepRecord], tuple[Any, ...]], StepRecord] = cast("Any", tuple).__new__
 
 ID_LENGTH = 32
 
-OWN = "\0"
+INTERNAL = "\0"
 """Begins the names of the records that are no steps of the handler."""
 
 CANCEL, TIMER, PARENT = "cancel", "timer", "parent"
 """Kinds of such records."""
 
-FACTS = f"{OWN}facts"
+METADATA = f"{INTERNAL}facts"
 
 TIMES_MAX = 40
-"""The most `Record.times`: those of a step's first try, and of its latest."""
+"""The most `StepRecord.times`: those of a step's first try, and of its latest."""
 
 REOPENED = -1.0
-"""The `Record.ran` of an abandoned step that an operator's retry takes up again."""
+"""The `StepRecord.ran` of an abandoned step that an operator's retry takes up again."""
 
 
-class Head(NamedTuple):
+class RunHeader(NamedTuple):
     """The condition of a run. Only `status.after` changes it.
 
     Attributes:
@@ -54,8 +57,8 @@ class Head(NamedTuple):
         key: The idempotency key of the ask that started it, if that had one.
         arguments: With a key, the digest of the arguments, which tells a retry from a reused key.
         is_cancelled: Whether `Context.cancel` has ever asked it to end.
-        is_resting: Whether it only waited when it was last looked at, and has recorded nothing since.
-        lost: How often in a row its process has ended before it recorded anything.
+        is_suspended: Whether it only waited when it was last looked at, and has recorded nothing since.
+        crashes: How often in a row its process has ended before it recorded anything.
         error: Why it is put aside, if it is.
         failure: The exception that has ended it, in its wire form, while it is put aside.
     """
@@ -65,8 +68,8 @@ class Head(NamedTuple):
     key: str | None = None
     arguments: bytes | None = None
     is_cancelled: bool = False
-    is_resting: bool = False
-    lost: int = 0
+    is_suspended: bool = False
+    crashes: int = 0
     error: str | None = None
     failure: list[Any] | None = None
 
@@ -85,7 +88,7 @@ def decode(packed: bytes) -> Any:
     return _decode(packed, unicode_errors="surrogatepass")
 
 
-class Facts(NamedTuple):
+class RunMetadata(NamedTuple):
     """The part of a run's condition that release 0.3 does not know. A later release may add fields.
 
     Attributes:
@@ -95,7 +98,8 @@ class Facts(NamedTuple):
         events: The number of its saved events.
         joined: The idempotency keys of further calls that share it, each with the digest of its arguments.
         failed: The values of the records that a retry would repeat, as they were when the run failed.
-        retried: If a retry has sent it to the back of its line, the time that orders it there instead of `Head.began`.
+        retried: If a retry has sent it to the back of its line, the time that orders it there instead of
+        `RunHeader.began`.
     """
 
     entry: str = ""
@@ -107,7 +111,7 @@ class Facts(NamedTuple):
     retried: float = 0.0
 
     @classmethod
-    def read(cls, value: bytes) -> Facts:
+    def read(cls, value: bytes) -> RunMetadata:
         """Return the facts with this `value`, or raise `ValueError`."""
         try:
             entry, is_queued, is_started, events, joined, failed, *rest = decode(value)
@@ -122,12 +126,12 @@ class Facts(NamedTuple):
         return encode(self)
 
 
-NO_FACTS = Facts()
+NO_METADATA = RunMetadata()
 
 
-def keys_of(head: Head, facts: Facts) -> dict[str, bytes | None]:
+def keys_of(header: RunHeader, metadata: RunMetadata) -> dict[str, bytes | None]:
     """Return the stored idempotency keys of a run's calls, each with the digest of its arguments. Its own is last."""
-    return dict(facts.joined) | ({} if head.key is None else {head.key: head.arguments})
+    return dict(metadata.joined) | ({} if header.key is None else {header.key: header.arguments})
 
 
 class Cancellation(NamedTuple):
@@ -137,7 +141,7 @@ class Cancellation(NamedTuple):
     token: str = ""
 
 
-class Status(enum.IntEnum):
+class StepStatus(enum.IntEnum):
     """How far a step is. The values are stored."""
 
     BEGUN = 0
@@ -152,15 +156,16 @@ class Status(enum.IntEnum):
     """The handler has cancelled it, as a timeout around it does."""
 
 
-_WAITING, _DONE = Status.WAITING, Status.DONE  # looking up a member of an enum is slow
+_WAITING, _DONE = StepStatus.WAITING, StepStatus.DONE  # looking up a member of an enum is slow
 
 
-class Record(NamedTuple):
+class StepRecord(NamedTuple):
     """One step of a run.
 
     Attributes:
         name: Its name.
-        kind: ``step``, ``until``, ``sleep``, or what else a record of `OWN` stands for. A step that asks another actor
+        kind: ``step``, ``until``, ``sleep``, or what else a record of `INTERNAL` stands for. A step that
+        asks another actor
             may instead have ``child`` for `is_parked`, and after a blank its `attempt`.
         status: How far it is.
         tries: The tries that have ended.
@@ -168,14 +173,14 @@ class Record(NamedTuple):
         outcome: The encoded result, or the exception of its last try in its wire form.
         order: Its place among the run's records; see `order`.
         ran: If the handler has cancelled its call, the seconds for which that had run. For a timer, its delay.
-        task: The `Branch.path` of the task that has reached it.
+        task: The `WorkflowTask.path` of the task that has reached it.
         times: The Unix milliseconds at which its tries or its wait began and ended, in turn. Release 0.3 only shows
             the kind, so these two are stored in that, as ``kind@task@times``.
     """
 
     name: str
     kind: str
-    status: int = Status.WAITING
+    status: int = StepStatus.WAITING
     tries: int = 0
     due: float | None = None
     outcome: Any = None
@@ -192,26 +197,26 @@ class Record(NamedTuple):
     @property
     def has_result(self) -> bool:
         """Whether it is a step or a wait of the handler that has ended well."""
-        return self.status == _DONE and self.name[0] != OWN
+        return self.status == _DONE and self.name[0] != INTERNAL
 
     # Every step makes these four, so they avoid `_replace` and the constructor, which are written in Python.
 
-    def tried(self) -> Record:
+    def tried(self) -> StepRecord:
         """Return the record of the next try."""
         name, kind, _, tries, due, outcome, order, _, task, times = self
-        return _new(Record, (name, kind, _WAITING, tries + 1, due, outcome, order, 0.0, task, times))
+        return _new(StepRecord, (name, kind, _WAITING, tries + 1, due, outcome, order, 0.0, task, times))
 
-    def done(self, result: bytes | None) -> Record:
+    def done(self, result: bytes | None) -> StepRecord:
         """Return the record of the step's success."""
         name, kind, _, tries, due, _, order, ran, task, times = self
-        return _new(Record, (name, kind, _DONE, tries, due, result, order, ran, task, times))
+        return _new(StepRecord, (name, kind, _DONE, tries, due, result, order, ran, task, times))
 
-    def numbered(self, order: float) -> Record:
+    def numbered(self, order: float) -> StepRecord:
         """Return the record with another `order`."""
         name, kind, status, tries, due, outcome, _, ran, task, times = self
-        return _new(Record, (name, kind, status, tries, due, outcome, order, ran, task, times))
+        return _new(StepRecord, (name, kind, status, tries, due, outcome, order, ran, task, times))
 
-    def timed(self, now: float, *, is_over: bool) -> Record:
+    def timed(self, now: float, *, is_over: bool) -> StepRecord:
         """Return the record of a try or a wait that goes on at the Unix time `now`, or that `is_over` then."""
         name, kind, status, tries, due, outcome, order, ran, task, times = self
         moment = int(now * 1000)
@@ -219,7 +224,7 @@ class Record(NamedTuple):
             times = (moment, moment) if is_over else (moment,)
         elif (count := len(times)) % 2 == is_over:
             times = (*times, moment) if count < TIMES_MAX else (*times[:2], *times[4:], moment)
-        return _new(Record, (name, kind, status, tries, due, outcome, order, ran, task, times))
+        return _new(StepRecord, (name, kind, status, tries, due, outcome, order, ran, task, times))
 
     @property
     def attempt(self) -> int:
@@ -232,18 +237,18 @@ class Record(NamedTuple):
         """Whether the step's child has said that it exists, and will wake the run."""
         return self.kind.startswith("child")
 
-    def parked(self) -> Record:
+    def parked(self) -> StepRecord:
         """Return the record that `is_parked`."""
         return self._replace(kind=f"child {self.attempt}")
 
-    def with_next_attempt(self) -> Record:
+    def with_next_attempt(self) -> StepRecord:
         """Return the record after a call that has failed for good."""
         return self._replace(kind=f"step {self.attempt + 1}")
 
     @property
     def error(self) -> str | None:
         """The exception of its last try, as text."""
-        return None if self.status == Status.DONE or self.outcome is None else as_text(self.outcome)
+        return None if self.status == StepStatus.DONE or self.outcome is None else as_text(self.outcome)
 
 
 @dataclass(slots=True)
@@ -251,11 +256,11 @@ class StoredRun:
     """A run as it was read from the store. `call` is still encoded, and `damage` says what could not be read."""
 
     id: str
-    head: Head
+    header: RunHeader
     call: bytes = b""
-    records: dict[str, Record] = field(default_factory=dict[str, Record])
+    records: dict[str, StepRecord] = field(default_factory=dict[str, StepRecord])
     damage: str | None = None
-    facts: Facts = NO_FACTS
+    metadata: RunMetadata = NO_METADATA
 
 
 def as_text(failure: list[Any]) -> str:
@@ -274,10 +279,10 @@ def call_key(step: str, attempt: int) -> str:
     return step_id(step, f" {attempt}") if attempt else step
 
 
-def to_value(stored: Head | Record) -> bytes:
+def to_value(stored: RunHeader | StepRecord) -> bytes:
     """Return the value of an item."""
     fields: tuple[Any, ...] = stored
-    if isinstance(stored, Record):
+    if isinstance(stored, StepRecord):
         name, kind, status, tries, due, outcome, order, ran, task, times = stored
         if task or times:
             kind += "@%x" * (1 + len(times)) % (task, *times)
@@ -287,10 +292,10 @@ def to_value(stored: Head | Record) -> bytes:
 
 _NUMBER, _NONE = (int, float), type(None)
 _TYPES: dict[type, tuple[Any, ...]] = {
-    Head: (str, _NUMBER, (str, _NONE), (bytes, _NONE), bool, bool, int, (str, _NONE), (list, _NONE)),
-    Record: (str, str, int, int, (*_NUMBER, _NONE), (bytes, list, _NONE), _NUMBER, _NUMBER, int, tuple),
+    RunHeader: (str, _NUMBER, (str, _NONE), (bytes, _NONE), bool, bool, int, (str, _NONE), (list, _NONE)),
+    StepRecord: (str, str, int, int, (*_NUMBER, _NONE), (bytes, list, _NONE), _NUMBER, _NUMBER, int, tuple),
 }
-_Item = TypeVar("_Item", Head, Record)
+_Item = TypeVar("_Item", RunHeader, StepRecord)
 
 
 def from_value(cls: type[_Item], value: bytes) -> _Item:
@@ -301,21 +306,21 @@ def from_value(cls: type[_Item], value: bytes) -> _Item:
         raise ValueError(f"{type(error).__name__} {error}".strip()) from None
     if not all(map(isinstance, item, _TYPES[cls])) or not _is_plausible(item):
         raise ValueError("a field has a value that it cannot have")
-    if isinstance(item, Record) and "@" in item.kind:
+    if isinstance(item, StepRecord) and "@" in item.kind:
         kind, task, *times = item.kind.split("@")
         return item._replace(kind=kind, task=int(task, 16), times=tuple(int(time, 16) for time in times))
     return item
 
 
-def _is_plausible(item: Head | Record) -> bool:
-    if isinstance(item, Head):
-        return 0 <= item.lost < 100 and (item.failure is None or len(item.failure) == 4)
+def _is_plausible(item: RunHeader | StepRecord) -> bool:
+    if isinstance(item, RunHeader):
+        return 0 <= item.crashes < 100 and (item.failure is None or len(item.failure) == 4)
     outcome: Any = item.outcome
     if item.status == _DONE:
         return item.order >= 0 and not isinstance(outcome, list)
     is_failure = isinstance(item.outcome, list) and len(outcome) == 4
-    is_sound = is_failure or (outcome is None and item.status != Status.FAILED)
-    return is_sound and item.order >= 0 and Status.BEGUN <= item.status <= Status.ABANDONED
+    is_sound = is_failure or (outcome is None and item.status != StepStatus.FAILED)
+    return is_sound and item.order >= 0 and StepStatus.BEGUN <= item.status <= StepStatus.ABANDONED
 
 
 def read_runs(prefix: str, items: Iterable[tuple[str, bytes]]) -> list[StoredRun]:
@@ -325,26 +330,26 @@ def read_runs(prefix: str, items: Iterable[tuple[str, bytes]]) -> list[StoredRun
         id, rest = key[len(prefix) :][:ID_LENGTH], key[len(prefix) + ID_LENGTH :]
         try:
             if not rest:
-                runs[id] = StoredRun(id, Head("?", 0.0))
-                runs[id].head = from_value(Head, value)
+                runs[id] = StoredRun(id, RunHeader("?", 0.0))
+                runs[id].header = from_value(RunHeader, value)
             elif id in runs and rest == ":":
                 runs[id].call = value
             elif id in runs:
-                if (record := from_value(Record, value)).name == FACTS:
-                    runs[id].facts = Facts.read(record.outcome)
+                if (record := from_value(StepRecord, value)).name == METADATA:
+                    runs[id].metadata = RunMetadata.read(record.outcome)
                 else:
                     runs[id].records[record.name] = record
         except ValueError as error:
             runs[id].damage = f"its item {key} is damaged ({error}); restore the store, or drop the run"
-    return sorted(runs.values(), key=lambda run: run.head.began)
+    return sorted(runs.values(), key=lambda run: run.header.began)
 
 
-def facts_record(facts: Facts) -> Record:
+def metadata_record(metadata: RunMetadata) -> StepRecord:
     """Return the record in which a run's facts are stored."""
-    return Record(FACTS, "facts", _DONE, outcome=facts.value)
+    return StepRecord(METADATA, "facts", _DONE, outcome=metadata.value)
 
 
-def cancellations(records: Iterable[Record]) -> list[Cancellation]:
+def cancellations(records: Iterable[StepRecord]) -> list[Cancellation]:
     """Return the cancellations among a run's records."""
     return [
         Cancellation(*decode(one.outcome)[:2]) if one.outcome else Cancellation()
@@ -353,7 +358,7 @@ def cancellations(records: Iterable[Record]) -> list[Cancellation]:
     ]
 
 
-def for_retry(records: Iterable[Record], built_on: float, blamed: Collection[str]) -> dict[str, Record | None]:
+def for_retry(records: Iterable[StepRecord], built_on: float, blamed: Collection[str]) -> dict[str, StepRecord | None]:
     """Return the changes after which a retry repeats the steps that have failed last. None removes a record.
 
     Args:
@@ -362,34 +367,35 @@ def for_retry(records: Iterable[Record], built_on: float, blamed: Collection[str
             to no action, and so may turn out otherwise.
         blamed: The steps whose exceptions have ended the run. No other step with ``once`` that was cut off is repeated.
     """
-    changes: dict[str, Record | None] = {}
+    changes: dict[str, StepRecord | None] = {}
     for record in records:
         if record.order <= built_on:
             continue
         if record.kind == TIMER:
             changes[record.name] = None
-        elif record.status == Status.ABANDONED:  # its record stays, so that one with `once` does not run twice
+        elif record.status == StepStatus.ABANDONED:  # its record stays, so that one with `once` does not run twice
             changes[record.name] = record._replace(ran=REOPENED)
-        elif record.status == Status.FAILED and (record.name in blamed or record.outcome[0] != _INTERRUPTED):
-            changes[record.name] = None if record.kind.isalpha() else Record(record.name, record.kind)
+        elif record.status == StepStatus.FAILED and (record.name in blamed or record.outcome[0] != _INTERRUPTED):
+            changes[record.name] = None if record.kind.isalpha() else StepRecord(record.name, record.kind)
     return changes
 
 
-def for_restart(records: Collection[Record], step: str) -> dict[str, Record | None]:
+def for_restart(records: Collection[StepRecord], step: str) -> dict[str, StepRecord | None]:
     """Return the changes after which a run repeats one of its steps, and all that it has recorded since.
 
-    Each gets another `Record.attempt`, or an actor that it has asked would only repeat its reply. A step that has not
+    Each gets another `StepRecord.attempt`, or an actor that it has asked would only repeat its reply. A step
+    that has not
     ended stays as it is, since its call may go on.
     """
     first = min((record.order for record in records if record.name == step), default=math.inf)
-    changes: dict[str, Record | None] = {}
+    changes: dict[str, StepRecord | None] = {}
     for record in records:
         if record.order < first or record.kind == PARENT:
             continue
         if not record.kind.startswith(("step", "child")):
             changes[record.name] = None
         elif not record.is_open:
-            changes[record.name] = Record(record.name, record.kind).with_next_attempt()
+            changes[record.name] = StepRecord(record.name, record.kind).with_next_attempt()
     return changes
 
 

@@ -6,7 +6,7 @@
                failed        done, cancelled: the run is deleted, or kept in the `archive`
 
 A run of any of the first three is `blocked` while this node's code does not fit it. That is not stored, because another
-release may fit. Everything else follows from the run's `Head`, and only `after` changes that.
+release may fit. Everything else follows from the run's `RunHeader`, and only `after` changes that.
 
 A run may end the process that runs it, which no memory survives. So a running run counts a crash before it is resumed,
 and takes that back when it shows that it has lived.
@@ -17,9 +17,9 @@ from __future__ import annotations
 import enum
 from typing import Any
 
-from .records import Head
+from .records import RunHeader
 
-LOST_TRIES = 5
+CRASHES_MAX = 5
 """How often in a row a process may end during a run, without a record in between, before the run is put aside."""
 
 
@@ -41,7 +41,7 @@ class RunStatus(enum.StrEnum):
     """Its handler has let a `RunCancelled` through."""
 
 
-class Event(enum.Enum):
+class RunEvent(enum.Enum):
     """An event that can change the status of a stored run."""
 
     RESUMED = "resumed"
@@ -62,46 +62,46 @@ class Event(enum.Enum):
     RETRIED = "retried"
 
 
-def status_of(head: Head, *, has_begun: bool = True, fits: bool = True) -> RunStatus:
+def status_of(header: RunHeader, *, has_begun: bool = True, fits: bool = True) -> RunStatus:
     """Return the status of a stored run."""
-    if head.error is not None:
+    if header.error is not None:
         return RunStatus.FAILED
     if not fits:
         return RunStatus.BLOCKED
-    if head.is_resting:
+    if header.is_suspended:
         return RunStatus.WAITING
     return RunStatus.RUNNING if has_begun else RunStatus.QUEUED
 
 
-def end_of(head: Head, *, has_raised: bool, is_cancellation: bool) -> RunStatus:
+def end_of(header: RunHeader, *, has_raised: bool, is_cancellation: bool) -> RunStatus:
     """Return the status of a run whose handler has ended. `is_cancellation` says that it has raised `RunCancelled`."""
     if not has_raised:
         return RunStatus.DONE
-    return RunStatus.CANCELLED if head.is_cancelled and is_cancellation else RunStatus.FAILED
+    return RunStatus.CANCELLED if header.is_cancelled and is_cancellation else RunStatus.FAILED
 
 
-def after(head: Head, event: Event, error: str = "", failure: list[Any] | None = None) -> Head:
-    """Return a run's head after an event. `error` and `failure` describe the exception of `Event.RAISED`."""
-    status = status_of(head)
-    if event is Event.CANCELLED:
-        return head._replace(is_cancelled=True, is_resting=False)
+def after(header: RunHeader, event: RunEvent, error: str = "", failure: list[Any] | None = None) -> RunHeader:
+    """Return a run's head after an event. `error` and `failure` describe the exception of `RunEvent.RAISED`."""
+    status = status_of(header)
+    if event is RunEvent.CANCELLED:
+        return header._replace(is_cancelled=True, is_suspended=False)
     if status is RunStatus.FAILED:
-        return head._replace(error=None, failure=None, is_resting=False) if event is Event.RETRIED else head
+        return header._replace(error=None, failure=None, is_suspended=False) if event is RunEvent.RETRIED else header
     match event:
-        case Event.RESUMED if status is RunStatus.RUNNING and head.lost >= LOST_TRIES:
-            why = f"its node has ended during {head.lost} tries in a row: does it crash the process?"
-            return head._replace(error=why, lost=0)
-        case Event.RESUMED if status is RunStatus.RUNNING:
-            return head._replace(lost=head.lost + 1)
-        case Event.SURVIVED:
-            return head._replace(lost=max(head.lost - 1, 0))
-        case Event.LIVED:
-            return head._replace(lost=0)
-        case Event.STIRRED:
-            return head._replace(is_resting=False)
-        case Event.PROGRESSED | Event.RESTED:
-            return head._replace(is_resting=event is Event.RESTED, lost=0)
-        case Event.RAISED:
-            return head._replace(error=error, failure=failure, lost=0)
+        case RunEvent.RESUMED if status is RunStatus.RUNNING and header.crashes >= CRASHES_MAX:
+            why = f"its node has ended during {header.crashes} tries in a row: does it crash the process?"
+            return header._replace(error=why, crashes=0)
+        case RunEvent.RESUMED if status is RunStatus.RUNNING:
+            return header._replace(crashes=header.crashes + 1)
+        case RunEvent.SURVIVED:
+            return header._replace(crashes=max(header.crashes - 1, 0))
+        case RunEvent.LIVED:
+            return header._replace(crashes=0)
+        case RunEvent.STIRRED:
+            return header._replace(is_suspended=False)
+        case RunEvent.PROGRESSED | RunEvent.RESTED:
+            return header._replace(is_suspended=event is RunEvent.RESTED, crashes=0)
+        case RunEvent.RAISED:
+            return header._replace(error=error, failure=failure, crashes=0)
         case _:
-            return head
+            return header

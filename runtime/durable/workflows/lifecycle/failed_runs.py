@@ -1,4 +1,4 @@
-"""`RunsAside`: the failed and the blocked runs of one actor, which wait for an operator or a release.
+"""`FailedRuns`: the failed and the blocked runs of one actor, which wait for an operator or a release.
 
 Their row stays due, so each new owner activates the actor and learns of them. When that activation goes idle, the node
 goes on listing them, and its polls skip the row for as long as the view stays the same.
@@ -11,32 +11,38 @@ from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.errors import CallError
 
-from ..history.run_table import Run
+from ..history.run_table import WorkflowRun
 
 if TYPE_CHECKING:
     from ....activation.kinds import Kind
     from ...turn.cell import TransactionalCell
-    from ..node_workflows import NodeRuns
+    from ..node_workflows import NodeWorkflows
 
 
-class RunsAside:
-    """The runs of one activation that are put aside. `NodeRuns.failed` has it while there is any.
+class FailedRuns:
+    """The runs of one activation that are put aside. `NodeWorkflows.failed` has it while there is any.
 
     Attributes:
         aside: What operators see of each, by its id.
         due: Once the activation has gone idle, the Unix time at which its actor has other work.
     """
 
-    def __init__(self, node: NodeRuns, kind: Kind, key: Any) -> None:
+    def __init__(self, node: NodeWorkflows, kind: Kind, key: Any) -> None:
         """Start with no run."""
         self.aside: dict[str, dict[str, Any]] = {}
         self.due: float | None = None
         self._node, self._actor = node, (kind, key)
 
-    def note(self, run: Run, actor: str, *, is_stored: bool) -> None:
+    def note(self, run: WorkflowRun, actor: str, *, is_stored: bool) -> None:
         """List a run if it has trouble, and otherwise no longer."""
-        if run.trouble is not None and is_stored:
-            fields = {"actor": actor, "method": run.head.method, "id": run.id, "error": run.trouble, "target": actor}
+        if run.stop_reason is not None and is_stored:
+            fields = {
+                "actor": actor,
+                "method": run.header.method,
+                "id": run.id,
+                "error": run.stop_reason,
+                "target": actor,
+            }
             self.aside[run.id] = fields | {"is_put_aside": True, "is_run": True, "tries": 1, "waiting": 0}
             self._node.failed[self._actor] = self
         elif self.aside.pop(run.id, None) is not None and not self.aside:
@@ -65,7 +71,7 @@ class RunsAside:
             cell = cast("TransactionalCell", self._node.relay.cell_of(kind, key))
         except CallError as error:
             return [], f"{error.args[0]}; try again"
-        chosen: list[Run] = []
+        chosen: list[WorkflowRun] = []
 
         async def stage() -> None:
             chosen[:] = self._node.open(cell).stage_verdict(ids, is_retry=is_retry)

@@ -17,7 +17,7 @@ from .item_turn import save_items_now
 
 if TYPE_CHECKING:
     from ...turn.cell import TransactionalCell
-    from ..history.run_table import Run, RunTable
+    from ..history.run_table import RunTable, WorkflowRun
 
 Change = Callable[[], object]
 """Adds something to the open transaction. After a failed write it is called again."""
@@ -29,32 +29,32 @@ _FIRST_PAUSE, _LONGEST_PAUSE = 0.05, 2.0
 def _message(class_name: str) -> Message:
     """Return the message of a class's journals. Its argument is the journal."""
 
-    async def take_turn(_actor: object, journal: Journal) -> None:
-        await journal.take_turn()
+    async def take_turn(_actor: object, writer: HistoryWriter) -> None:
+        await writer.take_turn()
 
     return Message(class_name, UPKEEP, take_turn, False, HandlerOptions(), False, True)
 
 
-class Journal:
+class HistoryWriter:
     """The unsaved changes of one activation's runs. It is the `TurnRequest` for them, and that turn's sink."""
 
     task = None
 
     def __init__(
-        self, cell: TransactionalCell, table: RunTable, on_unwritable: Callable[[Run, Exception], None]
+        self, cell: TransactionalCell, table: RunTable, on_unwritable: Callable[[WorkflowRun, Exception], None]
     ) -> None:
         """Start with nothing to write. `on_unwritable` hears of a change that has raised, and was dropped."""
         self._table, self._on_unwritable = table, on_unwritable
         self._cell, self.peer = cell, cell.host.node_id
         self.envelope = Envelope(_message(cell.kind.name), (self,), sink=self)
-        self._waiting: list[tuple[Change, Run | None, asyncio.Future[None] | None]] = []
+        self._waiting: list[tuple[Change, WorkflowRun | None, asyncio.Future[None] | None]] = []
         self._staged = 0
         """How many of the waiting changes the running turn has taken."""
         self._is_requested = self._is_inline = self._is_ended = self._has_warned = False
         self._pauses: Iterator[float] | None = None
         self._pause = 0.0
 
-    def add(self, change: Change, run: Run | None, saved: asyncio.Future[None] | None = None) -> None:
+    def add(self, change: Change, run: WorkflowRun | None, saved: asyncio.Future[None] | None = None) -> None:
         """Save a change of a run, or of all, in order, however long the store is away."""
         if not self._is_ended:
             self._waiting.append((change, run, saved))
@@ -62,7 +62,7 @@ class Journal:
         elif saved is not None:
             saved.cancel()
 
-    def write(self, change: Change, run: Run | None) -> asyncio.Future[None]:
+    def write(self, change: Change, run: WorkflowRun | None) -> asyncio.Future[None]:
         """Do the same, and return a future for the save. It is cancelled if the activation ends first."""
         saved: asyncio.Future[None] = self._cell.host.loop.create_future()
         self.add(change, run, saved)

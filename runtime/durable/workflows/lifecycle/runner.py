@@ -1,6 +1,7 @@
 """The runs of one activation: starts them, resumes them, and ends them.
 
-A message to a resumable handler is a turn that only saves the call. The commit starts a `Pass`. Each activation reads
+A message to a resumable handler is a turn that only saves the call. The commit starts a `Execution`. Each
+activation reads
 all runs of its row and gives each a pass, and its messages wait until those are back at their conditions.
 """
 
@@ -29,64 +30,64 @@ from ...rows.printable import printable
 from ...rows.row_items import AT_ONCE, RowItems
 from ...turn.participant import Participant, Stage
 from ..handles.description import describe
-from ..handles.starter import Starts
-from ..handles.streams import Watchers
+from ..handles.starter import RunStarter
+from ..handles.streams import RunStreams
 from ..history.keys import id_of
-from ..history.records import CANCEL, Cancellation, Head, Status
-from ..history.run_table import Run, RunTable
-from ..history.status import Event, RunStatus
+from ..history.records import CANCEL, Cancellation, RunHeader, StepStatus
+from ..history.run_table import RunTable, WorkflowRun
+from ..history.status import RunEvent, RunStatus
 from ..replay.active_step import OPEN
-from ..replay.execution import Pass
-from ..replay.scheduler import REPLAY_PATIENCE
-from .failed_runs import RunsAside
-from .finisher import Endings
-from .history_writer import Journal
-from .overlap_queues import Lines
-from .waiting_callers import Askers
-from .wakeup_planner import Settling, rest_of
+from ..replay.execution import Execution
+from ..replay.scheduler import REPLAY_TIMEOUT
+from .failed_runs import FailedRuns
+from .finisher import RunFinisher
+from .history_writer import HistoryWriter
+from .overlap_queues import OverlapQueues
+from .waiting_callers import WaitingCallers
+from .wakeup_planner import WakeupPlanner, idleness_of
 
 if TYPE_CHECKING:
     from ....stores import Write
     from ...turn.cell import TransactionalCell
-    from ..node_workflows import NodeRuns
+    from ..node_workflows import NodeWorkflows
 
 LIVED = 120.0
 """Seconds after which a resumed run has shown that it was not the cause of earlier crashes."""
 
 
-class Runs(Participant):
+class WorkflowRunner(Participant):
     """The runs of one activation.
 
     Attributes:
         node: The parts that the runs of its node share.
         cell: The activation.
         table: The runs, and their unsaved changes.
-        journal: Saves what the runs do.
-        settling: Keeps the row's due time.
-        askers: The asks that wait for the runs.
-        lines: The runs that take turns.
-        starts: Begins the runs.
-        endings: Ends the runs.
-        watchers: The handles that wait for the runs, or follow them.
+        writer: Saves what the runs do.
+        wakeups: Keeps the row's due time.
+        callers: The asks that wait for the runs.
+        queues: The runs that take turns.
+        starter: Begins the runs.
+        finisher: Ends the runs.
+        streams: The handles that wait for the runs, or follow them.
     """
 
     stage = Stage.SCHEDULE
 
-    def __init__(self, node: NodeRuns, cell: TransactionalCell, items: RowItems) -> None:
+    def __init__(self, node: NodeWorkflows, cell: TransactionalCell, items: RowItems) -> None:
         """Start with no run."""
         self.node, self.cell, self.table = (
             node,
             cell,
             RunTable(items, node.index.id_of(cell.kind.actor), is_keyed=cell.spawn_state is None),
         )
-        self.journal = Journal(cell, self.table, self._block_unwritable)
-        self.lines = Lines(self.table, cell.kind.actor.messages, cell.host.dates.now)
-        self.settling = Settling(cell.host.loop, self.table, self.journal)
-        self.askers = Askers(cell)
-        self.endings, self.starts, self.watchers = Endings(self), Starts(self), Watchers(self)
+        self.writer = HistoryWriter(cell, self.table, self._block_unwritable)
+        self.queues = OverlapQueues(self.table, cell.kind.actor.messages, cell.host.dates.now)
+        self.wakeups = WakeupPlanner(cell.host.loop, self.table, self.writer)
+        self.callers = WaitingCallers(cell)
+        self.finisher, self.starter, self.streams = RunFinisher(self), RunStarter(self), RunStreams(self)
         self.is_closed = False
-        self._aside = RunsAside(node, cell.kind, cell.key)
-        self._delayed: set[Run] = set()
+        self._aside = FailedRuns(node, cell.kind, cell.key)
+        self._delayed: set[WorkflowRun] = set()
         self._lived: asyncio.TimerHandle | None = None
         self._saved_state = b""
 
@@ -101,19 +102,19 @@ class Runs(Participant):
         await self.table.load()
         for run in self.table:
             self._note_trouble(run)
-            self.endings.note_loaded(run)
-            if run.misfit is not None:
+            self.finisher.note_loaded(run)
+            if run.blocked_reason is not None:
                 self._log_blocked(run)
-        self.lines.load()
+        self.queues.load()
         if self.cell.is_dormant or not all(run.status in (RunStatus.WAITING, RunStatus.QUEUED) for run in self.table):
-            self.settling.saved_due = AT_ONCE  # the row's `due` has caused this activation
+            self.wakeups.saved_due = AT_ONCE  # the row's `due` has caused this activation
 
     async def resume(self) -> None:
         """Give each loaded run a pass, after the actor's `on_start`. Return when messages may change the state."""
-        cell, loaded = self.cell, [run for run in self.table if run.current is None and run.trouble is None]
+        cell, loaded = self.cell, [run for run in self.table if run.execution is None and run.stop_reason is None]
         for run in self.table:
-            if run.trouble is not None and not self.table.is_listed(run):
-                self.journal.add(partial(self.table.stage_facts, run), run)
+            if run.stop_reason is not None and not self.table.is_listed(run):
+                self.writer.add(partial(self.table.stage_metadata, run), run)
 
         def each() -> Job:
             for run in loaded:
@@ -126,8 +127,8 @@ class Runs(Participant):
         end, progress = 0.0, None
         while watching and cell.life.is_serving and cell.is_sound:
             run, cell.current = watching[-1], None
-            if (reached := (run, run.current and run.current.gate.order.position)) != progress:
-                end, progress = max(end, monotonic() + REPLAY_PATIENCE * (not end or bool(reached[1]))), reached
+            if (reached := (run, run.execution and run.execution.scheduler.order.position)) != progress:
+                end, progress = max(end, monotonic() + REPLAY_TIMEOUT * (not end or bool(reached[1]))), reached
             if cell.requests:
                 await cell.lend()
                 if cell.conditions is not None:
@@ -137,67 +138,67 @@ class Runs(Participant):
             else:
                 watching.pop()
 
-    def _is_catching_up(self, run: Run) -> bool:
-        if run.current is not None:
-            return run.current.waits.is_catching_up
-        return run in self.table and run.trouble is None and run not in self._delayed and not run.facts.is_queued
+    def _is_catching_up(self, run: WorkflowRun) -> bool:
+        if run.execution is not None:
+            return run.execution.waits.is_catching_up
+        return run in self.table and run.stop_reason is None and run not in self._delayed and not run.metadata.is_queued
 
-    def _resume(self, run: Run) -> None:
+    def _resume(self, run: WorkflowRun) -> None:
         host, table = self.cell.host, self.table
-        if run.facts.is_queued:
+        if run.metadata.is_queued:
             self._hold(run)
-            if self.lines.is_next(run):  # a release has changed its handler's option, or has ended the run before it
-                self.journal.add(partial(table.stage_facts, run, is_queued=False), run)
+            if self.queues.is_next(run):  # a release has changed its handler's option, or has ended the run before it
+                self.writer.add(partial(table.stage_metadata, run, is_queued=False), run)
             return
         if run.status is RunStatus.WAITING:
             self._start(run)
             if not table.is_listed(run):
-                self.journal.add(partial(table.stage_facts, run), run)
+                self.writer.add(partial(table.stage_metadata, run), run)
             return
-        has_survived = self.node.relay.survived.pop(run.id, run.head.lost) < run.head.lost
+        has_survived = self.node.relay.survived.pop(run.id, run.header.crashes) < run.header.crashes
 
         def stage() -> None:
             if has_survived:
-                table.stage(run, Event.SURVIVED)
-            table.stage(run, Event.RESUMED)
-            table.stage_facts(run)
-            self.lines.stage_next(run.head.method)
-            kinds = {CANCEL if one.status == Status.CANCELLED else one.kind for one in table.records(run)}
-            if run.head.is_cancelled and CANCEL not in kinds:  # release 0.3 has cancelled it, and no step has raised
+                table.stage(run, RunEvent.SURVIVED)
+            table.stage(run, RunEvent.RESUMED)
+            table.stage_metadata(run)
+            self.queues.stage_next(run.header.method)
+            kinds = {CANCEL if one.status == StepStatus.CANCELLED else one.kind for one in table.records(run)}
+            if run.header.is_cancelled and CANCEL not in kinds:  # release 0.3 has cancelled it, and no step has raised
                 table.stage_cancellation(run)
 
         def start(saved: asyncio.Future[None]) -> None:
-            if run.head.error is not None:
-                self.endings.log_put_aside(run, None)
+            if run.header.error is not None:
+                self.finisher.log_put_aside(run, None)
             elif not saved.cancelled():
                 self._start(run)
 
         def count() -> None:
-            self.journal.write(stage, run).add_done_callback(start, context=Context())
+            self.writer.write(stage, run).add_done_callback(start, context=Context())
 
-        if run.head.lost - has_survived > 1:
+        if run.header.crashes - has_survived > 1:
             # Runs that only shared a crash drift apart, and record something before the guilty one ends the node again.
             self._delayed.add(run)
-            host.loop.call_later(host.rng.uniform(0, 0.25 * 2**run.head.lost), count, context=Context())
+            host.loop.call_later(host.rng.uniform(0, 0.25 * 2**run.header.crashes), count, context=Context())
         else:
             count()
         self._lived = self._lived or host.loop.call_later(LIVED, self._forget_crashes, context=Context())
 
     def _forget_crashes(self) -> None:
         for run in self.table:
-            if run.head.lost:
-                self.journal.add(partial(self.table.stage, run, Event.LIVED), run)
+            if run.header.crashes:
+                self.writer.add(partial(self.table.stage, run, RunEvent.LIVED), run)
 
-    def _hold(self, run: Run) -> None:
+    def _hold(self, run: WorkflowRun) -> None:
         """Let a queued run wait for its turn, or end it if it is cancelled."""
         run.is_held = True
-        if run.is_withdrawn and (message := self.cell.kind.actor.messages.get(run.head.method)) is not None:
+        if run.is_withdrawn and (message := self.cell.kind.actor.messages.get(run.header.method)) is not None:
             what = f"{self.cell.name}.{message.name} was cancelled by its actor before it began"
-            self.endings.returned(run, None, self.cell.error(RunCancelled, message, what, MAYBE_EXECUTED))
+            self.finisher.returned(run, None, self.cell.error(RunCancelled, message, what, MAYBE_EXECUTED))
 
-    def _start(self, run: Run) -> None:
-        cell, method = self.cell, run.head.method
-        if self.is_closed or run not in self.table or self.endings.is_ending(run):
+    def _start(self, run: WorkflowRun) -> None:
+        cell, method = self.cell, run.header.method
+        if self.is_closed or run not in self.table or self.finisher.is_ending(run):
             return
         message = cell.kind.actor.messages.get(method)
         if message is None or not message.options.resumable:
@@ -210,50 +211,54 @@ class Runs(Participant):
                 raise TypeError(why)
             if not isinstance(trace, str | None):
                 raise TypeError("its stored call is damaged")
-            sink = Unanswered(cell.host.node_id, run.id, caller and Identity(*caller), id_of(run.id, run.head.key))
+            sink = Unanswered(cell.host.node_id, run.id, caller and Identity(*caller), id_of(run.id, run.header.key))
         except Exception as error:  # a damaged call must cost no other run
             self.block(run, f"its arguments do not fit its handler: {error}")
             return
-        run.current = Pass(self, run, Envelope(message, args, kwargs, sink, trace=trace, cause=run.cause))
-        run.current.start()
+        run.execution = Execution(self, run, Envelope(message, args, kwargs, sink, trace=trace, cause=run.cause))
+        run.execution.start()
         run.call, run.cause = b"", None
 
-    def block(self, run: Run, why: str) -> None:
+    def block(self, run: WorkflowRun, why: str) -> None:
         """Leave a run as it is stored, because this code does not fit it."""
-        run.misfit = printable(why)
+        run.blocked_reason = printable(why)
         self._note_trouble(run)
-        if run.current is not None:
-            run.current.put_away()
-        self.journal.add(partial(self.table.stage, run, Event.LIVED), None)
-        self.journal.add(partial(self.table.stage_facts, run), None)
+        if run.execution is not None:
+            run.execution.evict()
+        self.writer.add(partial(self.table.stage, run, RunEvent.LIVED), None)
+        self.writer.add(partial(self.table.stage_metadata, run), None)
         self._log_blocked(run)
 
-    def _block_unwritable(self, run: Run, error: Exception) -> None:
+    def _block_unwritable(self, run: WorkflowRun, error: Exception) -> None:
         self.block(run, f"what it has to record cannot be stored: {error!r:.300}")
 
-    def _log_blocked(self, run: Run) -> None:
+    def _log_blocked(self, run: WorkflowRun) -> None:
         advice = f"it goes on with code that fits it; `ringcast state drop {run.id}` removes it"
-        fields = {"actor": self.cell.name, "method": run.head.method, "id": run.id, "error": run.trouble}
+        fields = {"actor": self.cell.name, "method": run.header.method, "id": run.id, "error": run.stop_reason}
         self.cell.host.log.error("a run cannot go on", **fields, advice=advice)
 
     @property
     def is_idle(self) -> bool:
         """Whether the actor may leave memory."""
-        if self.settling.saved_due == AT_ONCE and not self._aside.aside:
+        if self.wakeups.saved_due == AT_ONCE and not self._aside.aside:
             return False
-        return self._may_leave and not any(map(self.askers.wait, self.table))
+        return self._may_leave and not any(map(self.callers.wait, self.table))
 
     @property
     def _may_leave(self) -> bool:
-        resting = (run for run in self.table if run.trouble is None)
-        return all((run.head.is_resting or run.facts.is_queued) and rest_of(run).may_leave for run in resting)
+        resting = (run for run in self.table if run.stop_reason is None)
+        return all(
+            (run.header.is_suspended or run.metadata.is_queued) and idleness_of(run).may_leave for run in resting
+        )
 
     def finishing_seconds(self) -> float:
         """Return for how long an activation that has failed should wait for the steps that run outside its turns."""
         seconds = 0.0
-        for of in (run.current for run in self.table if run.current is not None and not run.current.is_put_away):
-            if any(step.is_outside and step.phase is OPEN for step in of.steps.values()):
-                seconds = max(seconds, self.cell.host.lifecycle.patience, of.message.options.timeout or 0.0)
+        for execution in (
+            run.execution for run in self.table if run.execution is not None and not run.execution.is_evicted
+        ):
+            if any(step.is_outside and step.phase is OPEN for step in execution.steps.values()):
+                seconds = max(seconds, self.cell.host.lifecycle.patience, execution.message.options.timeout or 0.0)
         return seconds
 
     def close(self) -> None:
@@ -262,38 +267,38 @@ class Runs(Participant):
         if self.is_closed:
             return
         self.is_closed = True
-        self.journal.stop()
-        self.settling.stop()
+        self.writer.stop()
+        self.wakeups.stop()
         if self._lived is not None:
             self._lived.cancel()
         for run in self.table:
-            if run.current is not None:
-                run.current.put_away()
-            if run.head.lost:
-                survived[run.id] = run.head.lost - 1
+            if run.execution is not None:
+                run.execution.evict()
+            if run.header.crashes:
+                survived[run.id] = run.header.crashes - 1
                 if len(survived) > RECENT:
                     survived.popitem(last=False)
-        self.endings.close()
-        self.watchers.release()
+        self.finisher.close()
+        self.streams.release()
 
     def leave(self, due: float) -> float:
         """Return the Unix time at which a closed activation needs a successor, given that for its other work."""
-        cell, settling = self.cell, self.settling
+        cell, wakeups = self.cell, self.wakeups
         is_idle = cell.life.reason == "idle" and cell.life.fault is None and not cell.row.is_stale
-        if self._aside.aside and is_idle and self._may_leave and not settling.has_true_condition():
-            due = min(due, *settling.deadlines(), math.inf)
+        if self._aside.aside and is_idle and self._may_leave and not wakeups.has_true_condition():
+            due = min(due, *wakeups.deadlines(), math.inf)
             self._aside.close(due)
             return due
         self._aside.close(None)
-        return min(due, settling.due)
+        return min(due, wakeups.due)
 
     async def finish(self) -> None:
         """Settle the row, and take back the crashes that were counted, as the last thing that an activation does."""
 
         async def stage() -> None:
             for run in self.table:
-                self.table.stage(run, Event.SURVIVED)
-            self.settling.stage()
+                self.table.stage(run, RunEvent.SURVIVED)
+            self.wakeups.stage()
 
         if self.table and self.cell.is_sound:
             with contextlib.suppress(StoreError, CodecError, TypeError):  # the row stays due
@@ -310,12 +315,12 @@ class Runs(Participant):
         write = self.table.with_entries(write)
         if self.cell.spawn_state is not None:
             return write
-        return write._replace(due=self.settling.due_in_row(write.due, self.cell.host.dates.now))
+        return write._replace(due=self.wakeups.due_in_row(write.due, self.cell.host.dates.now))
 
     def commit(self) -> None:
         """Record that the running turn was written, and act on that."""
         cell = self.cell
-        self.settling.commit()
+        self.wakeups.commit()
         for run, before in self.table.commit():
             self._follow(run, before)
         assert cell.transaction is not None
@@ -323,21 +328,21 @@ class Runs(Participant):
             cell.conditions.is_unchanged = cell.state.last_saved == self._saved_state
         self._saved_state = cell.state.last_saved
 
-    def _follow(self, run: Run, before: Head | None) -> None:
+    def _follow(self, run: WorkflowRun, before: RunHeader | None) -> None:
         """Act on a run's saved head."""
         if run not in self.table:
-            if run.current is not None:
-                run.current.put_away(has_ended=True)
-            run.current = None  # it refers back
-        elif run.head.error is None and (before is None or before.error is not None or run.is_held):
-            run.current, run.is_held = None, False
-            if run.facts.is_queued:
+            if run.execution is not None:
+                run.execution.evict(has_ended=True)
+            run.execution = None  # it refers back
+        elif run.header.error is None and (before is None or before.error is not None or run.is_held):
+            run.execution, run.is_held = None, False
+            if run.metadata.is_queued:
                 self._hold(run)
             elif run.call and (before is None or before.error is None):
                 self._start(run)
             else:
                 self.start_again(run)
-        self.lines.note(run)
+        self.queues.note(run)
         self._note_trouble(run)
         if run.feed is not None:
             run.feed.wake()
@@ -359,57 +364,57 @@ class Runs(Participant):
     def waiting_asks(self) -> Iterator[Envelope]:
         """Yield the asks that wait for the end of a run."""
         for run in self.table:
-            yield from self.askers.waiting(run)
+            yield from self.callers.waiting(run)
 
     def cancel(self, message: Message, own: str | None, *, children: bool) -> int:
         """Cancel a handler's runs with the open transaction, except that of the step `own`; return their number."""
         messages, count = self.cell.kind.actor.messages, 0
         for run in self.table:
-            known, is_own = messages.get(run.head.method), run.current is not None and run.current.has_step(own)
-            if known and known.function is message.function and self.table.head(run) and not is_own:
+            known, is_own = messages.get(run.header.method), run.execution is not None and run.execution.has_step(own)
+            if known and known.function is message.function and self.table.header(run) and not is_own:
                 self.table.stage_cancellation(run, Cancellation(children=True) if children else None)
                 count += 1
         return count
 
     # ---- for operators ---------------------------------------------------------------------------
 
-    def _note_trouble(self, run: Run) -> None:
+    def _note_trouble(self, run: WorkflowRun) -> None:
         if not self.is_closed:
             self._aside.note(run, self.cell.name, is_stored=run in self.table)
 
     def describe(self, limit: int) -> list[dict[str, Any]]:
         """Describe the oldest runs, also with the steps that they are calling."""
 
-        def described(run: Run) -> dict[str, Any]:
-            steps = {} if run.current is None else run.current.steps
+        def described(run: WorkflowRun) -> dict[str, Any]:
+            steps = {} if run.execution is None else run.execution.steps
             calling = {name: step.calling for name, step in steps.items() if step.calling and not step.record.is_parked}
-            found = describe(run.id, run.head, run.records.values(), calling, run.facts)
-            return found | {"status": run.status.value, "error": run.trouble}
+            found = describe(run.id, run.header, run.records.values(), calling, run.metadata)
+            return found | {"status": run.status.value, "error": run.stop_reason}
 
         return list(map(described, islice(self.table, limit)))
 
-    def stage_verdict(self, ids: Collection[str] | None, *, is_retry: bool) -> list[Run]:
+    def stage_verdict(self, ids: Collection[str] | None, *, is_retry: bool) -> list[WorkflowRun]:
         """Have the open transaction resume failed runs, or remove those and blocked ones. Return the runs."""
         if self.is_closed:
             raise self.cell.failure("its activation has ended; try again")
-        troubled = [run for run in self.table if run.trouble is not None and (ids is None or run.id in ids)]
-        chosen = [run for run in troubled if not is_retry or run.misfit is None]
+        troubled = [run for run in self.table if run.stop_reason is not None and (ids is None or run.id in ids)]
+        chosen = [run for run in troubled if not is_retry or run.blocked_reason is None]
         for run in chosen:
-            self.stage_retry(run) if is_retry else self.endings.stage_drop(run)
+            self.stage_retry(run) if is_retry else self.finisher.stage_drop(run)
         return chosen
 
-    def stage_retry(self, run: Run) -> None:
+    def stage_retry(self, run: WorkflowRun) -> None:
         """Have the open transaction resume a failed run, behind the others in its line."""
-        self.lines.stage_return(run)
-        self.table.stage_facts(run, failed=())
-        self.table.stage(run, Event.RETRIED)
+        self.queues.stage_return(run)
+        self.table.stage_metadata(run, failed=())
+        self.table.stage(run, RunEvent.RETRIED)
 
-    def start_again(self, run: Run) -> None:
+    def start_again(self, run: WorkflowRun) -> None:
         """Give a run another pass. Its results have left memory, so they are read again."""
-        run.current = None
+        run.execution = None
         self.cell.host.background(self._start_again(run))
 
-    async def _start_again(self, run: Run) -> None:
+    async def _start_again(self, run: WorkflowRun) -> None:
         try:
             order = None
             while order != run.order:  # a cancellation may be saved meanwhile

@@ -1,4 +1,4 @@
-"""`Askers`: the asks that wait for the runs of one activation.
+"""`WaitingCallers`: the asks that wait for the runs of one activation.
 
 A run's failure is deleted only if a caller is known to be there for it. So an ask stops counting when its time is over,
 when its caller withdraws it, and when its caller's node has gone.
@@ -16,7 +16,7 @@ from ringcast.errors import MAYBE_EXECUTED
 from ....activation.envelope import ClientSink, Envelope, Sink
 from ....activation.idempotency import Remembered, callers_of
 from ....activation.outcomes import timed_out
-from ..history.run_table import Run
+from ..history.run_table import WorkflowRun
 
 if TYPE_CHECKING:
     from ...turn.cell import TransactionalCell
@@ -27,52 +27,52 @@ SEARCHED = 256
 Call = tuple[Sink, int]
 
 
-class Askers:
-    """The asks of one activation. `Run.askers` has those of one run, and only this class changes it."""
+class WaitingCallers:
+    """The asks of one activation. `WorkflowRun.callers` has those of one run, and only this class changes it."""
 
     def __init__(self, cell: TransactionalCell) -> None:
         """Start with none."""
         self._cell = cell
-        self._by_call: dict[Call, tuple[Run, Envelope]] = {}
+        self._by_call: dict[Call, tuple[WorkflowRun, Envelope]] = {}
 
-    def add(self, run: Run, envelope: Envelope) -> None:
+    def add(self, run: WorkflowRun, envelope: Envelope) -> None:
         """Let an ask wait for a run."""
-        if run.askers and not self._is_there(oldest := next(iter(run.askers))):
+        if run.callers and not self._is_there(oldest := next(iter(run.callers))):
             self.remove(run, oldest)
-        run.askers[envelope] = None
+        run.callers[envelope] = None
         for call in callers_of(envelope):
             self._by_call[call] = run, envelope
 
-    def remove(self, run: Run, envelope: Envelope) -> None:
+    def remove(self, run: WorkflowRun, envelope: Envelope) -> None:
         """Forget an ask without answering it."""
-        del run.askers[envelope]
+        del run.callers[envelope]
         for call in callers_of(envelope):
             if self._by_call.get(call, (None, None))[1] is envelope:
                 del self._by_call[call]
 
-    def take(self, run: Run) -> list[Envelope]:
+    def take(self, run: WorkflowRun) -> list[Envelope]:
         """Forget the asks of a run, and return them."""
-        askers = list(run.askers)
-        for envelope in askers:
+        callers = list(run.callers)
+        for envelope in callers:
             self.remove(run, envelope)
-        return askers
+        return callers
 
-    def answer(self, run: Run, value: object, error: BaseException | None) -> None:
+    def answer(self, run: WorkflowRun, value: object, error: BaseException | None) -> None:
         """Give each ask of a run its result or its exception. One with a key gets what its retry would get."""
         for asker in self.take(run):
             assert asker.sink is not None
             its = run.unstored if error is None and isinstance(asker.sink, Remembered) else error
             asker.sink.reply(asker.number, value) if its is None else asker.sink.fail(asker.number, its)
 
-    def waiting(self, run: Run) -> Iterator[Envelope]:
+    def waiting(self, run: WorkflowRun) -> Iterator[Envelope]:
         """Yield the asks of a run whose callers may still wait."""
-        return filter(self._is_there, list(run.askers))
+        return filter(self._is_there, list(run.callers))
 
-    def wait(self, run: Run) -> bool:
+    def wait(self, run: WorkflowRun) -> bool:
         """Return whether a caller may still wait for a run."""
-        return any(map(self._is_there, run.askers))
+        return any(map(self._is_there, run.callers))
 
-    def would_hear(self, run: Run) -> bool:
+    def would_hear(self, run: WorkflowRun) -> bool:
         """Return whether a caller waits for a run, and is connected."""
         sinks = (sink for envelope in self.waiting(run) for sink, _ in callers_of(envelope))
         return any(getattr(sink.inner if isinstance(sink, ClientSink) else sink, "is_up", True) for sink in sinks)
@@ -88,8 +88,8 @@ class Askers:
         run, envelope = found
         if isinstance(envelope.sink, Remembered):
             envelope.sink.dismiss(sink, number)
-        if envelope in run.askers and not (isinstance(envelope.sink, Remembered) and envelope.sink.waiting()):
-            del run.askers[envelope]
+        if envelope in run.callers and not (isinstance(envelope.sink, Remembered) and envelope.sink.waiting()):
+            del run.callers[envelope]
         if expired:
             place = f"running on node {self._cell.host.node_id}, where its run goes on"
             sink.fail(number, timed_out(self._cell, envelope.message, MAYBE_EXECUTED, place))

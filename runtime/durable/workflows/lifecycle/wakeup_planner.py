@@ -14,11 +14,11 @@ from collections.abc import Callable, Iterator
 from contextvars import Context
 
 from ...rows.row_items import AT_ONCE, PARKED
-from ..history.run_table import Run, RunTable
-from ..history.status import Event
-from ..replay.active_step import Wait
-from ..steps.waits import QUIET, Rest
-from .history_writer import Journal
+from ..history.run_table import RunTable, WorkflowRun
+from ..history.status import RunEvent
+from ..replay.active_step import StepWait
+from ..steps.waits import QUIET, Idleness
+from .history_writer import HistoryWriter
 
 SETTLE = 2 * QUIET
 """Seconds between two looks for runs that have come to rest."""
@@ -28,17 +28,17 @@ PARKED_MAX = 12 * 3600.0
 to release 0.3 no child wakes it, and a child's result is kept for a day."""
 
 
-class Settling:
+class WakeupPlanner:
     """Finds out when the runs of one activation have come to rest, and saves that.
 
     Attributes:
         saved_due: The runs' share in the row's `due`, as far as this activation has written or read that.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, table: RunTable, journal: Journal) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, table: RunTable, writer: HistoryWriter) -> None:
         """Start with a row that is never due."""
         self.saved_due = math.inf
-        self._loop, self._table, self._journal = loop, table, journal
+        self._loop, self._table, self._writer = loop, table, writer
         self._timer: asyncio.TimerHandle | None = None
         self._has_waited = self._is_stopped = self._has_written = False
 
@@ -64,7 +64,7 @@ class Settling:
         """Note that the open transaction was written. Call it before `RunTable.commit`."""
         self.saved_due, self._has_written = self._staged_due, True
         if self.saved_due == AT_ONCE:
-            self.look_soon()
+            self.check_soon()
 
     def unsettle(self) -> None:
         """Have the open transaction make the row due at once."""
@@ -74,9 +74,9 @@ class Settling:
     def note_wait(self) -> None:
         """Note that a run has begun to wait. Until one has, none can rest."""
         self._has_waited = True
-        self.look_soon()
+        self.check_soon()
 
-    def look_soon(self) -> None:
+    def check_soon(self) -> None:
         """Look for runs that rest, a little later."""
         if self._has_waited and self._timer is None and not self._is_stopped:
             self._timer = self._loop.call_later(SETTLE, self._look, context=Context())
@@ -89,26 +89,30 @@ class Settling:
 
     def _look(self) -> None:
         self._timer = None
-        rests = {run: rest_of(run) for run in self._table}
+        rests = {run: idleness_of(run) for run in self._table}
         is_settling = self.saved_due == AT_ONCE and bool(rests) and all(rest.may_leave for rest in rests.values())
-        if is_settling or any(rest.is_waiting and not run.head.is_resting for run, rest in rests.items()):
-            self._journal.add(self.stage, None)
-        if any(run.current and run.current.waits.all and not (run.trouble or rests[run].may_leave) for run in rests):
-            self.look_soon()
+        if is_settling or any(rest.is_waiting and not run.header.is_suspended for run, rest in rests.items()):
+            self._writer.add(self.stage, None)
+        if any(
+            run.execution and run.execution.waits.all and not (run.stop_reason or rests[run].may_leave) for run in rests
+        ):
+            self.check_soon()
 
     def stage(self) -> None:
         """Have the open transaction mark the runs that wait, and settle the row if all may leave memory."""
         table, may_leave = self._table, True
         for run in table:
-            rest = rest_of(run)
+            rest = idleness_of(run)
             may_leave &= rest.may_leave
-            if rest.is_waiting and not run.head.is_resting:
-                table.stage(run, Event.RESTED)
+            if rest.is_waiting and not run.header.is_suspended:
+                table.stage(run, RunEvent.RESTED)
         if may_leave and self.saved_due == AT_ONCE and not self.has_true_condition():
             table.settled_at = min(self.deadlines(), default=math.inf)
 
-    def _waits(self) -> Iterator[Wait]:
-        return (wait for run in self._table if run.current and not run.trouble for wait in run.current.waits.all)
+    def _waits(self) -> Iterator[StepWait]:
+        return (
+            wait for run in self._table if run.execution and not run.stop_reason for wait in run.execution.waits.all
+        )
 
     def deadlines(self) -> Iterator[float]:
         """Yield the Unix times for which runs wait."""
@@ -122,8 +126,8 @@ class Settling:
             return True
 
 
-def rest_of(run: Run) -> Rest:
+def idleness_of(run: WorkflowRun) -> Idleness:
     """Return whether a run only waits."""
-    if run.facts.is_queued and run.trouble is None:  # the end of another run lets it begin
-        return Rest(may_leave=not run.is_withdrawn)
-    return Rest() if run.current is None or run.trouble is not None else run.current.waits.rest
+    if run.metadata.is_queued and run.stop_reason is None:  # the end of another run lets it begin
+        return Idleness(may_leave=not run.is_withdrawn)
+    return Idleness() if run.execution is None or run.stop_reason is not None else run.execution.waits.rest

@@ -1,4 +1,4 @@
-"""`Step`: one step of one pass, from when the handler reaches it until the handler has its outcome."""
+"""`ActiveStep`: one step of one pass, from when the handler reaches it until the handler has its outcome."""
 
 from __future__ import annotations
 
@@ -6,16 +6,16 @@ import asyncio
 import enum
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ..history.records import Record
+from ..history.records import StepRecord
 from .interruption import Interruptible
 
 if TYPE_CHECKING:
     from ....activation.conditions import Condition
     from ..steps.calls import StepCall
-    from .tasks import Branch
+    from .tasks import WorkflowTask
 
 
-class Phase(enum.Enum):
+class StepPhase(enum.Enum):
     """How far a step is in this pass."""
 
     HELD = "held"
@@ -30,10 +30,10 @@ class Phase(enum.Enum):
     """Its outcome waits for its turn."""
 
 
-HELD, OPEN, INTERRUPTED, ENDING, SAVED = Phase  # looking up a member of an enum is slow
+HELD, OPEN, INTERRUPTED, ENDING, SAVED = StepPhase  # looking up a member of an enum is slow
 
 
-class Wait(NamedTuple):
+class StepWait(NamedTuple):
     """The state of a step that waits while no code of the application runs for it.
 
     Attributes:
@@ -49,7 +49,7 @@ class Wait(NamedTuple):
     outlasts_activation: bool = True
 
 
-class Step:
+class ActiveStep:
     """A step that the handler has reached.
 
     Attributes:
@@ -81,13 +81,13 @@ class Step:
         "wait",
     )
 
-    def __init__(self, record: Record, number: int, task: asyncio.Task[Any], branch: Branch) -> None:
+    def __init__(self, record: StepRecord, number: int, task: asyncio.Task[Any], branch: WorkflowTask) -> None:
         """Describe a step that has not begun."""
         self.record, self.number, self.task, self.branch = record, number, task, branch
         self.phase, self.cancelling, self.calling = HELD, task.cancelling(), 0
         self.cancellation: asyncio.CancelledError | None = None
         self.scope: Interruptible | None = None
-        self.wait: Wait | None = None
+        self.wait: StepWait | None = None
         self.call: StepCall | None = None
         self.is_outside = self._is_given = False
         self._waiter: asyncio.Future[None] | None = None

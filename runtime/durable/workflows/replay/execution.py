@@ -1,11 +1,11 @@
-"""`Pass`: takes a run through its handler once, from the first line. Recorded steps return their outcome, others run.
+"""`Execution`: takes a run through its handler once. Recorded steps return their outcome, others run.
 
 A pass is a task of its own, and no call of its actor, so a run that waits keeps the actor neither active nor from
 moving. Only while a step runs is it a background call, which a move waits for. An activation that ends begins no
 further step, and then *puts the pass away*: it cancels the task, and nothing that the handler still does is recorded.
 
 Each outcome is what its record decodes to, also the first time, so every pass sees the same values. The handler gets it
-when the `gate` says so, and nothing else ends a step. One that the handler cancels raises that in its turn too.
+when the `scheduler` says so, and nothing else ends a step. One that the handler cancels raises that in its turn too.
 """
 
 from __future__ import annotations
@@ -28,19 +28,19 @@ from ....activation.envelope import Envelope
 from ...rows.printable import printable
 from ...turn.awaited_calls import AwaitedCalls
 from ...turn.stored_errors import causes, explain_lost_attribute, has_lost_its_class, raised_again, stored_error
-from ..history.records import CANCEL, OWN, REOPENED, Record, Status, step_id
-from ..history.run_table import SMALL, Run
+from ..history.records import CANCEL, INTERNAL, REOPENED, StepRecord, StepStatus, step_id
+from ..history.run_table import SMALL, WorkflowRun
 from ..steps.calls import AsTurn, StepCall
 from ..steps.locks import RunLocks
 from ..steps.waits import Waits
-from .active_step import ENDING, HELD, INTERRUPTED, OPEN, SAVED, Step
+from .active_step import ENDING, HELD, INTERRUPTED, OPEN, SAVED, ActiveStep
 from .interruption import Interrupted, Interruptible
 from .outcome_order import is_inserted
 from .replay_check import is_replayed
-from .scheduler import REPLAY_PATIENCE, STALL_MAX, Gate
+from .scheduler import REPLAY_TIMEOUT, STALL_MAX, ReplayScheduler
 
 if TYPE_CHECKING:
-    from ..lifecycle.runner import Runs
+    from ..lifecycle.runner import WorkflowRunner
 
 NAME_MAX = 1000
 
@@ -48,9 +48,9 @@ RAISED_KEPT = 64
 """The most exceptions of steps that a pass remembers, to tell which steps have ended its run."""
 
 _PLAIN = frozenset({type(None), bool, int, float, str})
-_DONE = Status.DONE
+_DONE = StepStatus.DONE
 
-Work = Callable[[Step], Awaitable[None]]
+Work = Callable[[ActiveStep], Awaitable[None]]
 """Takes a step from its last record until its outcome is saved."""
 
 
@@ -66,7 +66,7 @@ def _variants(message: Message) -> tuple[Message, Message]:
 class _AroundHandler(Turn):
     """The middleware of a pass, which may call actors, and the runtime's own part of each step."""
 
-    steps: Pass
+    steps: Execution
 
 
 async def _between_steps(function: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -81,40 +81,40 @@ async def _between_steps(function: Any, /, *args: Any, **kwargs: Any) -> Any:
         return await outer.steps.branch(function(*args, **kwargs))
 
 
-class Pass:
+class Execution:
     """One run in one activation.
 
     Attributes:
-        runs: The runs of the activation.
+        runner: The runs of the activation.
         run: The run.
         cell: The activation.
         envelope: The run's call.
         message: Its handler, as a background handler.
         turn: Stands for the runtime's own code, whose callbacks and timers are none of the run's.
         steps: The steps that the handler has reached, and whose outcomes it has not got.
-        is_put_away: Whether it is over, so that its steps raise `CancelledError`.
+        is_evicted: Whether it is over, so that its steps raise `CancelledError`.
         built_on: The place in the order at which the handler last began a step.
         visited: The names of the steps that the handler has reached.
         has_news: Whether it has saved an outcome.
     """
 
-    def __init__(self, runs: Runs, run: Run, envelope: Envelope) -> None:
+    def __init__(self, runner: WorkflowRunner, run: WorkflowRun, envelope: Envelope) -> None:
         """Prepare a pass with the handler and the arguments in `envelope`."""
-        self.runs, self.run, self.envelope = runs, run, envelope
-        self.cell = cell = runs.cell
+        self.runner, self.run, self.envelope = runner, run, envelope
+        self.cell = cell = runner.cell
         self.message, self._called = _variants(envelope.message)
         cell.number += 1
         self.turn = _AroundHandler(cell, cell.number, envelope, self)
-        self.gate = Gate(cell.host.loop, self, run.id, run.records)
+        self.scheduler = ReplayScheduler(cell.host.loop, self, run.id, run.records)
         self.waits, self.locks = Waits(self), RunLocks(self)
-        self.steps: dict[str, Step] = {}
-        self.is_put_away, self.built_on, self.has_news = False, 0.0, False
+        self.steps: dict[str, ActiveStep] = {}
+        self.is_evicted, self.built_on, self.has_news = False, 0.0, False
         self._raised: dict[str, BaseException] = {}
         """The latest exceptions that the handler has got, by step."""
         self.visited: set[str] = set()
         self.counts: dict[str, int] = {}
         """How often `CurrentRun.numbered` has got each name."""
-        self._unrecorded: dict[Step, None] = {}
+        self._unrecorded: dict[ActiveStep, None] = {}
         self._calls = AwaitedCalls()
         self._task: asyncio.Task[None] | None = None
         self._plain: tuple[bytes, object] = b"", None
@@ -146,17 +146,17 @@ class Pass:
             error = raised
             for failure in self._raised.values():
                 explain_lost_attribute(error, failure)
-        if not self.is_put_away:
+        if not self.is_evicted:
             self._task = None
-            if self.runs.node.replays and is_replayed(self):
+            if self.runner.node.replays and is_replayed(self):
                 return
             self._warn_of_loose_ends(has_returned=error is None)
-            self.put_away(has_ended=True)
-            self.runs.endings.returned(self.run, value, error)
+            self.evict(has_ended=True)
+            self.runner.finisher.returned(self.run, value, error)
 
     def _warn_of_loose_ends(self, *, has_returned: bool) -> None:
         log, fields = self.cell.host.log, {"actor": self.cell.name, "method": self.message.name}
-        if unvisited := sorted(name for name in self.run.records.keys() - self.visited if name[0] != OWN):
+        if unvisited := sorted(name for name in self.run.records.keys() - self.visited if name[0] != INTERNAL):
             what = "a run has ended without steps that it had recorded: has a release dropped or renamed them?"
             log.warning(what, **fields, steps=unvisited[:20])
         cut = [name for name, step in self.steps.items() if step.record.kind == "step" and step.phase in (HELD, OPEN)]
@@ -164,17 +164,17 @@ class Pass:
             what = "a run has ended while steps of it were under way, which are cancelled"
             log.warning(what, **fields, steps=cut[:20], advice="await or cancel each task that the handler starts")
 
-    def put_away(self, *, has_ended: bool = False) -> None:
+    def evict(self, *, has_ended: bool = False) -> None:
         """Cancel the handler and its steps."""
-        if self.is_put_away:
+        if self.is_evicted:
             return
         self.waits.freeze(has_ended=has_ended)
-        self.is_put_away = True
-        self.gate.close()
+        self.is_evicted = True
+        self.scheduler.close()
         for name, step in self.steps.items():
             if step.phase is ENDING and step.is_outside and step.record.status == _DONE and not has_ended:
                 log = self.run.feed and self.run.feed.log
-                self.runs.node.unsaved_steps.keep(
+                self.runner.node.unsaved_steps.keep(
                     step_id(self.run.id, name), step.record, log.items_of(name) if log else []
                 )
             if step.task.cancelling() <= step.cancelling:
@@ -199,13 +199,15 @@ class Pass:
     @property
     def is_cut_off(self) -> bool:
         """Whether a cancellation comes from the end of the activation, rather than from the handler."""
-        return self.is_put_away or not self.cell.life.is_serving or self.cell.host.runners.is_closed
+        return self.is_evicted or not self.cell.life.is_serving or self.cell.host.runners.is_closed
 
     @property
-    def may_go_on(self) -> bool:
+    def may_continue(self) -> bool:
         """Whether the activation serves, or else waits for the run, because its ask would not find it again."""
         life = self.cell.life
-        return life.is_serving or (life.is_graceful and self.run.head.key is None and self.runs.askers.wait(self.run))
+        return life.is_serving or (
+            life.is_graceful and self.run.header.key is None and self.runner.callers.wait(self.run)
+        )
 
     @property
     def name(self) -> str:
@@ -229,7 +231,7 @@ class Pass:
 
     def branch(self, coro: Any) -> Any:
         """Return what a task of the run must run instead of its coroutine."""
-        return self.gate.branches.add(coro)
+        return self.scheduler.tasks.add(coro)
 
     def _begin(self, name: str, kind: str, work: Work, seconds: float | None = None) -> Coroutine[Any, Any, Any]:
         if not isinstance(name, str) or not 0 < len(name) <= NAME_MAX:
@@ -249,14 +251,14 @@ class Pass:
 
     async def visit(self, name: str, kind: str, work: Work, seconds: float | None = None, is_sure: bool = False) -> Any:
         """Return or raise a step's outcome when its turn has come. One that `is_sure` begins whatever has happened."""
-        if self.is_put_away:
+        if self.is_evicted:
             raise asyncio.CancelledError
-        gate, task, stored = self.gate, asyncio.current_task(self.cell.host.loop), self.run.records.get(name)
+        scheduler, task, stored = self.scheduler, asyncio.current_task(self.cell.host.loop), self.run.records.get(name)
         assert task is not None
-        branch, due = gate.branches.of(task), None if seconds is None else self.cell.host.dates.now() + seconds
-        record = stored or Record(name, kind, due=due, task=branch.path)
-        step = self.steps[name] = Step(record, len(self.visited), task, branch)
-        step.branch.is_in_step, self.built_on = True, gate.order.position
+        branch, due = scheduler.tasks.of(task), None if seconds is None else self.cell.host.dates.now() + seconds
+        record = stored or StepRecord(name, kind, due=due, task=branch.path)
+        step = self.steps[name] = ActiveStep(record, len(self.visited), task, branch)
+        step.branch.is_in_step, self.built_on = True, scheduler.order.position
         step.call = work if isinstance(work, StepCall) else None
         try:
             is_new, step.phase = stored is None or is_inserted(record.order), HELD if record.is_open else SAVED
@@ -264,14 +266,14 @@ class Pass:
                 if step.phase is HELD:
                     if stored is None:
                         self._unrecorded[step] = None
-                    if is_sure or gate.may_begin(step, is_new=is_new):
+                    if is_sure or scheduler.may_begin(step, is_new=is_new):
                         step.phase = OPEN
                     else:
                         await self._pause(step, step.take)
                     await self._perform(step, work, is_sure)
-                if not gate.may_end(step):
+                if not scheduler.may_end(step):
                     await self._pause(step, step.take)
-                if step.record.status != Status.ABANDONED or await self._is_cancelled_again(step):
+                if step.record.status != StepStatus.ABANDONED or await self._is_cancelled_again(step):
                     break
                 is_new, step.phase = True, HELD
             if (record := step.record).status != _DONE or step.cancellation is not None:
@@ -289,33 +291,33 @@ class Pass:
             self._unrecorded.pop(step, None)
             step.branch.is_in_step, self.waits.stirred = False, monotonic()
 
-    async def _pause(self, step: Step, is_over: Callable[[], bool]) -> None:
+    async def _pause(self, step: ActiveStep, is_over: Callable[[], bool]) -> None:
         """Wait, and keep a cancellation by the handler for later."""
-        while not (self.is_put_away or is_over()):
+        while not (self.is_evicted or is_over()):
             try:
                 await step.pause()
             except asyncio.CancelledError as cancelled:
                 self._note_cancellation(step, cancelled)
-        if self.is_put_away:
+        if self.is_evicted:
             raise asyncio.CancelledError
 
-    def _note_cancellation(self, step: Step, cancelled: asyncio.CancelledError) -> None:
+    def _note_cancellation(self, step: ActiveStep, cancelled: asyncio.CancelledError) -> None:
         if self.is_cut_off:
-            self.put_away()
+            self.evict()
             raise cancelled
-        self.gate.reactions.is_insisting |= step.cancellation is not None
+        self.scheduler.ready_queue.is_insisting |= step.cancellation is not None
         step.cancellation = cancelled
 
-    async def _perform(self, step: Step, work: Work, is_sure: bool) -> None:
+    async def _perform(self, step: ActiveStep, work: Work, is_sure: bool) -> None:
         """Take an open step to a saved outcome."""
-        if self.runs.node.replays and not is_sure and is_replayed(self):
+        if self.runner.node.replays and not is_sure and is_replayed(self):
             await self.stay()
         began, outer = monotonic(), running_turn()
         if step.call is None:
             step.record = step.record.timed(unix_time(), is_over=False)
         set_turn(self.turn)
         try:
-            if not is_sure and step.branch.owes:
+            if not is_sure and step.branch.is_cancellation_pending:
                 step.phase = INTERRUPTED
             elif is_sure or (step.phase is OPEN and step.cancellation is None):
                 scope = Interruptible(step.task)
@@ -331,7 +333,7 @@ class Pass:
                 if step.record.is_open or step.phase is not ENDING:
                     if step.phase is INTERRUPTED and step.call is not None:
                         await self._cancel_child(step, step.call)
-                    status = Status.CANCELLED if step.phase is INTERRUPTED else Status.ABANDONED
+                    status = StepStatus.CANCELLED if step.phase is INTERRUPTED else StepStatus.ABANDONED
                     self._save_outcome(step, step.record._replace(status=status, ran=monotonic() - began))
                 await self._pause(step, lambda: step.phase is SAVED)
             elif step.cancellation is None and step.task.cancelling() > step.cancelling and not step.record.ran:
@@ -340,7 +342,7 @@ class Pass:
             if running_turn() is self.turn:  # the garbage collector closes a coroutine in another context
                 set_turn(outer)
 
-    async def _cancel_child(self, step: Step, call: StepCall) -> None:
+    async def _cancel_child(self, step: ActiveStep, call: StepCall) -> None:
         """Pass a cancellation on to a step's child, if it is meant for that too. Only then may the step end."""
         if (cancelling := call.cancel_child(step)) is not None:
             task = self.cell.host.background(cancelling)
@@ -350,7 +352,7 @@ class Pass:
             finally:
                 task.cancel()
 
-    async def _take_postponed_cancellation(self, step: Step) -> None:
+    async def _take_postponed_cancellation(self, step: ActiveStep) -> None:
         """Receive the cancellation that a turn has put off because it was being saved."""
         step.cancellation = asyncio.CancelledError()
         try:
@@ -359,43 +361,44 @@ class Pass:
         except asyncio.CancelledError as cancelled:
             self._note_cancellation(step, cancelled)
 
-    async def _is_cancelled_again(self, step: Step) -> bool:
+    async def _is_cancelled_again(self, step: ActiveStep) -> bool:
         """Return whether the handler has cancelled an abandoned step in this pass too.
 
         It may be about to, by a timer that has no record: one that release 0.3 has fired, or that has another delay.
         """
-        gate, loop, record = self.gate, self.cell.host.loop, step.record
+        scheduler, loop, record = self.scheduler, self.cell.host.loop, step.record
         if step.cancellation is None and record.ran != REOPENED:
             self.locks.repeat_loss()
             now = loop.time()
-            soon = [timer.when() for timer in gate.timers if timer.when() < now + record.ran + 2 * STALL_MAX]
-            end = max([now + (record.ran + REPLAY_PATIENCE if gate.branches.has_outside_wait else 0), *soon]) + 0.01
+            soon = [timer.when() for timer in scheduler.timers if timer.when() < now + record.ran + 2 * STALL_MAX]
+            end = max([now + (record.ran + REPLAY_TIMEOUT if scheduler.tasks.has_outside_wait else 0), *soon]) + 0.01
             alarm = loop.call_at(end, step.give, context=Context())
-            gate.holds += 1
+            scheduler.holds += 1
             try:
                 await self._pause(step, lambda: step.cancellation is not None or step.take())
             finally:
                 alarm.cancel()
-                gate.holds -= 1
-                gate.reactions.look_soon()
+                scheduler.holds -= 1
+                scheduler.ready_queue.check_soon()
             if step.cancellation is None:
                 what = "a step runs after all, although an earlier pass has cancelled it: has a release changed that?"
                 self.cell.host.log.warning(what, actor=self.cell.name, method=self.message.name, step=record.name)
         return step.cancellation is not None
 
-    async def _raise_outcome(self, step: Step) -> None:
+    async def _raise_outcome(self, step: ActiveStep) -> None:
         """Raise what a step has ended with, unless it has a result although the handler had cancelled its call."""
         record = step.record
-        if step.cancellation is not None and not (record.ran and record.status in (_DONE, Status.FAILED)):
+        if step.cancellation is not None and not (record.ran and record.status in (_DONE, StepStatus.FAILED)):
             cancellation, step.cancellation = step.cancellation, None
             raise cancellation
-        if record.status == Status.CANCELLED:
-            step.branch.set_debt(False)
+        if record.status == StepStatus.CANCELLED:
+            step.branch.set_cancellation_pending(False)
             what = (
-                f"{self.name} was cancelled by its actor, at the {record.kind.split()[0]} {record.name.lstrip(OWN)!r}"
+                f"{self.name} was cancelled by its actor, at the {record.kind.split()[0]} "
+                f"{record.name.lstrip(INTERNAL)!r}"
             )
             raise self.cell.error(RunCancelled, self.message, what, MAYBE_EXECUTED)
-        if record.status == Status.FAILED:
+        if record.status == StepStatus.FAILED:
             failure = self._raised[record.name] = raised_again(record.outcome, self.cell.store.codec)
             if has_lost_its_class(record.outcome, failure):
                 why = f"the class {record.outcome[0]} of the exception of its step {record.name!r} is not there"
@@ -406,7 +409,7 @@ class Pass:
 
     async def _block(self, why: str) -> NoReturn:
         """Stop the run, because the handler must not take this for the failure of a step."""
-        self.runs.block(self.run, why)
+        self.runner.block(self.run, why)
         await self.stay()
 
     async def stay(self) -> NoReturn:
@@ -416,79 +419,79 @@ class Pass:
 
     # ---- saved outcomes --------------------------------------------------------------------------
 
-    def saved(self, record: Record) -> None:
+    def saved(self, record: StepRecord) -> None:
         """Note an outcome that has just been saved."""
-        if self.is_put_away:
+        if self.is_evicted:
             return
         self.has_news = True
         if (step := self.steps.get(record.name)) is not None:
             step.record, step.phase = record, SAVED
             step.wake()
-        self.gate.saved(record, step)
+        self.scheduler.saved(record, step)
         if record.kind == CANCEL:  # at once, although the handler learns of it only in its turn
             self.interrupt()
 
     def interrupt(self) -> None:
         """Have the steps that run or wait end with `RunCancelled`."""
         for step in self.steps.values():
-            if not self.gate.is_inserting(step):
+            if not self.scheduler.is_inserting(step):
                 step.interrupt()
 
-    def save_timer(self, record: Record) -> None:
+    def save_timer(self, record: StepRecord) -> None:
         """Save that a timer of asyncio has fired."""
         self._record_the_others()
-        self.runs.journal.add(partial(self.runs.table.stage_record, self.run, record, record.order), self.run)
+        self.runner.writer.add(partial(self.runner.table.stage_record, self.run, record, record.order), self.run)
 
-    def renumber(self, step: Step) -> None:
+    def renumber(self, step: ActiveStep) -> None:
         """Save the record of an open step again, after all others."""
         self.save(step, step.record)
 
     def _record_the_others(self) -> None:
         """Save which steps and timers are under way beside an outcome, so that they differ from new ones."""
 
-        def stage(step: Step) -> None:
+        def stage(step: ActiveStep) -> None:
             if step.record.is_open and step.record.name not in self.run.records:
-                self._stage(step, step.record._replace(status=Status.WAITING))
+                self._stage(step, step.record._replace(status=StepStatus.WAITING))
 
         steps, self._unrecorded = self._unrecorded, {}
         for step in steps:
-            self.runs.journal.add(partial(stage, step), self.run)
-        for record in self.gate.take_unrecorded_timers():
-            self.runs.journal.add(partial(self.runs.table.stage_record, self.run, record), self.run)
+            self.runner.writer.add(partial(stage, step), self.run)
+        for record in self.scheduler.take_unrecorded_timers():
+            self.runner.writer.add(partial(self.runner.table.stage_record, self.run, record), self.run)
 
-    def _stage(self, step: Step, record: Record) -> None:
+    def _stage(self, step: ActiveStep, record: StepRecord) -> None:
         if record.status >= _DONE:
             record = record.timed(unix_time(), is_over=True)
-        self.runs.table.stage_record(self.run, record, self.gate.number_for(step))
+        self.runner.table.stage_record(self.run, record, self.scheduler.number_for(step))
 
-    def _save_outcome(self, step: Step, record: Record) -> None:
+    def _save_outcome(self, step: ActiveStep, record: StepRecord) -> None:
         step.record, step.phase, step.wait = record, ENDING, None
         self._unrecorded.pop(step, None)
-        if self._unrecorded or self.gate.timers:
+        if self._unrecorded or self.scheduler.timers:
             self._record_the_others()
-        self.runs.journal.add(partial(self._stage, step, record), self.run)
+        self.runner.writer.add(partial(self._stage, step, record), self.run)
 
     # ---- for the work of a step ------------------------------------------------------------------
 
-    def save(self, step: Step, record: Record) -> asyncio.Future[None]:
-        """Save the record of a step that has not ended; see `Journal.write`."""
+    def save(self, step: ActiveStep, record: StepRecord) -> asyncio.Future[None]:
+        """Save the record of a step that has not ended; see `HistoryWriter.write`."""
         step.record = record
         self._unrecorded.pop(step, None)
-        return self.runs.journal.write(partial(self._stage, step, record), self.run)
+        return self.runner.writer.write(partial(self._stage, step, record), self.run)
 
-    def check_open(self, step: Step) -> None:
+    def check_open(self, step: ActiveStep) -> None:
         """End the work of a step whose pass is put away, or that a cancellation has interrupted."""
-        if self.is_put_away:
+        if self.is_evicted:
             raise asyncio.CancelledError
         if step.phase is INTERRUPTED:
             raise Interrupted
 
-    def _checked(self, step: Step, record: Record) -> Record:
+    def _checked(self, step: ActiveStep, record: StepRecord) -> StepRecord:
         """Return a step's outcome, marked if its call has caught a cancellation by the handler and gone on."""
         self.check_open(step)
         return record._replace(ran=1e-6) if step.task.cancelling() > step.cancelling else record
 
-    async def finish(self, step: Step, record: Record) -> None:
+    async def finish(self, step: ActiveStep, record: StepRecord) -> None:
         """Save the outcome of a step."""
         self._save_outcome(step, self._checked(step, record))
         if not self.cell.life.is_serving:
@@ -497,14 +500,14 @@ class Pass:
         if step.phase is not SAVED:
             await self._pause(step, lambda: step.phase is SAVED)
 
-    def stage_finish(self, step: Step, record: Record) -> None:
+    def stage_finish(self, step: ActiveStep, record: StepRecord) -> None:
         """Add the outcome of a step to the open transaction. No cancellation can be saved before that ends."""
         self._stage(step, self._checked(step, record))
         self._unrecorded.pop(step, None)
-        if self._unrecorded or self.gate.timers:
+        if self._unrecorded or self.scheduler.timers:
             self._record_the_others()
 
-    def packed(self, record: Record, value: object) -> bytes:
+    def packed(self, record: StepRecord, value: object) -> bytes:
         """Encode a result, or raise an error that names the step."""
         store = self.cell.store
         try:
@@ -520,8 +523,8 @@ class Pass:
             why = f"takes {len(packed)} bytes, and {most}. Return its location instead"
         raise CodecError(f"{self.name}: the result of its {record.kind.split()[0]} {record.name!r} {why}")
 
-    def failed(self, record: Record, error: BaseException) -> Record:
+    def failed(self, record: StepRecord, error: BaseException) -> StepRecord:
         """Return the record of a step that has ended with an exception."""
         store = self.cell.store
         failure = stored_error(error, self.cell.host.node_id, store.codec, store.max_state_bytes)
-        return record._replace(status=Status.FAILED, outcome=failure)
+        return record._replace(status=StepStatus.FAILED, outcome=failure)

@@ -19,7 +19,7 @@ Place = tuple[float, str]
 """The number and the name of an outcome."""
 
 
-class Order:
+class OutcomeOrder:
     """The outcomes that one pass has not got yet.
 
     Attributes:
@@ -100,5 +100,5 @@ class Order:
 
 
 def is_inserted(number: float) -> bool:
-    """Return whether a record's number comes from `Order.insert_step` or `Order.give_timer`."""
+    """Return whether a record's number comes from `OutcomeOrder.insert_step` or `OutcomeOrder.give_timer`."""
     return number % 1 != 0

@@ -4,8 +4,10 @@ An outcome sets off a chain: its task goes on, ends, completes a `gather`, wakes
 whether such a chain is over, and no number of loop iterations is enough for each. Nor does it tell of the timers behind
 `asyncio.timeout` and `asyncio.sleep`. But every link goes through the loop's `call_soon`, `call_at` or `call_later`.
 
-So while code of a run executes, and only then, a `Window` shadows these three methods on the loop. A callback whose
-context is that of a run between its steps goes to that run's `Reactions`, and any other goes to the loop as always. The
+So while code of a run executes, and only then, a `LoopInterceptor` shadows these three methods on the loop.
+A callback whose
+context is that of a run between its steps goes to that run's `ReadyQueue`, and any other goes to the loop as
+always. The
 tasks and futures stay those of the real loop, so the handler can still await anything.
 """
 
@@ -31,43 +33,43 @@ BREAK = 0.1
 Callback = Callable[..., object]
 
 
-class Listener(Protocol):
+class ReadyQueueListener(Protocol):
     """Decides what happens to a run whose tasks have come to a halt."""
 
     def advance(self) -> bool:
         """Let the run go on if it may, and return whether anything has changed."""
         ...
 
-    def add_timer(self, timer: Timer) -> None:
+    def add_timer(self, timer: WorkflowTimer) -> None:
         """Note a timer that the run has set."""
         ...
 
-    def ring(self, timer: Timer) -> None:
+    def ring(self, timer: WorkflowTimer) -> None:
         """Note that a timer's time has come."""
         ...
 
-    def remove_timer(self, timer: Timer) -> None:
+    def remove_timer(self, timer: WorkflowTimer) -> None:
         """Note that the run has cancelled a timer."""
         ...
 
 
-class Window:
+class LoopInterceptor:
     """Shadows the scheduling methods of one loop. `open` and `close` nest."""
 
     def __init__(self, loop: Any) -> None:
-        """Use `of`."""
+        """Use `execution`."""
         self._loop, self._depth = loop, 0
         self._plain = self.call_soon, self.call_at, self.call_later = loop.call_soon, loop.call_at, loop.call_later
         self._own = self._call_soon, self._call_at, self._call_later
         self._is_plain = all(getattr(method, "__self__", None) is loop for method in self._plain)
 
     @classmethod
-    def of(cls, loop: Any) -> Window:
+    def of(cls, loop: Any) -> LoopInterceptor:
         """Return the window of a loop."""
-        window: Window | None = getattr(loop, "_ringcast_window", None)
-        if window is None:
-            window = loop._ringcast_window = cls(loop)
-        return window
+        interceptor: LoopInterceptor | None = getattr(loop, "_ringcast_window", None)
+        if interceptor is None:
+            interceptor = loop._ringcast_window = cls(loop)
+        return interceptor
 
     def open(self) -> None:
         """Begin to divert callbacks."""
@@ -88,29 +90,29 @@ class Window:
                 loop.call_soon, loop.call_at, loop.call_later = found
 
     def _call_soon(self, callback: Callback, *args: Any, context: Context | None = None) -> Any:
-        if (reactions := self._reactions(context)) is None:
+        if (ready_queue := self._ready_queue(context)) is None:
             return self.call_soon(callback, *args, context=context)
-        return reactions.add(asyncio.Handle(callback, args, self._loop, context))
+        return ready_queue.add(asyncio.Handle(callback, args, self._loop, context))
 
     def _call_at(self, when: float, callback: Callback, *args: Any, context: Context | None = None) -> Any:
-        if (reactions := self._reactions(context)) is None:
+        if (ready_queue := self._ready_queue(context)) is None:
             return self.call_at(when, callback, *args, context=context)
-        return Timer(reactions, when, callback, args, context or copy_context())
+        return WorkflowTimer(ready_queue, when, callback, args, context or copy_context())
 
     def _call_later(self, delay: float, callback: Callback, *args: Any, context: Context | None = None) -> Any:
-        if (reactions := self._reactions(context)) is None:
+        if (ready_queue := self._ready_queue(context)) is None:
             return self.call_later(delay, callback, *args, context=context)
-        return Timer(reactions, self._loop.time() + delay, callback, args, context or copy_context())
+        return WorkflowTimer(ready_queue, self._loop.time() + delay, callback, args, context or copy_context())
 
-    def _reactions(self, context: Context | None) -> Reactions | None:
+    def _ready_queue(self, context: Context | None) -> ReadyQueue | None:
         turn = running_turn() if context is None else context.get(current_turn)
         if type(turn) is not BetweenSteps:
             return None
-        reactions: Reactions = turn.steps.gate.reactions
-        return reactions if reactions.window is self and reactions.listener is not None else None
+        ready_queue: ReadyQueue = turn.steps.scheduler.ready_queue
+        return ready_queue if ready_queue.interceptor is self and ready_queue.listener is not None else None
 
 
-class Timer:
+class WorkflowTimer:
     """Stands in for the `asyncio.TimerHandle` of a timer that a run has set between its steps.
 
     Attributes:
@@ -119,19 +121,19 @@ class Timer:
         name: The name of its record, if it is to have one.
     """
 
-    __slots__ = ("_alarm", "_handle", "_reactions", "_when", "delay", "name", "purpose")
+    __slots__ = ("_alarm", "_handle", "_ready_queue", "_when", "delay", "name", "purpose")
 
-    def __init__(self, reactions: Reactions, when: float, callback: Callback, args: Any, context: Context) -> None:
+    def __init__(self, ready_queue: ReadyQueue, when: float, callback: Callback, args: Any, context: Context) -> None:
         """Set the timer."""
-        loop = reactions.loop
+        loop = ready_queue.loop
         self.purpose: str = getattr(callback, "__name__", "")
         if self.purpose == "_timeout" and hasattr(scope := getattr(callback, "__self__", None), "deadline"):
             callback, args = _expire, (scope, loop)
         self.delay, self.name = max(when - loop.time(), 0.0), ""
-        self._reactions, self._when, self._handle = reactions, when, asyncio.Handle(callback, args, loop, context)
-        self._alarm = reactions.window.call_at(when, self._ring, context=Context())
-        assert reactions.listener is not None
-        reactions.listener.add_timer(self)
+        self._ready_queue, self._when, self._handle = ready_queue, when, asyncio.Handle(callback, args, loop, context)
+        self._alarm = ready_queue.interceptor.call_at(when, self._ring, context=Context())
+        assert ready_queue.listener is not None
+        ready_queue.listener.add_timer(self)
 
     @property
     def is_sleep(self) -> bool:
@@ -139,18 +141,18 @@ class Timer:
         return self.purpose == "_set_result_unless_cancelled"
 
     def _ring(self) -> None:
-        self.give() if (listener := self._reactions.listener) is None else listener.ring(self)
+        self.give() if (listener := self._ready_queue.listener) is None else listener.ring(self)
 
     def give(self) -> None:
         """Have its callback called."""
         self._alarm.cancel()
-        self._reactions.add(self._handle)
+        self._ready_queue.add(self._handle)
 
     def cancel(self) -> None:
         """See `asyncio.Handle.cancel`."""
         self._alarm.cancel()
         self._handle.cancel()
-        if (listener := self._reactions.listener) is not None:
+        if (listener := self._ready_queue.listener) is not None:
             listener.remove_timer(self)
 
     def cancelled(self) -> bool:
@@ -162,7 +164,7 @@ class Timer:
         return self._when
 
 
-class Reactions:
+class ReadyQueue:
     """The callbacks of one pass that are ready to run.
 
     Attributes:
@@ -172,10 +174,10 @@ class Reactions:
         is_insisting: Whether the run has lately cancelled a step which it had cancelled already.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, listener: Listener) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, listener: ReadyQueueListener) -> None:
         """Start with none."""
-        self.loop, self.window = loop, Window.of(loop)
-        self.listener: Listener | None = listener
+        self.loop, self.interceptor = loop, LoopInterceptor.of(loop)
+        self.listener: ReadyQueueListener | None = listener
         self.ready: deque[asyncio.Handle] = deque()
         self.spent = self._rounds = self._round_left = 0
         self._is_planned = self.is_insisting = False
@@ -186,10 +188,10 @@ class Reactions:
             self.loop.call_soon(_run, handle, context=Context())
         else:
             self.ready.append(handle)
-            self.look_soon()
+            self.check_soon()
         return handle
 
-    def look_soon(self) -> None:
+    def check_soon(self) -> None:
         """Have the listener asked, once no callback is left."""
         if not self._is_planned:
             self._is_planned = True
@@ -203,16 +205,16 @@ class Reactions:
 
     def _drain(self) -> None:
         self.spent, has_more = 0, True
-        self.window.open()
+        self.interceptor.open()
         try:
             while has_more and self.spent < SLICE:
                 self.spent += 1
                 has_more = self._take_one()
         finally:
-            self.window.close()
+            self.interceptor.close()
             self._is_planned = False
             if has_more:
-                self.look_soon()
+                self.check_soon()
 
     def _take_one(self) -> bool:
         if self.listener is None:
@@ -230,7 +232,7 @@ class Reactions:
     def _takes_break(self) -> bool:
         takes, self.is_insisting = self.is_insisting, False
         if takes:
-            self.loop.call_later(BREAK, self.look_soon, context=Context())
+            self.loop.call_later(BREAK, self.check_soon, context=Context())
         return takes
 
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from .active_step import HELD, OPEN, Step
+from .active_step import HELD, OPEN, ActiveStep
 
 if TYPE_CHECKING:
-    from .execution import Pass
+    from .execution import Execution
 
 
 class Reached(NamedTuple):
@@ -21,34 +21,35 @@ class Reached(NamedTuple):
     order: int
 
 
-def is_replayed(of: Pass) -> bool:
+def is_replayed(execution: Execution) -> bool:
     """Put a pass away if it has got a new outcome, or fail its run if it has strayed. Return whether it is over."""
-    run, before, of.run.reached = of.run, of.run.reached, None
-    now = Reached(frozenset(of.visited), run.order)
+    run, before, execution.run.reached = execution.run, execution.run.reached, None
+    now = Reached(frozenset(execution.visited), run.order)
     if before is not None and before.order == now.order and before.steps != now.steps:
         first, then = (
             sorted(one.steps - other.steps)[:5] or "no step" for one, other in ((before, now), (now, before))
         )
         what = (
-            f"{of.name} would act differently after a crash: with the same records it came to {first}, and when it "
+            f"{execution.name} would act differently after a crash: with the same records it came "
+            f"to {first}, and when it "
             f"was replayed to {then}. Read the clock, random numbers and all else that may change inside a step"
         )
-        of.put_away(has_ended=True)
-        of.runs.endings.returned(run, None, AssertionError(what))
+        execution.evict(has_ended=True)
+        execution.runner.finisher.returned(run, None, AssertionError(what))
         return True
-    gate = of.gate
-    is_busy = gate.timers or of.locks.held or gate.holds or gate.locks_awaited
-    if not of.has_news or is_busy or not all(_is_at_rest(of, step) for step in of.steps.values()):
+    scheduler = execution.scheduler
+    is_busy = scheduler.timers or execution.locks.held or scheduler.holds or scheduler.locks_awaited
+    if not execution.has_news or is_busy or not all(_is_at_rest(execution, step) for step in execution.steps.values()):
         return False
-    if not gate.branches.are_at_rest:
+    if not scheduler.tasks.are_at_rest:
         return False
     run.reached = now
-    of.put_away()
-    of.runs.start_again(run)
+    execution.evict()
+    execution.runner.start_again(run)
     return True
 
 
-def _is_at_rest(of: Pass, step: Step) -> bool:
+def _is_at_rest(execution: Execution, step: ActiveStep) -> bool:
     if step.cancellation is not None or step.phase not in (HELD, OPEN):
         return False
-    return step.scope is None or (step.record.kind == "sleep" and step.record.name in of.run.records)
+    return step.scope is None or (step.record.kind == "sleep" and step.record.name in execution.run.records)

@@ -1,6 +1,6 @@
-"""`Gate`: gives a pass its outcomes one at a time, in their `order`, and lets its open steps begin when none is left.
+"""`ReplayScheduler`: gives a pass its outcomes in order, and lets its open steps begin when none is left.
 
-It acts only when the run's tasks have come to a halt; see `reactions`. So each pass makes the same decisions from the
+It acts only when the run's tasks have come to a halt; see `ready_queue`. So each pass makes the same decisions from the
 same records, whatever the handler does with tasks, locks and queues of asyncio. A timer of asyncio is an outcome too.
 
 After a release the next outcome may be one that no task has reached, and the replay *stalls*. Then:
@@ -25,13 +25,13 @@ from collections.abc import Callable
 from contextvars import Context
 from typing import Protocol
 
-from ..history.records import CANCEL, OWN, PARENT, TIMER, Record, Status
-from .active_step import Step
-from .outcome_order import Order, is_inserted
-from .ready_queue import SLICE, Reactions, Timer
-from .tasks import Branches
+from ..history.records import CANCEL, INTERNAL, PARENT, TIMER, StepRecord, StepStatus
+from .active_step import ActiveStep
+from .outcome_order import OutcomeOrder, is_inserted
+from .ready_queue import SLICE, ReadyQueue, WorkflowTimer
+from .tasks import WorkflowTasks
 
-REPLAY_PATIENCE = 5.0
+REPLAY_TIMEOUT = 5.0
 """Seconds that a pass waits for its handler to do what it did before. A release may have removed that."""
 
 STALL_MAX = 30.0
@@ -45,7 +45,7 @@ class Owner(Protocol):
     """The pass, as its gate sees it."""
 
     @property
-    def may_go_on(self) -> bool:
+    def may_continue(self) -> bool:
         """Whether the handler may get further outcomes in this activation."""
         ...
 
@@ -53,11 +53,11 @@ class Owner(Protocol):
         """Return whether the handler has come to a step."""
         ...
 
-    def save_timer(self, record: Record) -> None:
+    def save_timer(self, record: StepRecord) -> None:
         """Save a record that is numbered already."""
         ...
 
-    def renumber(self, step: Step) -> None:
+    def renumber(self, step: ActiveStep) -> None:
         """Save the record of an open step again, after all others."""
         ...
 
@@ -66,7 +66,7 @@ class Owner(Protocol):
         ...
 
 
-class Gate:
+class ReplayScheduler:
     """The gate of one pass.
 
     Attributes:
@@ -75,34 +75,34 @@ class Gate:
         timers: The timers that the run has set, and that have not fired.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, owner: Owner, run: str, records: dict[str, Record]) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, owner: Owner, run: str, records: dict[str, StepRecord]) -> None:
         """Expect the outcomes among the `records` of the run of this id."""
         saved = [one for one in records.values() if not one.is_open and one.kind != PARENT]
-        self.order = Order((record.order, record.name) for record in saved)
-        self.reactions = Reactions(loop, self)
-        self.branches = Branches(self.reactions.window, run)
+        self.order = OutcomeOrder((record.order, record.name) for record in saved)
+        self.ready_queue = ReadyQueue(loop, self)
+        self.tasks = WorkflowTasks(self.ready_queue.interceptor, run)
         self.holds = self.locks_awaited = 0
-        self.timers: dict[Timer, None] = {}
+        self.timers: dict[WorkflowTimer, None] = {}
         self._loop, self._owner, self._records = loop, owner, records
         self._takers: dict[str, Callable[[], object]] = {}
         """The callbacks that give the offered outcomes to the handler, by name."""
         self._coming: set[str] = set()
         """The steps whose outcomes this pass has saved, and whose tasks are on their way here."""
-        self._held: list[Step] = []
-        self._new: list[Step] = []
+        self._held: list[ActiveStep] = []
+        self._new: list[ActiveStep] = []
         """The steps that wait to begin, and of which no earlier pass has known."""
-        self._inserted: dict[Step, None] = {}
-        self._rung: dict[Timer, None] = {}
-        self._new_timers: dict[Timer, None] = {}
+        self._inserted: dict[ActiveStep, None] = {}
+        self._rung: dict[WorkflowTimer, None] = {}
+        self._new_timers: dict[WorkflowTimer, None] = {}
         """The timers of which no earlier pass has known."""
-        self._unrecorded_timers: dict[Timer, None] = {}
+        self._unrecorded_timers: dict[WorkflowTimer, None] = {}
         self._timers_fired = 0
         """The timers that have fired since the last outcome of a step."""
         self._replayed_at = max((record.order for record in saved), default=0.0)
-        self._ahead = sorted((one.order, one.name) for one in records.values() if not one.name.startswith(OWN))
+        self._ahead = sorted((one.order, one.name) for one in records.values() if not one.name.startswith(INTERNAL))
         """The steps of earlier passes that this one may not have reached."""
         self._last_step, self._last_cancellation = self._ahead[-1][0] if self._ahead else 0.0, 0.0
-        self._abandoned = sorted((one.order, one.name) for one in saved if one.status == Status.ABANDONED)
+        self._abandoned = sorted((one.order, one.name) for one in saved if one.status == StepStatus.ABANDONED)
         self._patience: asyncio.TimerHandle | None = None
         self._stalled_at = self._first_stalled_at = math.inf
         self._is_tired_of_waits = False
@@ -115,7 +115,7 @@ class Gate:
     @property
     def is_idle(self) -> bool:
         """Whether the gate keeps nothing back."""
-        has_callbacks = bool(self.reactions.ready or self._rung or self.holds or self.locks_awaited)
+        has_callbacks = bool(self.ready_queue.ready or self._rung or self.holds or self.locks_awaited)
         return not (has_callbacks or self._held or self._new or self._coming or self.order.has_offers)
 
     @property
@@ -126,41 +126,41 @@ class Gate:
     @property
     def _is_alone(self) -> bool:
         """Whether the running task is all that could act, so that it needs no gate."""
-        reactions = self.reactions
-        reactions.spent += 1
-        return len(self.branches.alive) == 1 and not (reactions.ready or self.holds or self._rung)
+        ready_queue = self.ready_queue
+        ready_queue.spent += 1
+        return len(self.tasks.alive) == 1 and not (ready_queue.ready or self.holds or self._rung)
 
-    def may_begin(self, step: Step, *, is_new: bool) -> bool:
-        """Return whether an open step may begin at once. Otherwise `Step.give` says when."""
+    def may_begin(self, step: ActiveStep, *, is_new: bool) -> bool:
+        """Return whether an open step may begin at once. Otherwise `ActiveStep.give` says when."""
         if self.order.is_empty and self._is_alone:
             return True
         (self._new if is_new else self._held).append(step)
-        self.reactions.look_soon()
+        self.ready_queue.check_soon()
         return False
 
-    def may_end(self, step: Step) -> bool:
-        """Return whether a step may have its saved outcome at once. Otherwise `Step.give` says when."""
+    def may_end(self, step: ActiveStep) -> bool:
+        """Return whether a step may have its saved outcome at once. Otherwise `ActiveStep.give` says when."""
         record = step.record
         self._coming.discard(record.name)
-        if self._is_alone and self.reactions.spent < SLICE and self.order.give_at_once(record.order):
+        if self._is_alone and self.ready_queue.spent < SLICE and self.order.give_at_once(record.order):
             self._note_given(record.name, record.order)
             return True
         self._offer(record, step.give)
         return False
 
-    def number_for(self, step: Step) -> float | None:
+    def number_for(self, step: ActiveStep) -> float | None:
         """Return the order of a step's next record, unless that is to follow all others."""
         return self.order.insert_step() if step in self._inserted else None
 
-    def is_inserting(self, step: Step) -> bool:
+    def is_inserting(self, step: ActiveStep) -> bool:
         """Return whether a step belongs to the part that the run has behind it, which no cancellation changes."""
         return step in self._inserted
 
-    def saved(self, record: Record, step: Step | None) -> None:
+    def saved(self, record: StepRecord, step: ActiveStep | None) -> None:
         """Note a saved outcome: that of `step`, a cancellation, or a timer."""
         if record.kind == TIMER:
             self.holds -= 1
-            self.reactions.look_soon()
+            self.ready_queue.check_soon()
             return
         self.order.expect(record.order, record.name)
         if step is not None:
@@ -171,7 +171,7 @@ class Gate:
 
     def close(self) -> None:
         """Keep nothing back any more, because the pass is over."""
-        self.reactions.close()
+        self.ready_queue.close()
         if self._patience is not None:
             self._patience.cancel()
         for timer in self.timers:
@@ -182,32 +182,32 @@ class Gate:
 
     # ---- the order -------------------------------------------------------------------------------
 
-    def _offer(self, record: Record, give: Callable[[], object]) -> None:
+    def _offer(self, record: StepRecord, give: Callable[[], object]) -> None:
         self._takers[record.name] = give
         self.order.offer(record.order, record.name)
-        self.reactions.look_soon()
+        self.ready_queue.check_soon()
 
-    def _offer_cancellation(self, record: Record) -> None:
+    def _offer_cancellation(self, record: StepRecord) -> None:
         self._last_cancellation = max(self._last_cancellation, record.order)
         self._offer(record, self._cancel)
 
     def _cancel(self) -> None:
-        self.branches.cancel()
+        self.tasks.cancel()
         self._inserted.clear()
         self._owner.interrupt()
 
     def _note_given(self, name: str, number: float) -> None:
         if self._stalled_at != math.inf and not is_inserted(number):
             self._stalled_at = math.inf
-        if self._timers_fired and not name.startswith(OWN + TIMER):
+        if self._timers_fired and not name.startswith(INTERNAL + TIMER):
             self._timers_fired = 0
 
     def advance(self) -> bool:
         """Give the next outcome, or else let the open steps begin. Return whether anything has changed."""
         order = self.order
-        if self.locks_awaited or not (self.branches.alive and self._owner.may_go_on):
+        if self.locks_awaited or not (self.tasks.alive and self._owner.may_continue):
             return False
-        if (name := order.due) is not None and (not self.holds or name.startswith(OWN + TIMER)):
+        if (name := order.due) is not None and (not self.holds or name.startswith(INTERNAL + TIMER)):
             self._note_given(name, order.give())
             self._takers.pop(name)()
             return True
@@ -245,17 +245,19 @@ class Gate:
             own = [step for step in steps if _is_task_of(record, step)]
             if not own and self._has_gone_past(record):
                 return False
-            steps = own if own or record.status == Status.ABANDONED else steps  # its task may have ended a step sooner
+            steps = (
+                own if own or record.status == StepStatus.ABANDONED else steps
+            )  # its task may have ended a step sooner
         self._inserted |= dict.fromkeys(steps)
         self._new = [step for step in self._new if step not in self._inserted]
         for step in steps:
             step.give()
         return bool(steps)
 
-    def _has_gone_past(self, record: Record) -> bool:
+    def _has_gone_past(self, record: StepRecord) -> bool:
         """Return whether a step's task waits for a later outcome, so that no other task can be keeping it from this."""
-        offered = (self._records.get(name) for name in self._takers if name[0] != OWN)
-        return record.name[0] != OWN and any(one and one.task == record.task for one in offered)
+        offered = (self._records.get(name) for name in self._takers if name[0] != INTERNAL)
+        return record.name[0] != INTERNAL and any(one and one.task == record.task for one in offered)
 
     def _stall(self, number: float, name: str) -> bool:
         now = self._loop.time()
@@ -269,7 +271,7 @@ class Gate:
         if now < (end := self._stalled_at + self._seconds_to_wait()):
             if self._patience is not None:
                 self._patience.cancel()
-            self._patience = self._loop.call_later(end - now + 0.001, self.reactions.look_soon, context=Context())
+            self._patience = self._loop.call_later(end - now + 0.001, self.ready_queue.check_soon, context=Context())
             return False
         if any(step.wait is None for step in self._inserted):
             return False
@@ -278,7 +280,7 @@ class Gate:
             self._stalled_at = math.inf
             self._give(timer)
             return True
-        self._is_tired_of_waits |= now > self._stalled_at + REPLAY_PATIENCE and not self._inserted
+        self._is_tired_of_waits |= now > self._stalled_at + REPLAY_TIMEOUT and not self._inserted
         waiting, self._inserted = self._inserted, {}
         for step in waiting:  # or each later pass would wait for it as well
             self._owner.renumber(step)
@@ -292,15 +294,15 @@ class Gate:
             return 0.0
         if any(timer.is_sleep for timer in self._new_timers):
             return STALL_MAX
-        return REPLAY_PATIENCE if self.branches.has_outside_wait else 0.0
+        return REPLAY_TIMEOUT if self.tasks.has_outside_wait else 0.0
 
     # ---- timers of asyncio -----------------------------------------------------------------------
 
-    def add_timer(self, timer: Timer) -> None:
+    def add_timer(self, timer: WorkflowTimer) -> None:
         """Name a timer. If it has fired in an earlier pass, it does so at the same place, whatever the time."""
         self.timers[timer], record = None, None
         if self._timers_fired < TIMERS_RECORDED:
-            timer.name = f"{OWN}{TIMER} {self.branches.name_next('sleep' if timer.is_sleep else 'timeout')}"
+            timer.name = f"{INTERNAL}{TIMER} {self.tasks.name_next('sleep' if timer.is_sleep else 'timeout')}"
             record = self._records.get(timer.name)
         # A release may have added or removed a timer, and then the record is that of another.
         if record is None or not (timer.is_sleep or _has_delay_of(record, timer)):
@@ -312,10 +314,10 @@ class Gate:
         elif not record.is_open:
             self._new_timers[timer] = None
 
-    def _changed_timeout(self, name: str) -> Timer | None:
+    def _changed_timeout(self, name: str) -> WorkflowTimer | None:
         """Return the timeout, if any, that today's code has set in place of the one whose record has this name."""
         record, task = self._records.get(name), name.rpartition(" ")[2]
-        if record is None or not name.startswith(f"{OWN}{TIMER} timeout"):
+        if record is None or not name.startswith(f"{INTERNAL}{TIMER} timeout"):
             return None
         at = bisect.bisect(self._abandoned, (record.order, name))
         if at == len(self._abandoned) or self._abandoned[at][1] not in self._takers:  # its block may be gone
@@ -324,46 +326,46 @@ class Gate:
         found = [one for one in its if _has_delay_of(record, one)] or [one for one in its if one.name == name]
         return found[-1] if found else None
 
-    def take_unrecorded_timers(self) -> list[Record]:
+    def take_unrecorded_timers(self) -> list[StepRecord]:
         """Return records which say that timers were set, for those that have none yet."""
         timers, self._unrecorded_timers = self._unrecorded_timers, {}
-        return [Record(timer.name, TIMER, ran=timer.delay) for timer in timers]
+        return [StepRecord(timer.name, TIMER, ran=timer.delay) for timer in timers]
 
-    def ring(self, timer: Timer) -> None:
+    def ring(self, timer: WorkflowTimer) -> None:
         """Fire a timer when the run has no outcome to get first."""
         if timer.name not in self._takers:
             self._rung[timer] = None
-            self.reactions.look_soon()
+            self.ready_queue.check_soon()
 
-    def remove_timer(self, timer: Timer) -> None:
+    def remove_timer(self, timer: WorkflowTimer) -> None:
         """Forget a timer."""
         for timers in (self.timers, self._rung, self._new_timers, self._unrecorded_timers):
             timers.pop(timer, None)
 
-    def _may_fire(self, timer: Timer) -> bool:
+    def _may_fire(self, timer: WorkflowTimer) -> bool:
         """Return whether a timer that is due may fire. In an earlier pass the recorded outcomes came before it."""
         if self.order.position >= self._replayed_at or (timer in self._new_timers and (timer.is_sleep or self.holds)):
             return True
         return self._loop.time() > self._stalled_at + STALL_MAX and any(step.wait is None for step in self._inserted)
 
-    def _give(self, timer: Timer) -> None:
+    def _give(self, timer: WorkflowTimer) -> None:
         self._timers_fired += 1
         self.remove_timer(timer)
         timer.give()
 
-    def _fire(self, timer: Timer) -> None:
+    def _fire(self, timer: WorkflowTimer) -> None:
         """Fire a timer before its record is saved: it may be the timeout of a step that keeps the actor from saving."""
         self._give(timer)
         if timer.name:
             self.holds += 1  # nothing may build on it meanwhile
             number = self.order.give_timer()
-            self._owner.save_timer(Record(timer.name, TIMER, Status.DONE, order=number, ran=timer.delay))
+            self._owner.save_timer(StepRecord(timer.name, TIMER, StepStatus.DONE, order=number, ran=timer.delay))
 
 
-def _is_task_of(record: Record, step: Step) -> bool:
+def _is_task_of(record: StepRecord, step: ActiveStep) -> bool:
     path = step.branch.path
     return record.name.endswith(f" of task {path:x}") if record.kind == TIMER else record.task == path
 
 
-def _has_delay_of(record: Record, timer: Timer) -> bool:
+def _has_delay_of(record: StepRecord, timer: WorkflowTimer) -> bool:
     return math.isclose(record.ran, timer.delay, rel_tol=0.1, abs_tol=0.05)

@@ -17,7 +17,7 @@ from typing import Any, cast
 from ringcast.errors import RunCancelled
 
 from ...turn.stored_errors import leaves
-from .ready_queue import Window
+from .ready_queue import LoopInterceptor
 from .task_order import RunTask, start_coroutines_in_order
 
 _JOINING_MODULES = ("asyncio.tasks", "asyncio.taskgroups")
@@ -27,7 +27,7 @@ _SIGNALS = {("asyncio.locks", "wait"), ("asyncio.queues", "get"), ("anyio._backe
 """Where a task waits for an event, a queue, or a task group of anyio."""
 
 
-class Branch(Generator[Any, Any, Any]):
+class WorkflowTask(Generator[Any, Any, Any]):
     """A proxy for the coroutine of one task of a run.
 
     Attributes:
@@ -40,8 +40,8 @@ class Branch(Generator[Any, Any, Any]):
         "_coro",
         "_family",
         "_inherited",
+        "_is_cancellation_pending",
         "_made",
-        "_owes",
         "_parent",
         "_task",
         "_tracebacks",
@@ -49,10 +49,12 @@ class Branch(Generator[Any, Any, Any]):
         "path",
     )
 
-    def __init__(self, family: Branches, coro: Any, parent: Branch | None) -> None:
-        """Use `Branches.add`."""
+    def __init__(self, family: WorkflowTasks, coro: Any, parent: WorkflowTask | None) -> None:
+        """Use `WorkflowTasks.add`."""
         self._family, self._coro, self._parent = family, coro, parent
-        self._owes: bool = family.cancellations > 0 if parent is None else parent.owes
+        self._is_cancellation_pending: bool = (
+            family.cancellations > 0 if parent is None else parent.is_cancellation_pending
+        )
         self.is_in_step = False
         self._made: dict[str, int] = {}
         self.path: int = 0 if parent is None else (parent.path * 1_000_003 + parent._count("task")) % 2**61
@@ -78,17 +80,17 @@ class Branch(Generator[Any, Any, Any]):
     # ---- the debt --------------------------------------------------------------------------------
 
     @property
-    def owes(self) -> bool:
+    def is_cancellation_pending(self) -> bool:
         """Whether its next step must raise `RunCancelled`."""
         if self._tracebacks:
             seen = zip(self._inherited, self._tracebacks, strict=False)
             if any(error.__traceback__ is not before for error, before in seen):
-                self.set_debt(False)
-        return self._owes
+                self.set_cancellation_pending(False)
+        return self._is_cancellation_pending
 
-    def set_debt(self, owes: bool) -> None:
+    def set_cancellation_pending(self, is_cancellation_pending: bool) -> None:
         """Note a cancellation of the run, or that this task has got its `RunCancelled`."""
-        self._owes, self._inherited, self._tracebacks = owes, [], []
+        self._is_cancellation_pending, self._inherited, self._tracebacks = is_cancellation_pending, [], []
 
     # ---- the coroutine ---------------------------------------------------------------------------
 
@@ -101,8 +103,8 @@ class Branch(Generator[Any, Any, Any]):
     def throw(self, *thrown: Any) -> Any:
         """Let the task go on with an exception. A task group reports the end of a child by a cancellation."""
         is_from_group = bool(self._inherited) and isinstance(thrown[0], asyncio.CancelledError)
-        if self._owes and (is_from_group or _is_cancellation(thrown[0])):
-            self.set_debt(False)
+        if self._is_cancellation_pending and (is_from_group or _is_cancellation(thrown[0])):
+            self.set_cancellation_pending(False)
         try:
             return self._go_on(self._coro.throw, *thrown)
         finally:
@@ -114,7 +116,7 @@ class Branch(Generator[Any, Any, Any]):
             self.bind(asyncio.current_task())
         if self._inherited:
             self._tracebacks = [error.__traceback__ for error in self._inherited]
-        family.window.open()
+        family.interceptor.open()
         try:
             self._awaited = resume(*args)
         except BaseException as error:
@@ -122,8 +124,8 @@ class Branch(Generator[Any, Any, Any]):
             raise
         finally:
             del args
-            family.window.close()
-            if self._tracebacks and self.owes:
+            family.interceptor.close()
+            if self._tracebacks and self.is_cancellation_pending:
                 self._tracebacks = []
         return self._awaited
 
@@ -137,7 +139,7 @@ class Branch(Generator[Any, Any, Any]):
         family, parent = self._family, self._parent
         family.alive.pop(self, None)
         family.by_task.pop(self._task, None)
-        if parent is not None and parent._owes and error is not None and _is_cancellation(error):
+        if parent is not None and parent._is_cancellation_pending and error is not None and _is_cancellation(error):
             parent._inherited.append(error)
         self._parent = self._task = self._awaited = None
 
@@ -185,7 +187,7 @@ class Branch(Generator[Any, Any, Any]):
             waiting = getattr(waiting, "cr_await", None) or getattr(waiting, "ag_await", None)
 
 
-class Branches:
+class WorkflowTasks:
     """The living tasks of one pass.
 
     Attributes:
@@ -193,32 +195,34 @@ class Branches:
         seed: Keeps the hashes of its tasks apart from those of other runs.
     """
 
-    def __init__(self, window: Window, run: str) -> None:
+    def __init__(self, interceptor: LoopInterceptor, run: str) -> None:
         """Start with none, for the run of this id."""
         start_coroutines_in_order()
-        self.window, self.cancellations, self.seed = window, 0, zlib.crc32(run.encode())
-        self.alive: dict[Branch, None] = {}
+        self.interceptor, self.cancellations, self.seed = interceptor, 0, zlib.crc32(run.encode())
+        self.alive: dict[WorkflowTask, None] = {}
         self.containments = 0
         """The open blocks of `CurrentRun.self_contained`."""
-        self.by_task: dict[object, Branch] = {}
+        self.by_task: dict[object, WorkflowTask] = {}
 
-    def add(self, coro: Any) -> Branch:
+    def add(self, coro: Any) -> WorkflowTask:
         """Return what to run instead of a coroutine that has not started."""
-        branch = Branch(self, coro, self.by_task.get(asyncio.current_task()))
+        branch = WorkflowTask(self, coro, self.by_task.get(asyncio.current_task()))
         self.alive[branch] = None
         return branch
 
-    def of(self, task: asyncio.Task[Any]) -> Branch:
+    def of(self, task: asyncio.Task[Any]) -> WorkflowTask:
         """Return the branch of a task, also of one that was made without the loop's task factory."""
         if (branch := self.by_task.get(task)) is None:
             stranger = branch = self.add(task.get_coro())
-            stranger.set_debt(any(other.owes for other in self.alive if other is not stranger))
+            stranger.set_cancellation_pending(
+                any(other.is_cancellation_pending for other in self.alive if other is not stranger)
+            )
             stranger.bind(task)
             task.add_done_callback(lambda _: stranger.end(None))
         return branch
 
     def name_next(self, what: str) -> str:
-        """Return `Branch.name_next` of the running task. A callback counts as the oldest task."""
+        """Return `WorkflowTask.name_next` of the running task. A callback counts as the oldest task."""
         branch = self.by_task.get(asyncio.current_task()) or next(iter(self.alive), None)
         return what if branch is None else branch.name_next(what)
 
@@ -226,7 +230,7 @@ class Branches:
         """Have each owe a `RunCancelled`."""
         self.cancellations += 1
         for branch in self.alive:
-            branch.set_debt(True)
+            branch.set_cancellation_pending(True)
 
     @property
     def has_outside_wait(self) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import OrderedDict
 
 from ..history.event_log import OVERHEAD
-from ..history.records import Record
+from ..history.records import StepRecord
 
 BYTES_MAX = 64 << 20
 """The most bytes that a node keeps of them. The oldest go first, and their steps run again, as after a crash."""
@@ -21,10 +21,10 @@ class UnsavedSteps:
 
     def __init__(self) -> None:
         """Start with none."""
-        self._records: OrderedDict[str, tuple[Record, list[bytes]]] = OrderedDict()
+        self._records: OrderedDict[str, tuple[StepRecord, list[bytes]]] = OrderedDict()
         self._bytes = 0
 
-    def keep(self, id: str, record: Record, items: list[bytes]) -> None:
+    def keep(self, id: str, record: StepRecord, items: list[bytes]) -> None:
         """Remember the result of the step of this id, and the items that it has emitted."""
         self.take(id)
         self._records[id] = record, items
@@ -32,12 +32,12 @@ class UnsavedSteps:
         while self._bytes > BYTES_MAX:
             self.take(next(iter(self._records)))
 
-    def take(self, id: str) -> tuple[Record, list[bytes]] | None:
+    def take(self, id: str) -> tuple[StepRecord, list[bytes]] | None:
         """Return and forget the result of a step, if it is here."""
         if (kept := self._records.pop(id, None)) is not None:
             self._bytes -= _size(*kept)
         return kept
 
 
-def _size(record: Record, items: list[bytes]) -> int:
+def _size(record: StepRecord, items: list[bytes]) -> int:
     return _OVERHEAD + len(record.outcome) + sum(map(len, items)) + OVERHEAD * len(items)

@@ -45,11 +45,11 @@ from ....activation.explicit_turn import ExplicitTurn
 from ...turn.step_receipts import StepAsk, is_parking
 from ...turn.stored_errors import is_final
 from ..history.event_feed import feed_of
-from ..history.records import Record, Status, call_key, cancellations, step_id
-from ..replay.active_step import Step, Wait
+from ..history.records import StepRecord, StepStatus, call_key, cancellations, step_id
+from ..replay.active_step import ActiveStep, StepWait
 
 if TYPE_CHECKING:
-    from ..replay.execution import Pass
+    from ..replay.execution import Execution
 
 LONGEST_PAUSE, LONGEST_PAUSE_OF_FUNCTION = 2.0, 30.0
 """Seconds at most before a try is repeated that an outage has cut short. A function may do much else before that."""
@@ -60,40 +60,48 @@ _AWAY = (CallTimeout, MailboxFull, NodeStopped, StoreError, Unreachable)
 class StepCall:
     """One step of one pass."""
 
-    __slots__ = ("_call", "_cell", "_once", "_outages", "_pass", "_policy")
+    __slots__ = ("_call", "_cell", "_execution", "_once", "_outages", "_policy")
 
-    def __init__(self, of: Pass, call: Callable[[], Any], policy: StepPolicy) -> None:
+    def __init__(self, execution: Execution, call: Callable[[], Any], policy: StepPolicy) -> None:
         """See `Context.step`. `call` has its arguments."""
-        self._pass, self._cell, self._call, self._policy, self._once = of, of.cell, call, policy, policy.once
+        self._execution, self._cell, self._call, self._policy, self._once = (
+            execution,
+            execution.cell,
+            call,
+            policy,
+            policy.once,
+        )
         self._outages = 0
 
-    async def __call__(self, step: Step) -> None:
+    async def __call__(self, step: ActiveStep) -> None:
         """Take the step from its last record until its outcome is saved."""
-        of, cell, record = self._pass, self._cell, step.record
-        id, function = step_id(of.run.id, record.name), _unwrapped(self._call)
+        execution, cell, record = self._execution, self._cell, step.record
+        id, function = step_id(execution.run.id, record.name), _unwrapped(self._call)
         owner = getattr(function, "__self__", None)
         is_turn = owner is cell.actor and not _holds_no_turn(own_message(cell.kind.actor, cell.actor, function))
         is_keyed = isinstance(owner, ActorRef) and self._takes_key(owner, function)
-        if (unsaved := of.runs.node.unsaved_steps.take(id)) is not None:
+        if (unsaved := execution.runner.node.unsaved_steps.take(id)) is not None:
             if unsaved[1]:
-                await (feed := feed_of(cell, of.run)).begin_try(record.name)
+                await (feed := feed_of(cell, execution.run)).begin_try(record.name)
                 for item in unsaved[1]:
                     feed.add(record.name, item)
-            await of.finish(step, unsaved[0])
+            await execution.finish(step, unsaved[0])
             return
-        was_begun = record.status == Status.BEGUN or (self._once and record.status == Status.ABANDONED and record.tries)
-        if was_begun and (record.status == Status.BEGUN or not is_keyed):
-            await of.finish(step, of.failed(record, self._interrupted("a crash or a move", record.name)))
+        was_begun = record.status == StepStatus.BEGUN or (
+            self._once and record.status == StepStatus.ABANDONED and record.tries
+        )
+        if was_begun and (record.status == StepStatus.BEGUN or not is_keyed):
+            await execution.finish(step, execution.failed(record, self._interrupted("a crash or a move", record.name)))
             return
-        step.record = record if record.is_open else record._replace(status=Status.WAITING)
+        step.record = record if record.is_open else record._replace(status=StepStatus.WAITING)
         while True:
             if step.record.due is not None:
-                await of.waits.until_due(step, None)
+                await execution.waits.until_due(step, None)
             try:
                 if await self._try(step, id, is_turn, is_keyed):
                     return
             except _Ending:  # the try has let go of the actor, or the end would wait for it
-                await of.stay()
+                await execution.stay()
 
     def _takes_key(self, ref: ActorRef, method: object) -> bool:
         """Return whether a message is saved with its reply, or changes nothing, so that it may be asked again."""
@@ -105,26 +113,26 @@ class StepCall:
 
     def _interrupted(self, by: str, name: str) -> Exception:
         what = (
-            f"{self._pass.name}: its step {name!r} was cut off by {by}, and may have taken effect. "
+            f"{self._execution.name}: its step {name!r} was cut off by {by}, and may have taken effect. "
             f"It has once=True, so it does not run again: find out what happened, in a further step"
         )
-        return self._cell.error(StepInterrupted, self._pass.message, what, MAYBE_EXECUTED)
+        return self._cell.error(StepInterrupted, self._execution.message, what, MAYBE_EXECUTED)
 
-    async def _try(self, step: Step, id: str, is_turn: bool, is_keyed: bool) -> bool:
+    async def _try(self, step: ActiveStep, id: str, is_turn: bool, is_keyed: bool) -> bool:
         """Make one try, and save what came of it. Return whether the step has ended."""
-        of, cell = self._pass, self._cell
+        execution, cell = self._execution, self._cell
         if not (cell.life.is_serving and cell.is_sound and cell.host.gate.is_open):
             await self._may_call()
-        if of.run.feed is not None or of.run.facts.events:
-            await feed_of(cell, of.run).begin_try(step.record.name)
-        of.check_open(step)
+        if execution.run.feed is not None or execution.run.metadata.events:
+            await feed_of(cell, execution.run).begin_try(step.record.name)
+        execution.check_open(step)
         step.record = step.record.timed(unix_time(), is_over=False)
         before, store_failures = step.record, cell.store.failures.count
         record = before.tried()
-        with _Calling(of, step, record.tries, id, is_keyed=is_keyed):
+        with _Calling(execution, step, record.tries, id, is_keyed=is_keyed):
             if self._once and not is_keyed:
-                await of.save(step, record._replace(status=Status.BEGUN))
-                of.check_open(step)
+                await execution.save(step, record._replace(status=StepStatus.BEGUN))
+                execution.check_open(step)
             step.is_outside = not (is_turn or is_keyed)
             try:
                 if is_turn:
@@ -134,7 +142,7 @@ class StepCall:
                     self._ask(step, id) if is_keyed else self._called(self._call), record, is_keyed
                 )
             except _Unstorable as unstorable:
-                ended = of.failed(record, unstorable.args[0])
+                ended = execution.failed(record, unstorable.args[0])
             except Exception as error:
                 if not is_keyed and self._is_outage(
                     error, has_store_failed=cell.store.failures.count != store_failures
@@ -148,29 +156,29 @@ class StepCall:
                 try:
                     pause, ended = (
                         self._policy.pause(error, record.tries, usual.backoff, cell.host.rng),
-                        of.failed(record, error),
+                        execution.failed(record, error),
                     )
                 except Exception as of_policy:
-                    pause, ended = None, of.failed(record, of_policy)
+                    pause, ended = None, execution.failed(record, of_policy)
                 if pause is not None:
                     await self._plan_try(step, ended, pause)
                     return False
             else:
                 try:
-                    ended = record.done(of.packed(record, value))
+                    ended = record.done(execution.packed(record, value))
                 except CodecError as error:
-                    ended = of.failed(record, error)
-            await of.finish(step, ended)
+                    ended = execution.failed(record, error)
+            await execution.finish(step, ended)
             return True
 
-    def _limited(self, calling: Awaitable[Any], record: Record, is_keyed: bool) -> Awaitable[Any]:
+    def _limited(self, calling: Awaitable[Any], record: StepRecord, is_keyed: bool) -> Awaitable[Any]:
         """Return a try under the step's timeout, if it has one."""
         return (
             calling if self._policy.timeout is None else self._within(self._policy.timeout, calling, record, is_keyed)
         )
 
-    async def _within(self, seconds: float, calling: Awaitable[Any], record: Record, is_keyed: bool) -> Any:
-        of, scope = self._pass, asyncio.timeout(seconds)
+    async def _within(self, seconds: float, calling: Awaitable[Any], record: StepRecord, is_keyed: bool) -> Any:
+        execution, scope = self._execution, asyncio.timeout(seconds)
         try:
             async with scope:
                 return await calling
@@ -180,16 +188,17 @@ class StepCall:
         if self._once and not is_keyed:  # the next try of an ask only waits for the same call
             raise self._interrupted(f"its timeout of {seconds} s", record.name)
         what = (
-            f"{of.name}: try {record.tries} of its step {record.name!r} has not ended within its timeout of {seconds} s"
+            f"{execution.name}: try {record.tries} of its step {record.name!r} has not ended "
+            f"within its timeout of {seconds} s"
         )
-        raise self._cell.error(CallTimeout, of.message, what, MAYBE_EXECUTED)
+        raise self._cell.error(CallTimeout, execution.message, what, MAYBE_EXECUTED)
 
     async def _called(self, call: Callable[[], Any]) -> Any:
         try:
             value = call()
             return await value if inspect.isawaitable(value) else value
         except asyncio.CancelledError as cancelled:
-            if self._pass.is_cut_off or (task := asyncio.current_task()) is None or task.cancelling():
+            if self._execution.is_cut_off or (task := asyncio.current_task()) is None or task.cancelling():
                 raise
             # Otherwise the step would count as given up by its handler, and each later pass would wait at it.
             what = "a step raised CancelledError, although nobody has cancelled it: did it await a cancelled task?"
@@ -203,7 +212,7 @@ class StepCall:
                 await cell.host.lease_watch.permit()
             except Unreachable:
                 cell.retire("moved")
-        if not (cell.is_sound and cell.host.gate.is_open and self._pass.may_go_on):
+        if not (cell.is_sound and cell.host.gate.is_open and self._execution.may_continue):
             raise _Ending
 
     # ---- another try -----------------------------------------------------------------------------
@@ -224,7 +233,7 @@ class StepCall:
         is_ours = isinstance(owner, ActorRef) or type(owner).__module__.startswith("ringcast.")
         return is_ours and getattr(error, "certainty", None) is NOT_SENT
 
-    async def _plan_repetition(self, step: Step, before: Record, error: Exception) -> None:
+    async def _plan_repetition(self, step: ActiveStep, before: StepRecord, error: Exception) -> None:
         """Have a try made again without counting it. Saving that waits for this actor's store, if that is away."""
         cell = self._cell
         self._outages += 1
@@ -234,33 +243,40 @@ class StepCall:
         pause = _pause_after(self._outages, LONGEST_PAUSE_OF_FUNCTION if is_function else LONGEST_PAUSE)
         await self._save_pause(step, before, pause)
 
-    async def _plan_try(self, step: Step, failed: Record, pause: float) -> None:
+    async def _plan_try(self, step: ActiveStep, failed: StepRecord, pause: float) -> None:
         cell = self._cell
-        fields = {"method": self._pass.message.name, "step": failed.name, "tries": failed.tries, "error": failed.error}
-        self._pass.check_open(step)
+        fields = {
+            "method": self._execution.message.name,
+            "step": failed.name,
+            "tries": failed.tries,
+            "error": failed.error,
+        }
+        self._execution.check_open(step)
         cell.host.log.warning("a step has failed, and is tried again", actor=cell.name, **fields)
         await self._save_pause(step, failed, pause)
 
-    async def _save_pause(self, step: Step, record: Record, seconds: float) -> None:
-        self._pass.check_open(step)
+    async def _save_pause(self, step: ActiveStep, record: StepRecord, seconds: float) -> None:
+        self._execution.check_open(step)
         step.is_outside = False
         self._cell.wake()
         now = self._cell.host.dates.now()
-        await self._pass.save(step, record._replace(status=Status.WAITING, due=now + seconds).timed(now, is_over=True))
+        await self._execution.save(
+            step, record._replace(status=StepStatus.WAITING, due=now + seconds).timed(now, is_over=True)
+        )
 
     # ---- a method --------------------------------------------------------------------------------
 
-    async def _call_as_turn(self, step: Step, record: Record) -> None:
+    async def _call_as_turn(self, step: ActiveStep, record: StepRecord) -> None:
         """Run a method of the actor in one transaction with its record."""
-        of, cell = self._pass, self._cell
+        execution, cell = self._execution, self._cell
         try:
             async with ExplicitTurn(cell):
-                of.check_open(step)
+                execution.check_open(step)
                 if cell.life.fault is not None:
                     raise _Ending
                 value = await self._limited(self._called(self._with_copies(self._call)), record, False)
                 try:
-                    of.stage_finish(step, record.done(of.packed(record, value)))
+                    execution.stage_finish(step, record.done(execution.packed(record, value)))
                 except CodecError as error:
                     raise _Unstorable(error) from None
         except Exception:
@@ -284,15 +300,15 @@ class StepCall:
 
     # ---- a handler of a durable actor ------------------------------------------------------------
 
-    def _spent(self, step: Step, error: Exception) -> Record:
+    def _spent(self, step: ActiveStep, error: Exception) -> StepRecord:
         """Return the record of a try whose ask has raised. The other actor may remember that under the key."""
         message: Message = _unwrapped(self._call).__ringcast_message__
         record = step.record.tried()
         return record.with_next_attempt() if (message.options.resumable or self._once) and is_final(error) else record
 
-    async def _ask(self, step: Step, id: str) -> Any:
+    async def _ask(self, step: ActiveStep, id: str) -> Any:
         """Ask a durable actor under one key, again and again until its handler has answered."""
-        of, cell, call, turn = self._pass, self._cell, self._call, running_turn()
+        execution, cell, call, turn = self._execution, self._cell, self._call, running_turn()
         assert isinstance(call, partial)
         assert turn is not None
         method: Any = call.func
@@ -302,7 +318,11 @@ class StepCall:
         has_own_key = bool(options and options.idempotency_key)
         keyed = ref if has_own_key else using(ref, idempotency_key=call_key(id, step.record.attempt))
         is_limited = bool(options and options.timeout) or bool(message.options.timeout and not is_child)
-        item, parents, repeats = of.runs.table.item_of(of.run, step.record.name), of.runs.node.parents, 0
+        item, parents, repeats = (
+            execution.runner.table.item_of(execution.run, step.record.name),
+            execution.runner.node.parents,
+            0,
+        )
         may_park = is_child and not is_limited and self._policy.timeout is None and parents.can_wake(cell)
         while True:
             ask = StepAsk(cell.row.name, item, may_park, step.record.is_parked, self._once, is_limited)
@@ -311,7 +331,7 @@ class StepCall:
                 try:
                     if not is_child:
                         return await getattr(keyed, message.name)(*call.args, **call.keywords)
-                    with of.waits.waiting(step, Wait(is_child=True, outlasts_activation=False)):
+                    with execution.waits.waiting(step, StepWait(is_child=True, outlasts_activation=False)):
                         return await getattr(keyed, message.name)(*call.args, **call.keywords)
                 except _AWAY as error:
                     if is_parking(error):
@@ -325,15 +345,15 @@ class StepCall:
             await asyncio.sleep(_pause_after(repeats := repeats + 1, LONGEST_PAUSE))
             await self._may_call()
 
-    def cancel_child(self, step: Step) -> Coroutine[Any, Any, None] | None:
+    def cancel_child(self, step: ActiveStep) -> Coroutine[Any, Any, None] | None:
         """Return what cancels the step's child, if it may have one and the run was cancelled with its children."""
-        of, method = self._pass, _unwrapped(self._call)
+        execution, method = self._execution, _unwrapped(self._call)
         ref, message = getattr(method, "__self__", None), getattr(method, "__ringcast_message__", None)
         if not (isinstance(ref, ActorRef) and message is not None and message.options.resumable):
             return None
-        if not (count := sum(one.children for one in cancellations(of.run.records.values()))):
+        if not (count := sum(one.children for one in cancellations(execution.run.records.values()))):
             return None
-        id = step_id(of.run.id, step.record.name)
+        id = step_id(execution.run.id, step.record.name)
         key = (ref._options and ref._options.idempotency_key) or call_key(id, step.record.attempt)
 
         async def cancel() -> None:
@@ -347,12 +367,12 @@ class StepCall:
 
         return cancel()
 
-    async def _wait_for_child(self, step: Step, woken: asyncio.Future[None]) -> None:
-        of = self._pass
-        of.check_open(step)
+    async def _wait_for_child(self, step: ActiveStep, woken: asyncio.Future[None]) -> None:
+        execution = self._execution
+        execution.check_open(step)
         if not step.record.is_parked:
-            await of.save(step, step.record.parked()._replace(due=None))
-        with of.waits.waiting(step, Wait(is_child=True), woken):
+            await execution.save(step, step.record.parked()._replace(due=None))
+        with execution.waits.waiting(step, StepWait(is_child=True), woken):
             await woken
         await self._may_call()
 
@@ -407,34 +427,34 @@ class AsTurn:
 class _Calling(AsTurn):
     """Runs a block as the code of a step. A move waits for it, unless it is an ask that can be made again."""
 
-    __slots__ = ("_pass", "_step")
+    __slots__ = ("_execution", "_step")
 
-    def __init__(self, of: Pass, step: Step, tries: int, id: str, *, is_keyed: bool) -> None:
-        cell, run = of.cell, of.envelope
+    def __init__(self, execution: Execution, step: ActiveStep, tries: int, id: str, *, is_keyed: bool) -> None:
+        cell, run = execution.cell, execution.envelope
         assert isinstance(run.sink, Unanswered)
         sink = Unanswered(run.sink.peer, id, run.sink.caller, run.sink.run_id, tries, self._emit)
-        envelope = Envelope(of.message, sink=sink, trace=run.trace)
+        envelope = Envelope(execution.message, sink=sink, trace=run.trace)
         cell.number += 1
         self._turn, self._outer = (AskingStep if is_keyed else Turn)(cell, cell.number, envelope), running_turn()
-        self._pass: Pass | None = of
+        self._execution: Execution | None = execution
         self._step, step.calling = step, tries
         if not is_keyed:
             alongside.add(cell, cell.number, envelope, step.task)
 
     def _emit(self, item: object) -> None:
-        of, name = self._pass, self._step.record.name
-        if of is None or asyncio._get_running_loop() is not of.cell.host.loop:
+        execution, name = self._execution, self._step.record.name
+        if execution is None or asyncio._get_running_loop() is not execution.cell.host.loop:
             raise RuntimeError(
                 f"emit() was called from another thread, or after the try of the step {name!r} has ended: let the "
                 f"step's own coroutine emit, or a task that it awaits"
             )
-        feed_of(of.cell, of.run).emit(name, item)
+        feed_of(execution.cell, execution.run).emit(name, item)
 
     def __exit__(self, *_: object) -> None:
         AsTurn.__exit__(self)
-        of, self._pass, self._step.calling = self._pass, None, 0
-        if of is not None and not of.cell.life.is_serving:
-            of.runs.watchers.release()
+        execution, self._execution, self._step.calling = self._execution, None, 0
+        if execution is not None and not execution.cell.life.is_serving:
+            execution.runner.streams.release()
         self._step.is_outside &= not self._step.record.is_open
         if type(self._turn) is Turn:
             alongside.end(self._turn.cell, self._turn.number)

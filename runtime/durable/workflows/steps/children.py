@@ -27,7 +27,7 @@ from ...rows.row_items import decode, encode
 from ...rows.row_names import actor_of_row
 from ...turn.step_receipts import StepAsk
 from ..history.receipts import waiting_steps
-from ..history.records import OWN, PARENT, Record, Status
+from ..history.records import INTERNAL, PARENT, StepRecord, StepStatus
 
 if TYPE_CHECKING:
     from ....activation.host import Host
@@ -35,15 +35,15 @@ if TYPE_CHECKING:
     from ...outbox.relay import Relay
     from ...turn.cell import TransactionalCell
 
-_RECORD = OWN + PARENT
+_RECORD = INTERNAL + PARENT
 
 
-def parent_record(ask: StepAsk) -> Record:
+def parent_record(ask: StepAsk) -> StepRecord:
     """Return the record with which a child remembers the step that it belongs to."""
-    return Record(_RECORD, PARENT, Status.DONE, outcome=encode(ask[:3]))
+    return StepRecord(_RECORD, PARENT, StepStatus.DONE, outcome=encode(ask[:3]))
 
 
-def parent_in(records: dict[str, Record]) -> StepAsk | None:
+def parent_in(records: dict[str, StepRecord]) -> StepAsk | None:
     """Return the step that a run with these records belongs to, if any."""
     with contextlib.suppress(KeyError, TypeError, ValueError):
         row, item, may_park = decode(records[_RECORD].outcome)
@@ -51,7 +51,7 @@ def parent_in(records: dict[str, Record]) -> StepAsk | None:
     return None
 
 
-class Parents:
+class ParentWakeups:
     """One node's steps that wait for children, and its wake-ups of others."""
 
     def __init__(self, host: Host, store: NodeStore, relay: Relay) -> None:
@@ -99,7 +99,7 @@ class Parents:
 
     async def answer(self, row: str, item: str) -> None:
         """Have a step ask its child again, also if this node crashes right afterwards. Raise `CallError` if not."""
-        from ..lifecycle.runner import Runs
+        from ..lifecycle.runner import WorkflowRunner
 
         name, key = actor_of_row(row) or ("", "")
         kind = self._host.kinds.named(name)
@@ -107,8 +107,8 @@ class Parents:
 
         async def unsettle() -> None:
             self._ring(item)
-            if cell is not None and (runs := cell.participant(Runs)) is not None:
-                runs.settling.unsettle()
+            if cell is not None and (runner := cell.participant(WorkflowRunner)) is not None:
+                runner.wakeups.unsettle()
 
         if (
             why := "its class is not durable there" if cell is None else await cell.maintenance.run(unsettle)
@@ -117,7 +117,7 @@ class Parents:
 
     # ---- the child's side ------------------------------------------------------------------------
 
-    def wake_soon(self, records: dict[str, Record], child: str) -> None:
+    def wake_soon(self, records: dict[str, StepRecord], child: str) -> None:
         """Wake the parent, if any, of a run with these records that an operator has removed."""
 
         async def wake(parent: StepAsk) -> None:

@@ -14,12 +14,12 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from ...rows.printable import printable
-from ..history.records import OWN, Status
-from ..replay.active_step import Step
+from ..history.records import INTERNAL, StepStatus
+from ..replay.active_step import ActiveStep
 from .calls import AsTurn
 
 if TYPE_CHECKING:
-    from ..replay.execution import Pass
+    from ..replay.execution import Execution
 
 RETRY = 1.0
 """Seconds between two tries to take a lock again whose ``timeout`` is short."""
@@ -40,11 +40,11 @@ class _Block:
 class RunLocks:
     """The blocks of one pass."""
 
-    __slots__ = ("_blocks", "_entered", "_pass")
+    __slots__ = ("_blocks", "_entered", "_execution")
 
-    def __init__(self, of: Pass) -> None:
+    def __init__(self, execution: Execution) -> None:
         """Start outside any block."""
-        self._pass = of
+        self._execution = execution
         self._blocks: list[_Block] = []
         self._entered: Counter[str] | None = None
 
@@ -59,7 +59,7 @@ class RunLocks:
 
     async def take(self, what: str, enter: Callable[[], Awaitable[int]]) -> int:
         """Enter a lock, and return its fence. `release` must follow in any case."""
-        of, task = self._pass, asyncio.current_task()
+        execution, task = self._execution, asyncio.current_task()
         assert task is not None
         self._blocks.append(block := _Block(what, self._name(what), task))
 
@@ -69,27 +69,27 @@ class RunLocks:
             return fence
 
         fence: int = await self._step(block.name, acquire)
-        if (end := of.run.records.get(f"{block.name} end")) is not None:
-            block.is_lost = end.status == Status.FAILED
+        if (end := execution.run.records.get(f"{block.name} end")) is not None:
+            block.is_lost = end.status == StepStatus.FAILED
         elif not block.is_held:
             fence = await self._take_again(what, acquire)
         return fence
 
     async def _take_again(self, what: str, acquire: Callable[[], Awaitable[int]]) -> int:
-        of, gate = self._pass, self._pass.gate
+        execution, scheduler = self._execution, self._execution.scheduler
         event = "a run takes its lock again after a move or a crash; another may have held it meanwhile"
-        of.cell.host.log.warning(event, actor=of.cell.name, method=of.message.name, lock=what)
-        gate.locks_awaited += 1
+        execution.cell.host.log.warning(event, actor=execution.cell.name, method=execution.message.name, lock=what)
+        scheduler.locks_awaited += 1
         try:
-            with AsTurn(of.turn):
+            with AsTurn(execution.turn):
                 while True:
                     try:
                         return await acquire()
                     except TimeoutError:  # the run has acted on having got it
                         await asyncio.sleep(RETRY)
         finally:
-            gate.locks_awaited -= 1
-            gate.reactions.look_soon()
+            scheduler.locks_awaited -= 1
+            scheduler.ready_queue.check_soon()
 
     async def release(self, what: str, leave: Callable[[], Awaitable[None]], *, has_entered: bool = True) -> None:
         """Leave the innermost block of a lock, or the one that `take` has failed to enter."""
@@ -108,7 +108,7 @@ class RunLocks:
             if has_entered:
                 await self._step(f"{block.name} end", let_go, is_sure=True)
         finally:
-            with AsTurn(self._pass.turn):
+            with AsTurn(self._execution.turn):
                 await let_go()
 
     def repeat_loss(self) -> None:
@@ -120,18 +120,18 @@ class RunLocks:
     def _name(self, what: str) -> str:
         entered = self._entered = self._entered or Counter[str]()
         entered[what] += 1
-        return printable(f"{OWN}{what} {entered[what]}")
+        return printable(f"{INTERNAL}{what} {entered[what]}")
 
     def _step(self, name: str, call: Callable[[], Awaitable[Any]], *, is_sure: bool = False) -> Awaitable[Any]:
-        of = self._pass
+        execution = self._execution
 
-        async def work(step: Step) -> None:
+        async def work(step: ActiveStep) -> None:
             try:
-                outcome = step.record.done(of.packed(step.record, await call()))
+                outcome = step.record.done(execution.packed(step.record, await call()))
             except Exception as error:
-                if of.is_cut_off or not of.cell.is_sound:  # the node is going, which is no outcome
-                    await of.stay()
-                outcome = of.failed(step.record, error)
-            await of.finish(step, outcome)
+                if execution.is_cut_off or not execution.cell.is_sound:  # the node is going, which is no outcome
+                    await execution.stay()
+                outcome = execution.failed(step.record, error)
+            await execution.finish(step, outcome)
 
-        return of.visit(name, "lock", work, None, is_sure)
+        return execution.visit(name, "lock", work, None, is_sure)

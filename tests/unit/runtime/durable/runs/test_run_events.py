@@ -8,10 +8,10 @@ import pytest
 
 from ringcast.runtime.durable.workflows.history.event_log import (
     PAGE_BYTES,
-    Emitted,
+    EmittedEvent,
     EventLog,
     Follower,
-    Given,
+    FollowerEvent,
     read_page,
 )
 
@@ -29,7 +29,7 @@ class Reader:
     def reconnect(self) -> None:
         self.follower = Follower(RUN, self.position)
 
-    def apply(self, given: list[Given]) -> None:
+    def apply(self, given: list[FollowerEvent]) -> None:
         for self.position, step, item in given:
             self.page[step] = [] if item is None else [*self.page.get(step, ()), item]
 
@@ -52,10 +52,10 @@ def test_a_follower_ends_with_the_items_of_each_last_try(seeds: range) -> None:
             if step not in trying:
                 trying[step] = []
                 if step in log.shown:
-                    log.add(Emitted(step, None, epoch, saved))
+                    log.add(EmittedEvent(step, None, epoch, saved))
             elif what < 0.7:
                 trying[step].append(item := rng.randbytes(4))
-                log.add(Emitted(step, item, epoch, saved))
+                log.add(EmittedEvent(step, item, epoch, saved))
             elif what < 0.9:
                 pages, saved, items = pages + [page for _, page in log.pages(saved)], len(log.events), trying.pop(step)
                 assert log.items_of(step) == items
@@ -78,7 +78,7 @@ def test_a_follower_ends_with_the_items_of_each_last_try(seeds: range) -> None:
 
 
 def test_a_position_serves_only_its_own_run() -> None:
-    [(position, _, _)] = Follower(RUN, None).read([Emitted("a\nb", b"x", 1, 0)])
+    [(position, _, _)] = Follower(RUN, None).read([EmittedEvent("a\nb", b"x", 1, 0)])
     assert position.isascii() and position.isprintable()  # noqa: PT018
     for run, after in [("b" * 32, position), (RUN, position.replace("1-1", "1-2")), (RUN, ""), (RUN, 7)]:
         with pytest.raises(ValueError, match="not the position"):
@@ -86,7 +86,7 @@ def test_a_position_serves_only_its_own_run() -> None:
 
 
 def test_a_page_stays_small() -> None:
-    log = EventLog(Emitted("a", bytes(1000), 1, 0) for _ in range(1000))
+    log = EventLog(EmittedEvent("a", bytes(1000), 1, 0) for _ in range(1000))
     pages = list(log.pages(0))
     assert (len(pages), max(len(page) for _, page in pages) < 1.01 * PAGE_BYTES) == (4, True)
     assert [one for _, page in pages for one in read_page(page)] == log.events

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ringcast.runtime.durable.workflows.history import keys as names
-from ringcast.runtime.durable.workflows.history.keys import Listed
+from ringcast.runtime.durable.workflows.history.keys import IndexEntry
 
 ID, OF_USER = "a" * 32, "http " + "0" * 64
 
@@ -12,8 +12,10 @@ def test_the_stored_form_stays() -> None:
     items = names.kept_item(ID), names.kept_item(ID, names.OUTCOME), names.kept_item(ID, names.EVENTS, 255)
     assert items == (f"={ID}", f"={ID}:o", f"={ID}:e000000ff")
     assert names.key_item("place", "k") == "=kb302a30be72f7099b7ab2f94dd4a2eef"
-    assert Listed.of("failed", 1.0, ID, "k", "p0:").entry == f"!ffffffffff0bdbf{ID}ae97166ep0:"
-    assert names.expiry_entry(255, Listed.of("done", 1.0, ID, "k", "")) == f"!x00000000ff!dfffffffff0bdbf{ID}ae97166e"
+    assert IndexEntry.of("failed", 1.0, ID, "k", "p0:").entry == f"!ffffffffff0bdbf{ID}ae97166ep0:"
+    assert (
+        names.expiry_entry(255, IndexEntry.of("done", 1.0, ID, "k", "")) == f"!x00000000ff!dfffffffff0bdbf{ID}ae97166e"
+    )
 
 
 def test_an_id_is_the_key_without_its_owner() -> None:
@@ -25,7 +27,7 @@ def test_an_id_is_the_key_without_its_owner() -> None:
 
 
 def test_entries_sort_the_newest_first_and_are_read_back() -> None:
-    old, new = (Listed.of("done", began, ID, None, "") for began in (1e9, 1e9 + 1e-6))
+    old, new = (IndexEntry.of("done", began, ID, None, "") for began in (1e9, 1e9 + 1e-6))
     assert names.listed_after("done", "") < new.entry < names.listed_after("done", new.place) < old.entry
-    assert (Listed.read(old.entry), old.unique_id, Listed.read("by_name:x")) == (old, ID, None)
+    assert (IndexEntry.read(old.entry), old.unique_id, IndexEntry.read("by_name:x")) == (old, ID, None)
     assert (names.read_expiry(names.expiry_entry(7, old)), names.read_expiry(old.entry)) == ((7, old), None)

@@ -13,17 +13,17 @@ from ringcast.runtime.durable.workflows.history.records import (
     TIMER,
     TIMES_MAX,
     Cancellation,
-    Facts,
-    Head,
-    Record,
-    Status,
+    RunHeader,
+    RunMetadata,
+    StepRecord,
+    StepStatus,
     call_key,
     cancellations,
     encode,
-    facts_record,
     for_restart,
     for_retry,
     from_value,
+    metadata_record,
     read_runs,
     step_id,
     to_value,
@@ -35,15 +35,15 @@ FAILURE = ["builtins:OSError", "down", "", None]
 
 def test_the_stored_form_stays() -> None:
     assert step_id(FIRST, "charge") == "f7853466502a80973c7074456e9612e5"
-    assert to_value(Head("place", 1)) == b"\x99\xa5place\x01\xc0\xc0\xc2\xc2\x00\xc0\xc0"
-    assert to_value(Record("a", "step", Status.DONE, 1, ran=0)) == b"\x98\xa1a\xa4step\x02\x01\xc0\xc0\x00\x00"
+    assert to_value(RunHeader("place", 1)) == b"\x99\xa5place\x01\xc0\xc0\xc2\xc2\x00\xc0\xc0"
+    assert to_value(StepRecord("a", "step", StepStatus.DONE, 1, ran=0)) == b"\x98\xa1a\xa4step\x02\x01\xc0\xc0\x00\x00"
 
 
 def test_runs_are_read_oldest_first_without_the_garbage_of_an_ended_one() -> None:
-    record = Record("charge", "step", Status.DONE, 1, None, b"result", 1)
+    record = StepRecord("charge", "step", StepStatus.DONE, 1, None, b"result", 1)
     items = {
-        SECOND: to_value(Head("place", 2.0, "key", b"digest")),
-        FIRST: to_value(Head("place", 1.0)),
+        SECOND: to_value(RunHeader("place", 2.0, "key", b"digest")),
+        FIRST: to_value(RunHeader("place", 1.0)),
         f"{FIRST}:": b"call",
         f"{FIRST}:{step_id(FIRST, 'charge')}": to_value(record),
         f"{ENDED}:": b"call",
@@ -51,7 +51,7 @@ def test_runs_are_read_oldest_first_without_the_garbage_of_an_ended_one() -> Non
     }
     first, second = read_runs(PREFIX, sorted((PREFIX + key, value) for key, value in items.items()))
     assert (first.id, first.call, first.records) == (FIRST, b"call", {"charge": record})
-    assert (second.id, second.head.key, second.records) == (SECOND, "key", {})
+    assert (second.id, second.header.key, second.records) == (SECOND, "key", {})
 
 
 @pytest.mark.parametrize(
@@ -59,26 +59,26 @@ def test_runs_are_read_oldest_first_without_the_garbage_of_an_ended_one() -> Non
     [
         ("", b"\xc1"),
         ("", msgpack.packb([["place"], 1.0])),
-        ("", to_value(Head("place", 1.0, lost=-3))),
+        ("", to_value(RunHeader("place", 1.0, crashes=-3))),
         (":1", msgpack.packb(7)),
-        (":1", to_value(Record("a", "step", 9))),
-        (":1", to_value(Record("a", "step", Status.DONE, outcome=FAILURE))),
-        (":1", to_value(Record("a", "step", Status.FAILED))),
+        (":1", to_value(StepRecord("a", "step", 9))),
+        (":1", to_value(StepRecord("a", "step", StepStatus.DONE, outcome=FAILURE))),
+        (":1", to_value(StepRecord("a", "step", StepStatus.FAILED))),
     ],
 )
 def test_a_damaged_item_is_named_and_costs_no_other_run(item: str, value: bytes) -> None:
-    items = {FIRST: to_value(Head("place", 1.0)), SECOND: to_value(Head("place", 2.0)), FIRST + item: value}
+    items = {FIRST: to_value(RunHeader("place", 1.0)), SECOND: to_value(RunHeader("place", 2.0)), FIRST + item: value}
     damaged, sound = read_runs(PREFIX, sorted((PREFIX + key, value) for key, value in items.items()))
     assert (f"{PREFIX}{FIRST}{item} is damaged" in str(damaged.damage), sound.damage) == (True, None)
 
 
 def test_a_key_comes_back_as_it_was_and_a_text_becomes_printable() -> None:
-    head = Head("place", 1.0, "half \ud83c")
-    assert (from_value(Head, to_value(head)), printable("half \ud83c")) == (head, "half \\ud83c")
+    header = RunHeader("place", 1.0, "half \ud83c")
+    assert (from_value(RunHeader, to_value(header)), printable("half \ud83c")) == (header, "half \\ud83c")
 
 
 def test_each_call_that_has_failed_for_good_is_followed_by_another_key() -> None:
-    first = Record("ship", "step").tried().numbered(1).parked()
+    first = StepRecord("ship", "step").tried().numbered(1).parked()
     second = first.with_next_attempt()
     assert [(one.attempt, one.is_parked) for one in (first, second, second.parked())] == [
         (0, True),
@@ -92,15 +92,15 @@ def test_each_call_that_has_failed_for_good_is_followed_by_another_key() -> None
 def test_a_retry_repeats_what_has_failed_since_the_run_last_began_a_step() -> None:
     cut_off = ["ringcast.errors:StepInterrupted", "", "", None]
     records = [
-        Record("caught", "step", Status.FAILED, outcome=FAILURE, order=1),
-        Record("ship", "step", Status.FAILED, outcome=FAILURE, order=2),
-        Record("child", "step 1", Status.FAILED, outcome=FAILURE, order=3),
-        Record("timeout", TIMER, Status.DONE, order=3.5),
-        Record("mail", "step", Status.ABANDONED, order=4, ran=9.0),
-        Record("text", "step", order=5).done(b""),
-        Record("once", "step", Status.FAILED, outcome=cut_off, order=6),
+        StepRecord("caught", "step", StepStatus.FAILED, outcome=FAILURE, order=1),
+        StepRecord("ship", "step", StepStatus.FAILED, outcome=FAILURE, order=2),
+        StepRecord("child", "step 1", StepStatus.FAILED, outcome=FAILURE, order=3),
+        StepRecord("timeout", TIMER, StepStatus.DONE, order=3.5),
+        StepRecord("mail", "step", StepStatus.ABANDONED, order=4, ran=9.0),
+        StepRecord("text", "step", order=5).done(b""),
+        StepRecord("once", "step", StepStatus.FAILED, outcome=cut_off, order=6),
     ]
-    repeated = {"ship": None, "child": Record("child", "step 1"), "timeout": None}
+    repeated = {"ship": None, "child": StepRecord("child", "step 1"), "timeout": None}
     assert for_retry(records, 1, ()) == repeated | {"mail": records[4]._replace(ran=REOPENED)}
     assert for_retry(records, 5, {"once"}) == {"once": None}
     assert for_retry(records, 6, {"ship"}) == {}
@@ -109,11 +109,11 @@ def test_a_retry_repeats_what_has_failed_since_the_run_last_began_a_step() -> No
 def test_an_operator_sees_the_latest_steps_then_the_open_ones_then_those_that_run() -> None:
     failure = ["OSError", "x" * 1000]
     records = [
-        Record("nap", "sleep", due=5.0, order=0),
-        Record("again", "step", Status.WAITING, 1, 3.0, failure, 1),
-        *(Record(f"done {n}", "step", Status.DONE, 2, 4.0, b"result", 40 - n) for n in range(30)),
+        StepRecord("nap", "sleep", due=5.0, order=0),
+        StepRecord("again", "step", StepStatus.WAITING, 1, 3.0, failure, 1),
+        *(StepRecord(f"done {n}", "step", StepStatus.DONE, 2, 4.0, b"result", 40 - n) for n in range(30)),
     ]
-    shown = describe(FIRST, Head("place", 1.0), records, {"again": 2, "new": 1})
+    shown = describe(FIRST, RunHeader("place", 1.0), records, {"again": 2, "new": 1})
     assert (shown["step_count"], len(shown["steps"])) == (33, SHOWN)
     assert [(step["name"], step["status"], step["tries"], step["due"]) for step in shown["steps"][-4:]] == [
         ("done 0", "done", 2, None),
@@ -125,53 +125,58 @@ def test_an_operator_sees_the_latest_steps_then_the_open_ones_then_those_that_ru
 
 
 def test_the_task_of_a_record_is_stored_in_the_fields_that_release_0_3_knows() -> None:
-    record = Record("a", "step 2", Status.DONE, 1, ran=0, task=0x4C)
+    record = StepRecord("a", "step 2", StepStatus.DONE, 1, ran=0, task=0x4C)
     assert to_value(record) == b"\x98\xa1a\xa9step 2@4c\x02\x01\xc0\xc0\x00\x00"
-    assert from_value(Record, to_value(record)) == record
+    assert from_value(StepRecord, to_value(record)) == record
 
 
 def test_the_times_of_the_first_try_and_the_latest_are_stored_there_too() -> None:
-    record = Record("a", "step").timed(1, is_over=False).timed(2, is_over=False).timed(3, is_over=True)
+    record = StepRecord("a", "step").timed(1, is_over=False).timed(2, is_over=False).timed(3, is_over=True)
     assert (record.times, b"step@0@3e8@bb8" in to_value(record)) == ((1000, 3000), True)
     for moment in range(4, 200):
         record = record.timed(moment, is_over=bool(moment % 2))
     assert (len(record.times), record.times[:2], record.times[-1]) == (TIMES_MAX, (1000, 3000), 199_000)
-    assert (from_value(Record, to_value(record)), Record("a", "step").timed(1, is_over=True).times) == (
+    assert (from_value(StepRecord, to_value(record)), StepRecord("a", "step").timed(1, is_over=True).times) == (
         record,
         (1000,) * 2,
     )
 
 
 def test_facts_and_cancellations_are_records_that_release_0_3_passes_over() -> None:
-    facts = Facts("!r", True, True, 3, (("half \ud83c", b"digest"),), (b"record",), 2.5)
+    metadata = RunMetadata("!r", True, True, 3, (("half \ud83c", b"digest"),), (b"record",), 2.5)
     stops = [
-        Record(f"\0cancel {n}", CANCEL, Status.DONE, outcome=how) for n, how in enumerate([None, encode([True, "t"])])
+        StepRecord(f"\0cancel {n}", CANCEL, StepStatus.DONE, outcome=how)
+        for n, how in enumerate([None, encode([True, "t"])])
     ]
-    values = [to_value(Head("place", 1.0)), *map(to_value, [facts_record(facts), *stops])]
+    values = [to_value(RunHeader("place", 1.0)), *map(to_value, [metadata_record(metadata), *stops])]
     [run] = read_runs("", zip([FIRST, *(f"{FIRST}:{n}" for n in range(3))], values, strict=True))
-    assert (run.facts, cancellations(run.records.values())) == (facts, [Cancellation(), Cancellation(True, "t")])
+    assert (run.metadata, cancellations(run.records.values())) == (metadata, [Cancellation(), Cancellation(True, "t")])
     with pytest.raises(ValueError, match="unpack"):
-        Facts.read(encode(7))
+        RunMetadata.read(encode(7))
 
 
 def test_a_restart_repeats_a_step_and_all_that_has_ended_since() -> None:
     records = [
-        Record("before", "step", order=1).done(b""),
-        Record("chosen", "child 0", order=2).done(b""),
-        Record("\0parent", "parent", Status.DONE, order=3),
-        Record("nap", "sleep", order=4).done(b""),
-        Record("goes on", "child 0", order=5),
+        StepRecord("before", "step", order=1).done(b""),
+        StepRecord("chosen", "child 0", order=2).done(b""),
+        StepRecord("\0parent", "parent", StepStatus.DONE, order=3),
+        StepRecord("nap", "sleep", order=4).done(b""),
+        StepRecord("goes on", "child 0", order=5),
     ]
-    assert for_restart(records, "chosen") == {"chosen": Record("chosen", "step 1"), "nap": None}
+    assert for_restart(records, "chosen") == {"chosen": StepRecord("chosen", "step 1"), "nap": None}
     assert (for_restart(records, "other"), [one.has_result for one in records[1:3]]) == ({}, [True, False])
 
 
 def test_steps_are_described_with_the_failures_that_a_retry_would_repeat() -> None:
-    failed = Record("ship", "step", Status.FAILED, 1, outcome=FAILURE, times=(3000, 4000))
-    records = [Record("nap", "sleep", due=9.0, times=(1000,)), Record("old", "step").done(b""), Record("new", "step 1")]
+    failed = StepRecord("ship", "step", StepStatus.FAILED, 1, outcome=FAILURE, times=(3000, 4000))
+    records = [
+        StepRecord("nap", "sleep", due=9.0, times=(1000,)),
+        StepRecord("old", "step").done(b""),
+        StepRecord("new", "step 1"),
+    ]
     for has_ended, napping in ((False, "waiting"), (True, "abandoned")):
-        calling = [Record("mail", "step", times=(5000,))]
-        steps = describe_steps(records, Facts(failed=(to_value(failed),)), calling, has_ended=has_ended)
+        calling = [StepRecord("mail", "step", times=(5000,))]
+        steps = describe_steps(records, RunMetadata(failed=(to_value(failed),)), calling, has_ended=has_ended)
         assert [(step["name"], step["status"], step["began"], step["ended"]) for step in steps] == [
             ("old", "done", None, None),
             ("nap", napping, 1.0, None),

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from ringcast.runtime.durable.workflows.history.records import Head
-from ringcast.runtime.durable.workflows.history.status import LOST_TRIES, Event, RunStatus, after, end_of, status_of
+from ringcast.runtime.durable.workflows.history.records import RunHeader
+from ringcast.runtime.durable.workflows.history.status import CRASHES_MAX, RunEvent, RunStatus, after, end_of, status_of
 
-HEAD = Head("place", 1.0, lost=2)
+HEAD = RunHeader("place", 1.0, crashes=2)
 STORED = {
     "queued": (HEAD, {"has_begun": False}),
     "running": (HEAD, {}),
-    "waiting": (HEAD._replace(is_resting=True), {}),
+    "waiting": (HEAD._replace(is_suspended=True), {}),
     "blocked": (HEAD, {"fits": False}),
     "failed": (HEAD._replace(error="no carrier", failure=["OSError", "no carrier", "", None]), {}),
 }
@@ -33,21 +33,21 @@ COLUMNS, *ROWS = (line.split() for line in TABLE.strip().splitlines())
 NEXT = {(before, row[0]): (row[1 + 2 * n], int(row[2 + 2 * n])) for row in ROWS for n, before in enumerate(COLUMNS)}
 
 
-@pytest.mark.parametrize("event", Event)
+@pytest.mark.parametrize("event", RunEvent)
 @pytest.mark.parametrize("status", sorted(set(RunStatus) - {RunStatus.DONE, RunStatus.CANCELLED}))
-def test_each_event_in_each_status_of_a_stored_run(status: RunStatus, event: Event) -> None:
-    head, facts = STORED[status]
-    assert status_of(head, **facts) is status
-    new = after(head, event, "out of stock", ["LookupError", "out of stock", "", None])
-    assert (status_of(new, **facts), new.lost) == NEXT[status, event.value]
-    assert new.is_cancelled == (event is Event.CANCELLED), "a cancellation reaches a run in every status"
+def test_each_event_in_each_status_of_a_stored_run(status: RunStatus, event: RunEvent) -> None:
+    header, metadata = STORED[status]
+    assert status_of(header, **metadata) is status
+    new = after(header, event, "out of stock", ["LookupError", "out of stock", "", None])
+    assert (status_of(new, **metadata), new.crashes) == NEXT[status, event.value]
+    assert new.is_cancelled == (event is RunEvent.CANCELLED), "a cancellation reaches a run in every status"
     assert (new.error is None) == (new.failure is None)
 
 
 def test_only_crashes_of_a_running_run_put_it_aside() -> None:
-    head = HEAD._replace(lost=LOST_TRIES)
-    assert "does it crash the process" in str(after(head, Event.RESUMED).error)
-    assert status_of(after(head._replace(is_resting=True), Event.RESUMED)) is RunStatus.WAITING
+    header = HEAD._replace(crashes=CRASHES_MAX)
+    assert "does it crash the process" in str(after(header, RunEvent.RESUMED).error)
+    assert status_of(after(header._replace(is_suspended=True), RunEvent.RESUMED)) is RunStatus.WAITING
 
 
 @pytest.mark.parametrize(
@@ -61,5 +61,5 @@ def test_only_crashes_of_a_running_run_put_it_aside() -> None:
     ],
 )
 def test_the_ends_of_a_run(is_cancelled: bool, has_raised: bool, is_cancellation: bool, status: str) -> None:
-    head = HEAD._replace(is_cancelled=is_cancelled)
-    assert end_of(head, has_raised=has_raised, is_cancellation=is_cancellation) == status
+    header = HEAD._replace(is_cancelled=is_cancelled)
+    assert end_of(header, has_raised=has_raised, is_cancellation=is_cancellation) == status
