@@ -62,7 +62,7 @@ async def act(name: str, seconds: float = 0.0, failures: int = 0) -> str:
     return name
 
 
-class Job(DurableActor[list[str]], name="promises.Job", idle_after=5):
+class Job(DurableActor[list[str]], name="promises.Job", idle_after=5, expose=True):
     lines = stored_list(str)
 
     async def on_start(self) -> None:
@@ -717,15 +717,16 @@ async def test_what_cannot_be_written_stops_its_own_run_alone(monkeypatch: pytes
         assert (await operate(c, "drop sent"))["ids"] == [listed["id"]]
 
 
-@simulated()
-async def test_the_arguments_of_an_actors_runs_have_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+@simulated(tls=True)
+async def test_the_arguments_of_an_actors_runs_have_a_limit_for_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(starter, "BYTES_MAX", 1)
     async with cluster(1, hosts=[__name__], config=NodeConfig(max_state_bytes=1024)) as c:
-        job = c.ref(Job, "one")
-        for _ in range(8):
+        job, of_client = c.ref(Job, "one"), (await c.client()).ref(Job, "one")
+        for _ in range(10):
             await tell(job.run, long_step, bytes(950))
         with pytest.raises(MailboxFull, match="no more room"):
-            await job.run(long_step, bytes(950))
-        await job.abort()
+            await of_client.run(long_step, bytes(800))
+        assert await job.abort() == 10
+        assert logged(c, "warning") == ["the arguments of an actor's runs take much memory"]
         await asyncio.sleep(1)
-        await job.run(deposit, bytes(900))
+        await of_client.run(deposit, bytes(800))

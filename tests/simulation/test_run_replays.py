@@ -224,7 +224,7 @@ async def nothing(job: Job) -> None:
 
 @simulated()
 async def test_a_tell_without_room_for_its_run_leaves_the_actor_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(starter, "BYTES_MAX", 1)
+    monkeypatch.setattr(starter, "RUNS_MAX", 8)
     release["story"] = nothing
     async with cluster(1, hosts=[__name__], config=NodeConfig(max_state_bytes=1024)) as c:
         for _ in range(11):

@@ -33,7 +33,8 @@ if TYPE_CHECKING:
     from ..lifecycle.runner import WorkflowRunner
 
 RUNS_MAX, BYTES_MAX = 10_000, 64 << 20
-"""The most runs of one actor, and the most bytes of their arguments. While it is active, all are in memory."""
+"""The most runs of one actor, and the bytes of their arguments beyond which clients are refused. While the actor is
+active, all are in memory."""
 
 JOINED_MAX = 100
 """The most idempotency keys that a run remembers of the calls that ``overlap="skip"`` has made join it."""
@@ -45,6 +46,7 @@ class RunStarter:
     def __init__(self, runner: WorkflowRunner) -> None:
         """Work on an activation's runs."""
         self._runner, self._cell, self._table = runner, runner.cell, runner.table
+        self._has_warned_of_size = False
 
     async def call(self, envelope: Envelope) -> Any:
         """Run the turn of an ask, a tell, or a verb of a `RunHandle`."""
@@ -202,5 +204,15 @@ class RunStarter:
             raise cell.error(WrongArguments, message, f"{what} was not begun: {size}; pass their location instead")
         if self._table and self._table.call_bytes + len(call) > max(BYTES_MAX, 8 * most):
             size = f"the arguments of the actor's runs take {self._table.call_bytes:,} bytes, and there is no more room"
-            raise cell.error(MailboxFull, message, f"{what} was not begun: {size}; try later, or use more actors")
+            if caller is not None:
+                raise cell.error(MailboxFull, message, f"{what} was not begun: {size}; try later, or use more actors")
+            # Release 0.3 had no such limit, and a member's tell that was refused here would be lost.
+            if not self._has_warned_of_size:
+                self._has_warned_of_size = True
+                cell.host.log.warning(
+                    "the arguments of an actor's runs take much memory",
+                    actor=cell.name,
+                    bytes=self._table.call_bytes,
+                    advice="use more actors, or pass the location of the data; calls of clients are refused meanwhile",
+                )
         return call
