@@ -44,7 +44,7 @@ class StepPolicy(NamedTuple):
         Raises:
             TypeError: If `retry_if` returns something else than it may. Its own exceptions pass too.
         """
-        if tries >= self.tries or isinstance(error, Fatal | RunCancelled | StepInterrupted):
+        if tries >= self.tries or isinstance(error, RunCancelled | StepInterrupted) or _is_own_fatal(error):
             return None
         verdict: object = True if self.retry_if is None else self.retry_if(error)
         if isinstance(verdict, bool):
@@ -53,6 +53,11 @@ class StepPolicy(NamedTuple):
         if not isinstance(seconds, int | float) or math.isnan(seconds):
             raise TypeError(f"retry_if has returned {verdict!r:.100}: it returns False, True or the seconds to wait")
         return min(max(seconds, 0.0), TIMEOUT_MAX)
+
+
+def _is_own_fatal(error: Exception) -> bool:
+    """Return whether the step's own code has raised `Fatal`. That of another actor only says that that one restarts."""
+    return isinstance(error, Fatal) and "remote_traceback" not in vars(error)
 
 
 _PLAIN = StepPolicy()

@@ -29,8 +29,10 @@ from ringcast.errors import (
     RingcastError,
 )
 
+from ...actors.call_limits import report_limited_call
 from ...actors.messages import TIMEOUT_MAX, Message
 from ...actors.ref import ActorRef, display
+from ...actors.supervision import Fatal
 from ...actors.turn import AskingStep, ChainEntry, Turn, new_chain, running_turn
 from ..activation.cell import NOT_NOW, SUSPENDED
 from ..activation.context import open_transaction
@@ -131,6 +133,8 @@ class Router:
         chain: tuple[ChainEntry, ...] = ()
         if (options := ref._options) is not None:
             limit, once = options.timeout or limit, options.idempotency_key
+            if options.timeout and turn is not None:
+                report_limited_call(route.name, message.name, options.timeout)
         if self.tracer is not None and (span := self.tracer.call(message, route.key, route.link)):
             trace = span.field
         try:
@@ -343,6 +347,8 @@ class Router:
         limit = own or self.ask_timeout
         if turn is not None:
             check_not_fenced(turn.cell)
+            if own:
+                report_limited_call(route.name, message.name, own)
             envelope.trace = envelope.trace or self.trace_of(turn)
             if saved is None and not (options and options.detached) and turn.cell.is_running(turn.number):
                 limit = max(min(limit, turn.envelope.deadline - now), 0.0)
@@ -485,6 +491,17 @@ class Router:
         if not call.is_waiting:
             self._cancel(call, number, expired=False)
 
+    def revoke(self, number: int) -> None:
+        """Like `abandon`, but a queued request for a workflow leaves its mailbox too, as at the end of its time."""
+        call = self.calls.pop(number, None)
+        if call is None:
+            return
+        if not call.done():
+            call.cancel()
+        if not call.is_waiting:
+            self._cancel(call, number, expired=True)
+            self._cancel(call, number, expired=False)  # the first only asks about a call that has begun
+
     def abandon_later(self, number: int, holder: object) -> None:
         """Schedule a stream to be closed. Safe to call from a finalizer on any thread."""
         if not self.loop.is_closed():
@@ -517,6 +534,8 @@ class Router:
         try:
             route = self._resolve(ref, message)
         except Exception as error:
+            if ref._options is not None and ref._options.timeout:
+                report_limited_call(display(ref._type_name, ref._key), message.name, ref._options.timeout)
             if self.tracer is not None and (span := self.tracer.call(message, ref._key, None)) is not None:
                 span.end(error)
             raise
@@ -581,6 +600,8 @@ class Router:
     def localize(self, error: BaseException) -> BaseException:
         """Return a handler's error in the form in which a remote caller would receive it."""
         if (error.__traceback__ is None or not self.copy_local) and not is_control_flow(error):
+            if isinstance(error, Fatal):  # by this a workflow's step tells another actor's `Fatal` from its own
+                vars(error).setdefault("remote_traceback", "")
             return error
         codec = self.host.codec
         return error_from_wire(error_to_wire(error, self.node_id, codec), codec)

@@ -35,6 +35,8 @@ class NodeWorkflows(Feature):
         self.parents = ParentWakeups(host, store, relay)
         self.index, self.replays = RunIndex(host, store), False
         self.unsaved_steps = UnsavedSteps()
+        self.warned_methods: set[tuple[str, str]] = set()
+        """The methods, by class and name, of which the node has logged that they change a step's arguments."""
         self.failed: dict[tuple[Kind, Any], FailedRuns] = {}
 
     async def load(self, cell: TransactionalCell, claimed: Claimed) -> Claimed:

@@ -374,6 +374,9 @@ class WorkflowRunner(Participant):
             if known and known.function is message.function and self.table.header(run) and not is_own:
                 self.table.stage_cancellation(run, Cancellation(children=True) if children else None)
                 count += 1
+                if run.header.error is not None:  # release 0.3 left such a run alone, and did not count it
+                    what = "a failed run is cancelled too, so a retry would only let it compensate"
+                    self.cell.host.log.warning(what, actor=self.cell.name, method=message.name, id=run.id)
         return count
 
     # ---- for operators ---------------------------------------------------------------------------

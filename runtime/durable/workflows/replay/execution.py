@@ -319,6 +319,8 @@ class Execution:
         try:
             if not is_sure and step.branch.is_cancellation_pending:
                 step.phase = INTERRUPTED
+                if step.branch.has_cancelled_child:
+                    self._warn_of_skipped_step(step)
             elif is_sure or (step.phase is OPEN and step.cancellation is None):
                 scope = Interruptible(step.task)
                 step.scope, step.phase = scope, ENDING if is_sure else OPEN
@@ -341,6 +343,16 @@ class Execution:
         finally:
             if running_turn() is self.turn:  # the garbage collector closes a coroutine in another context
                 set_turn(outer)
+
+    def _warn_of_skipped_step(self, step: ActiveStep) -> None:
+        """In release 0.3 the first task that got `RunCancelled` used the cancellation up, and this step ran."""
+        self.cell.host.log.warning(
+            "a step of a cancelled run does not run, because only the tasks that it waited for have got RunCancelled",
+            actor=self.cell.name,
+            method=self.message.name,
+            step=step.record.name,
+            advice="let those tasks raise it, and take this step in an `except RunCancelled` or a `finally`",
+        )
 
     async def _cancel_child(self, step: ActiveStep, call: StepCall) -> None:
         """Pass a cancellation on to a step's child, if it is meant for that too. Only then may the step end."""

@@ -32,6 +32,7 @@ class WorkflowTask(Generator[Any, Any, Any]):
 
     Attributes:
         is_in_step: Whether it is inside a step.
+        has_cancelled_child: Whether a task that it has started has got a `RunCancelled` which this one still owes.
         path: A digest of its place in the tree of tasks, which is the same in each pass, whatever steps there are.
     """
 
@@ -45,6 +46,7 @@ class WorkflowTask(Generator[Any, Any, Any]):
         "_parent",
         "_task",
         "_tracebacks",
+        "has_cancelled_child",
         "is_in_step",
         "path",
     )
@@ -56,6 +58,7 @@ class WorkflowTask(Generator[Any, Any, Any]):
             family.cancellations > 0 if parent is None else parent.is_cancellation_pending
         )
         self.is_in_step = False
+        self.has_cancelled_child = False
         self._made: dict[str, int] = {}
         self.path: int = 0 if parent is None else (parent.path * 1_000_003 + parent._count("task")) % 2**61
         self._task: asyncio.Task[Any] | None = None
@@ -90,6 +93,14 @@ class WorkflowTask(Generator[Any, Any, Any]):
 
     def set_cancellation_pending(self, is_cancellation_pending: bool) -> None:
         """Note a cancellation of the run, or that this task has got its `RunCancelled`."""
+        if (
+            self._is_cancellation_pending
+            and not is_cancellation_pending
+            and self._parent is not None
+            and self._parent._is_cancellation_pending
+        ):
+            self._parent.has_cancelled_child = True
+        self.has_cancelled_child = False
         self._is_cancellation_pending, self._inherited, self._tracebacks = is_cancellation_pending, [], []
 
     # ---- the coroutine ---------------------------------------------------------------------------

@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from ringcast.clock import unix_time
+from ringcast.clock import monotonic, unix_time
 from ringcast.errors import (
     MAYBE_EXECUTED,
     NOT_SENT,
@@ -31,6 +31,7 @@ from ringcast.errors import (
     Unreachable,
 )
 
+from .....actors.call_limits import LimitedCall, LimitedCalls, limited_calls
 from .....actors.messages import Message
 from .....actors.method_names import own_message
 from .....actors.ref import ActorRef, display
@@ -47,6 +48,7 @@ from ...turn.stored_errors import is_final
 from ..history.event_feed import feed_of
 from ..history.records import StepRecord, StepStatus, call_key, cancellations, step_id
 from ..replay.active_step import ActiveStep, StepWait
+from .argument_copies import ArgumentCopies
 
 if TYPE_CHECKING:
     from ..replay.execution import Execution
@@ -60,7 +62,7 @@ _AWAY = (CallTimeout, MailboxFull, NodeStopped, StoreError, Unreachable)
 class StepCall:
     """One step of one pass."""
 
-    __slots__ = ("_call", "_cell", "_execution", "_once", "_outages", "_policy")
+    __slots__ = ("_call", "_cell", "_execution", "_failing_calls", "_once", "_outages", "_policy")
 
     def __init__(self, execution: Execution, call: Callable[[], Any], policy: StepPolicy) -> None:
         """See `Context.step`. `call` has its arguments."""
@@ -72,6 +74,8 @@ class StepCall:
             policy.once,
         )
         self._outages = 0
+        self._failing_calls: LimitedCalls = {}
+        """For each handler that is unavailable, the first call with its own time limit that has failed."""
 
     async def __call__(self, step: ActiveStep) -> None:
         """Take the step from its last record until its outcome is saved."""
@@ -129,7 +133,8 @@ class StepCall:
         step.record = step.record.timed(unix_time(), is_over=False)
         before, store_failures = step.record, cell.store.failures.count
         record = before.tried()
-        with _Calling(execution, step, record.tries, id, is_keyed=is_keyed):
+        calling = _Calling(execution, step, record.tries, id, is_keyed=is_keyed)
+        with calling:
             if self._once and not is_keyed:
                 await execution.save(step, record._replace(status=StepStatus.BEGUN))
                 execution.check_open(step)
@@ -144,9 +149,9 @@ class StepCall:
             except _Unstorable as unstorable:
                 ended = execution.failed(record, unstorable.args[0])
             except Exception as error:
-                if not is_keyed and self._is_outage(
-                    error, has_store_failed=cell.store.failures.count != store_failures
-                ):
+                has_store_failed = cell.store.failures.count != store_failures
+                is_outage = not is_keyed and self._is_outage(error, has_store_failed=has_store_failed)
+                if is_outage and not self._has_exceeded_own_limit(error, calling.limited_calls):
                     if not self._once or self._has_done_nothing(error):
                         await self._plan_repetition(step, before, error)
                         return False
@@ -161,6 +166,8 @@ class StepCall:
                 except Exception as of_policy:
                     pause, ended = None, execution.failed(record, of_policy)
                 if pause is not None:
+                    if ended.attempt != before.attempt and self._is_child:
+                        self._warn_of_new_child(ended)
                     await self._plan_try(step, ended, pause)
                     return False
             else:
@@ -227,6 +234,29 @@ class StepCall:
             return False
         return error.actor is not None or error.node is not None
 
+    def _has_exceeded_own_limit(self, error: Exception, calls: LimitedCalls) -> bool:
+        """Return whether the call that has raised `error` had its own ``timeout=``, and that has run out."""
+        target = getattr(error, "actor", None), getattr(error, "method", None)
+        if target not in calls:
+            return False
+        # Some errors come at once, so the time counts from the first call that has failed.
+        return _is_over(self._failing_calls.setdefault(target, calls[target]), error)
+
+    @property
+    def _is_child(self) -> bool:
+        message: Message | None = getattr(_unwrapped(self._call), "__ringcast_message__", None)
+        return message is not None and message.options.resumable
+
+    def _warn_of_new_child(self, failed: StepRecord) -> None:
+        """Release 0.3 gave each further try the same failure, so a program from then may not expect a new child."""
+        self._cell.host.log.warning(
+            "a step's child has failed, and the next try starts a new child, which repeats all its steps",
+            actor=self._cell.name,
+            method=self._execution.message.name,
+            step=failed.name,
+            advice="if the child must not act twice, remove tries= here, and give it to the child's own steps",
+        )
+
     def _has_done_nothing(self, error: Exception) -> bool:
         """Return whether the step is one call of ringcast's own, which has certainly not begun."""
         owner = getattr(_unwrapped(self._call), "__self__", None)
@@ -274,7 +304,10 @@ class StepCall:
                 execution.check_open(step)
                 if cell.life.fault is not None:
                     raise _Ending
-                value = await self._limited(self._called(self._with_copies(self._call)), record, False)
+                copies = ArgumentCopies(self._call, cell.actor, cell.store.codec)
+                value = await self._limited(self._called(copies.call), record, False)
+                if copies.has_lost_change(value):
+                    self._warn_of_changed_copy(record)
                 try:
                     execution.stage_finish(step, record.done(execution.packed(record, value)))
                 except CodecError as error:
@@ -284,19 +317,18 @@ class StepCall:
                 raise _Ending from None
             raise
 
-    def _with_copies(self, call: Callable[[], Any]) -> Callable[[], Any]:
-        """Return a call whose arguments the state and the run cannot share, as far as they can be stored."""
-
-        def copied(value: object) -> object:
-            try:
-                return self._cell.store.codec.copy(value)
-            except CodecError:
-                return value
-
-        if not isinstance(call, partial):
-            return call
-        function: Callable[..., Any] = call.func
-        return partial(function, *map(copied, call.args), **{name: copied(one) for name, one in call.keywords.items()})
+    def _warn_of_changed_copy(self, record: StepRecord) -> None:
+        cell, warned = self._cell, self._execution.runner.node.warned_methods
+        method = cell.kind.name, getattr(_unwrapped(self._call), "__name__", "")
+        if method not in warned:
+            warned.add(method)
+            cell.host.log.warning(
+                "a step has changed an argument, but a method gets copies, so its workflow does not see the change",
+                actor=cell.name,
+                method=self._execution.message.name,
+                step=record.name,
+                advice="return the changed value from the step, and use the step's result",
+            )
 
     # ---- a handler of a durable actor ------------------------------------------------------------
 
@@ -324,6 +356,7 @@ class StepCall:
             0,
         )
         may_park = is_child and not is_limited and self._policy.timeout is None and parents.can_wake(cell)
+        own_limit = LimitedCall(monotonic(), options.timeout) if options and options.timeout else None
         while True:
             ask = StepAsk(cell.row.name, item, may_park, step.record.is_parked, self._once, is_limited)
             turn.envelope.chain = () if has_own_key else ask.as_chain()
@@ -338,6 +371,8 @@ class StepCall:
                         await self._wait_for_child(step, woken)
                         continue
                     if not _is_worth_asking_again(error, target, is_limited=is_limited):
+                        raise
+                    if own_limit is not None and _is_over(own_limit, error):
                         raise
                     if not (isinstance(error, CallTimeout) and is_child):
                         what = "a step has no answer from its actor, and asks again"
@@ -397,6 +432,12 @@ def _is_worth_asking_again(error: Exception, target: str, *, is_limited: bool) -
     return not isinstance(error, StoreError) or actor is None or error.is_transient  # or else its turn is refused
 
 
+def _is_over(call: LimitedCall, error: Exception) -> bool:
+    """Return whether a call that has raised `error` has used up its time, or was refused because it would have."""
+    is_refused_early = isinstance(error, MailboxFull) and error.place is not None
+    return is_refused_early or monotonic() >= call.began + call.timeout
+
+
 def _unwrapped(call: Callable[[], Any]) -> Any:
     return call.func if isinstance(call, partial) else call
 
@@ -427,7 +468,7 @@ class AsTurn:
 class _Calling(AsTurn):
     """Runs a block as the code of a step. A move waits for it, unless it is an ask that can be made again."""
 
-    __slots__ = ("_execution", "_step")
+    __slots__ = ("_execution", "_step", "limited_calls")
 
     def __init__(self, execution: Execution, step: ActiveStep, tries: int, id: str, *, is_keyed: bool) -> None:
         cell, run = execution.cell, execution.envelope
@@ -438,6 +479,8 @@ class _Calling(AsTurn):
         self._turn, self._outer = (AskingStep if is_keyed else Turn)(cell, cell.number, envelope), running_turn()
         self._execution: Execution | None = execution
         self._step, step.calling = step, tries
+        self.limited_calls: LimitedCalls = {}
+        limited_calls.set(self.limited_calls)
         if not is_keyed:
             alongside.add(cell, cell.number, envelope, step.task)
 

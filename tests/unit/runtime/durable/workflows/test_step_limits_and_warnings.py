@@ -1,0 +1,281 @@
+"""A step keeps to the limits that its program has set, and says when it does what release 0.3 did not."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+
+from ringcast import (
+    Actor,
+    CallError,
+    DurableActor,
+    Fatal,
+    NodeConfig,
+    RunCancelled,
+    WrongArguments,
+    handler,
+    start,
+    tell,
+    using,
+)
+from ringcast.testing import Cluster, cluster, simulated
+
+calls: Counter[str] = Counter()
+workflow: list[Callable[[Order], Awaitable[Any]]] = []
+
+
+@pytest.fixture(autouse=True)
+def forget() -> None:
+    calls.clear()
+    workflow.clear()
+
+
+def count(name: str) -> None:
+    calls[name] += 1
+
+
+def warnings(c: Cluster, words: str) -> list[dict[str, Any]]:
+    return [entry.values for entry in c.sim.log if entry.level == "warning" and words in entry.event]
+
+
+@dataclass
+class Basket:
+    total: int = 0
+
+
+class Order(DurableActor[list[Basket]], name="limits.Order", idle_after=5):
+    def __init__(self) -> None:
+        self.cache: dict[str, int] = {}
+
+    @handler(resumable=True)
+    async def run(self, _argument: int = 0) -> Any:
+        return await workflow[0](self)
+
+    @handler(resumable=True)
+    async def charge_and_fail(self) -> None:
+        await self.context.step("charge", count, "charged")
+        raise ConnectionError
+
+    @handler(resumable=True)
+    async def remind_after(self, seconds: int) -> None:
+        await self.context.sleep(seconds, name="wait")
+        await self.context.step("remind", count, f"after {seconds}")
+
+    async def cancel(self) -> int:
+        return self.context.cancel(self.run)
+
+    def _price(self, basket: Basket) -> None:
+        basket.total = 20
+
+    def _priced(self, basket: Basket) -> Basket:
+        basket.total = 20
+        return basket
+
+    def _keep(self, basket: Basket) -> None:
+        self.state.append(basket)
+
+    def _fill(self, cache: dict[str, int]) -> None:
+        cache["tea"] = 10
+
+    def _total(self) -> int:
+        return self.state[0].total
+
+
+class Scorer(Actor, name="limits.Scorer", mailbox=2):
+    async def score(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+
+class Ledger(DurableActor[int], name="limits.Ledger", mailbox=2):
+    async def score(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+
+class Mailer(Actor, name="limits.Mailer"):
+    async def send(self) -> None:
+        count("sent")
+        if calls["sent"] == 1:
+            raise Fatal("the connection is lost")
+
+
+@pytest.mark.parametrize("how", ["ask", "tell", "durable"])
+@pytest.mark.parametrize(("limit", "outcome"), [(1, "fallback"), (None, "scored")])
+@simulated()
+async def test_only_a_call_without_its_own_timeout_waits_out_a_full_mailbox(
+    how: str, limit: float | None, outcome: str
+) -> None:
+    busy: Any = Ledger if how == "durable" else Scorer
+
+    async def score(order: Order) -> None:
+        method = using(order.context.ref(busy, 1), timeout=limit).score
+
+        async def mail_and_score() -> None:
+            count("mailed")
+            await (method(0) if how == "ask" else tell(method, 0))
+
+        try:
+            await (
+                order.context.step("score", method, 0)
+                if how == "durable"
+                else order.context.step("score", mail_and_score)
+            )
+        except CallError:
+            await order.context.step("close", count, "fallback")
+        else:
+            await order.context.step("close", count, "scored")
+
+    workflow.append(score)
+    async with cluster(1, hosts=[__name__]) as c:
+        for seconds in (100, 0, 0):
+            await tell(c.ref(busy, 1).score, seconds)
+        await tell(c.ref(Order, 1).run)
+        await asyncio.sleep(5 if limit else 150)
+        assert calls[outcome] == 1
+        assert limit is None or calls["mailed"] <= 1
+
+
+@simulated()
+async def test_a_call_with_a_long_timeout_outlasts_the_loss_of_its_node() -> None:
+    async def score(order: Order) -> None:
+        await order.context.step("score", using(order.context.ref(Scorer, 1), timeout=600).score, 2)
+        await order.context.step("close", count, "scored")
+
+    workflow.append(score)
+    async with cluster(3, hosts=[__name__]) as c:
+        owner = c.owner(c.ref(Scorer, 1))
+        key = next(key for key in range(99) if c.owner(c.ref(Order, key)) is not owner)
+        await tell(c.ref(Order, key).run)
+        await asyncio.sleep(1)
+        await c.kill(owner)
+        await asyncio.sleep(40)
+        assert calls["scored"] == 1
+
+
+@simulated()
+async def test_a_change_to_a_copied_argument_is_logged_once_unless_it_is_returned() -> None:
+    async def buy(order: Order) -> list[Any]:
+        step, basket = order.context.step, Basket()
+        returned = await step("returns", order._priced, basket)
+        await step("keeps", order._keep, basket)
+        await step("fills", order._fill, order.cache)
+        for name in ("changes", "changes again"):
+            await step(name, order._price, basket)
+        totals = [returned.total, basket.total]
+        basket.total = 7
+        return [*totals, await step("total", order._total), order.cache]
+
+    workflow.append(buy)
+    async with cluster(1, hosts=[__name__]) as c:
+        assert await c.ref(Order, 1).run() == [20, 0, 0, {"tea": 10}]
+        assert [line["step"] for line in warnings(c, "changed an argument")] == ["changes"]
+
+
+@pytest.mark.parametrize("copy_local", [True, False])
+@pytest.mark.parametrize("is_wrapped", [True, False])
+@simulated()
+async def test_the_fatal_of_another_actor_is_tried_again_and_a_steps_own_is_not(
+    copy_local: bool, is_wrapped: bool
+) -> None:
+    def give_up() -> None:
+        count("own")
+        raise Fatal
+
+    async def mail(order: Order) -> None:
+        send = order.context.ref(Mailer, 1).send
+        await order.context.step("mail", (lambda: send()) if is_wrapped else send, tries=5)
+        with contextlib.suppress(Fatal):
+            await order.context.step("own", give_up, tries=5)
+
+    workflow.append(mail)
+    async with cluster(1, hosts=[__name__], config=NodeConfig(copy_local=copy_local)) as c:
+        await c.ref(Order, 1).run()
+        assert calls == {"sent": 2, "own": 1}
+
+
+@simulated()
+async def test_each_new_child_of_a_step_with_tries_is_logged() -> None:
+    async def pay(order: Order) -> None:
+        with contextlib.suppress(ZeroDivisionError):
+            await order.context.step("no child", divmod, 1, 0, tries=2)
+        with contextlib.suppress(ConnectionError):
+            await order.context.step("pay", order.context.ref(Order, "child").charge_and_fail, tries=3)
+
+    workflow.append(pay)
+    async with cluster(1, hosts=[__name__]) as c:
+        await c.ref(Order, 1).run()
+        assert calls["charged"] == 3
+        assert [line["step"] for line in warnings(c, "starts a new child")] == ["pay", "pay"]
+
+
+@pytest.mark.parametrize("how", ["branches catch", "return_exceptions", "branches raise"])
+@simulated()
+async def test_a_step_that_is_skipped_after_cancelled_branches_is_logged(how: str) -> None:
+    async def book(order: Order) -> None:
+        async def branch(name: str) -> None:
+            try:
+                await order.context.sleep(100, name=name)
+            except RunCancelled:
+                if how != "branches catch":
+                    raise
+
+        try:
+            await asyncio.gather(branch("a"), branch("b"), return_exceptions=how == "return_exceptions")
+            await order.context.step("close", count, "closed")
+        except RunCancelled:
+            await order.context.step("undo", count, "undone")
+            raise
+
+    workflow.append(book)
+    async with cluster(1, hosts=[__name__]) as c:
+        await tell(c.ref(Order, 1).run)
+        await asyncio.sleep(1)
+        await c.ref(Order, 1).cancel()
+        await asyncio.sleep(1)
+        assert calls == {"undone": 1}
+        assert [line["step"] for line in warnings(c, "does not run")] == ([] if how == "branches raise" else ["close"])
+
+
+@pytest.mark.parametrize("has_failed", [True, False])
+@simulated()
+async def test_cancelling_a_failed_run_is_logged(has_failed: bool) -> None:
+    async def wait_and_fail(order: Order) -> None:
+        await order.context.sleep(1 if has_failed else 100, name="wait")
+        raise ConnectionError
+
+    workflow.append(wait_and_fail)
+    async with cluster(1, hosts=[__name__]) as c:
+        await tell(c.ref(Order, 1).run)
+        await asyncio.sleep(3)
+        assert await c.ref(Order, 1).cancel() == 1
+        assert len(warnings(c, "is cancelled too")) == has_failed
+
+
+@simulated()
+async def test_an_unloaded_actor_wakes_at_the_first_deadline_of_its_runs() -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        for seconds in (300, 60):
+            await tell(c.ref(Order, 1).remind_after, seconds)
+        await asyncio.sleep(30)
+        assert c.running[0].stats()["actors"] == 0
+        await c.kill(0)  # so that only the stored due time is left
+        await c.start(0)
+        await asyncio.sleep(45)
+        assert calls == {"after 60": 1}
+
+
+@pytest.mark.parametrize("is_started", [True, False])
+@simulated()
+async def test_the_key_of_a_running_run_is_refused_with_other_arguments(is_started: bool) -> None:
+    workflow.append(lambda order: order.context.sleep(100, name="wait"))
+    async with cluster(1, hosts=[__name__]) as c:
+        run = using(c.ref(Order, 1), idempotency_key="k").run
+        first = await start(run, 1)
+        with pytest.raises(WrongArguments, match="other arguments"):
+            await (start(run, 2) if is_started else run(2))
+        assert (await start(run, 1)).id == first.id
