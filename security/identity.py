@@ -26,11 +26,29 @@ if TYPE_CHECKING:
     from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 
-__all__ = ["ALLOWED", "CLIENT", "NODE", "Identity", "Role", "fingerprint", "identity_of", "identity_uri", "signer_name"]
+__all__ = [
+    "ALLOWED",
+    "CLIENT",
+    "HTTP_SIGNER",
+    "NODE",
+    "Identity",
+    "Role",
+    "fingerprint",
+    "identity_of",
+    "identity_uri",
+    "signer_name",
+]
 
 Role = Literal["node", "client"]
 NODE: Role = "node"
 CLIENT: Role = "client"
+
+HTTP_SIGNER = "http"
+"""`Identity.signed_by` of a user of the HTTP gateway. Such calls are made by a member, which gets their tracebacks.
+
+A user has no key, so that field of the packed identity may carry a digest of the request. Nodes that do not expect it
+pass it on unchanged.
+"""
 
 ALLOWED = "2.25.298331046870194421"
 """The OID of the certificate extension that holds the allowed call patterns as a JSON list."""

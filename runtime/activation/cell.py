@@ -603,6 +603,10 @@ class Cell(Mailbox):
             return True
         return False
 
+    def revoke_call(self, sink: Sink, number: int) -> bool:
+        """Cancel a call that its caller is no longer allowed to make. Return whether it was found."""
+        return self.cancel_call(sink, number, expired=False)
+
     def expire(self, envelope: Envelope) -> None:
         """Fail a message whose deadline passed while it was queued."""
         message, sink = envelope.message, envelope.sink

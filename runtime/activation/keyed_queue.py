@@ -65,6 +65,12 @@ class KeyedQueue:
         """Return whether a message with this key is queued."""
         return key in self._envelopes or key in self._aliases
 
+    def get(self, key: object) -> Envelope | None:
+        """Return the first message with this key, if there is one."""
+        if key in self._aliases and key not in self._envelopes:
+            key = self._aliases[key][0]
+        return self._envelopes.get(key)
+
     def take(self, key: object) -> Envelope | None:
         """Remove and return the first message with this key, if there is one."""
         envelope = self._envelopes.pop(key, None)

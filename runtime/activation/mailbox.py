@@ -184,6 +184,13 @@ class Mailbox:
                 return envelope
         return None
 
+    def find(self, key: object) -> Envelope | None:
+        """Return the message with this `key_of`, if it is queued."""
+        queue = self._searchable(key)
+        if not isinstance(queue, deque):
+            return None if queue is None else queue.get(key)
+        return next((envelope for envelope in queue if key_of(envelope) == key), None)
+
     def _searchable(self, key: object) -> Queue | None:
         """Return the queue. If a search would go beyond its head, it becomes a `KeyedQueue` until it is empty."""
         queue = self.queue

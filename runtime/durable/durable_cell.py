@@ -29,6 +29,7 @@ from .reminders.reminders import KEEP_RUNNING, Reminders
 from .rows.row_format import with_reminders
 from .turn.cell import RETRY, TransactionalCell
 from .turn.keyed_calls import look_for_replies, run_keyed
+from .workflows.lifecycle.hung_up_requests import keep_without_caller
 from .workflows.lifecycle.runner import WorkflowRunner
 from .workflows.lifecycle.waiting_callers import withdraw_early
 
@@ -186,6 +187,15 @@ class DurableCell(TransactionalCell):
 
     def cancel_call(self, sink: Sink, number: int, expired: bool) -> bool:
         """Cancel a call like `Cell.cancel_call`. An ask that waits for a run only stops waiting."""
+        if not expired and keep_without_caller(self, sink, number):
+            return True
+        return self._withdraw_call(sink, number, expired)
+
+    def revoke_call(self, sink: Sink, number: int) -> bool:
+        """See `Cell.revoke_call`."""
+        return self._withdraw_call(sink, number, expired=False)
+
+    def _withdraw_call(self, sink: Sink, number: int, expired: bool) -> bool:
         if self.runs is not None and self.runs.callers.withdraw(sink, number, expired=expired):
             return True
         if not expired and isinstance(getattr(self.kind.actor.cls, "state", None), GuardedState):

@@ -129,7 +129,7 @@ def withdraw(cell: Cell, asker: Sink, number: int, known: Envelope | None = None
     A run goes on. A running call with an idempotency key completes, because its reply is cached. A queued one stays as
     long as other callers wait for it.
     """
-    if cell.cancel_call(asker, number, expired=False):
+    if cell.revoke_call(asker, number):
         return
     for envelope in cell.calls() if known is None else [known]:
         sink = envelope.sink
@@ -137,5 +137,5 @@ def withdraw(cell: Cell, asker: Sink, number: int, known: Envelope | None = None
             sink.dismiss(asker, number)
             if not sink.waiting() and (cell.is_queued(key := key_of(envelope)) or key in (cell.parked or ())):
                 sink.forget()
-                cell.cancel_call(sink, envelope.number, expired=False)
+                cell.revoke_call(sink, envelope.number)
             return

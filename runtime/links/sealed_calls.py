@@ -26,7 +26,7 @@ from ringcast.errors import CodecError, NotAllowed
 from ...actors.messages import HandlerOptions, Message
 from ...actors.ref import display, unknown_messages
 from ...discovery.msgpack_check import check_msgpack
-from ...security.identity import CLIENT, Identity
+from ...security.identity import CLIENT, HTTP_SIGNER, Identity
 from ..activation.envelope import ClientSink, ErrorSink
 from ..codec.exceptions import error_from_wire, error_to_wire
 from .authorization import short_name
@@ -43,13 +43,6 @@ _NAMES = frozenset({str})
 
 CALLERS_KEPT = 1024
 """Maximum number of cached client identities."""
-
-HTTP_SIGNER = "http"
-"""`Identity.signed_by` of a user of the HTTP gateway. Such calls are made by a member, which gets their tracebacks.
-
-A user has no key, so that field of the packed identity may carry a digest of the request. Nodes that do not expect it
-pass it on unchanged.
-"""
 
 
 class Seals:

@@ -25,6 +25,7 @@ def gateway(
     *,
     authenticate: Authenticate | Default | None = LOOPBACK_ONLY,
     authorize: AuthorizeUser | None = None,
+    authorize_once: bool = False,
     keys: Mapping[type[Actor], object] | None = None,
     errors: Mapping[type[Exception], int] | None = None,
     max_body: int = MAX_BODY,
@@ -44,7 +45,10 @@ def gateway(
             or None to refuse. It may be async. If omitted, only requests on the loopback are served. An explicit None
             serves everyone.
         authorize: Called as ``authorize(who, actor, method)`` with the result of `authenticate`. It returns True to
-            allow the call, and False or a reason to refuse it. It may be async.
+            allow the call, and False or a reason to refuse it. It may be async. It is asked again each second while
+            the request waits or its stream is open.
+        authorize_once: Ask `authorize` only once for each request, as a hook that counts or uses up something needs.
+            A call that has been allowed then goes on, even if the user loses the right to it.
         keys: The key type of each class whose keys are not strings: ``{Cart: int}``.
         errors: The status for each exception whose text callers may see: ``{OutOfStock: 409}``.
         max_body: Maximum bytes in a request's body.
@@ -69,6 +73,7 @@ def gateway(
         backend: ClientBackend | NodeBackend = ClientBackend(node)
     else:
         backend = NodeBackend(lambda: node._parts.gateway, lambda: node._run.reports.responses)
-    access, endpoints = Access(authenticate, authorize, backend.name), read_endpoints(classes, keys or {})
+    access = Access(authenticate, authorize, backend.name, authorize_once=authorize_once)
+    endpoints = read_endpoints(classes, keys or {})
     security = security_scheme if callable(authenticate) else None
     return GatewayApp(backend, endpoints, access, dict(errors or {}), max_body, security)

@@ -30,7 +30,12 @@ class Access:
     """Applies one gateway's hooks."""
 
     def __init__(
-        self, authenticate: Authenticate | Default | None, authorize: AuthorizeUser | None, node: Callable[[], str]
+        self,
+        authenticate: Authenticate | Default | None,
+        authorize: AuthorizeUser | None,
+        node: Callable[[], str],
+        *,
+        authorize_once: bool = False,
     ) -> None:
         """Take the hooks, and a getter for the id of the serving node."""
         self._is_local = authenticate is LOOPBACK_ONLY
@@ -38,7 +43,10 @@ class Access:
         for name, hook in (("authenticate", self._authenticate), ("authorize", authorize)):
             if hook is not None and not callable(hook):
                 raise ConfigError(f"{name}= takes a function or None, not a {type(hook).__name__}")
+        if not isinstance(authorize_once, bool):
+            raise ConfigError(f"authorize_once={authorize_once!r:.100}: it takes True or False")
         self._authorize, self._node = authorize, node
+        self._authorize_once = authorize_once
         self._audited: set[tuple[str, str | None]] = set()
         self._period_end = 0.0
 
@@ -56,9 +64,9 @@ class Access:
         return who, _name_of(who)
 
     @property
-    def has_hook(self) -> bool:
-        """Whether there is an `authorize` hook."""
-        return self._authorize is not None
+    def asks_again(self) -> bool:
+        """Whether there is an `authorize` hook that is asked again while a request waits or a stream is open."""
+        return self._authorize is not None and not self._authorize_once
 
     async def authorize(self, who: Any, actor: ActorName, method: str) -> None:
         """Raise a 403 `Problem` unless the hook returns True."""

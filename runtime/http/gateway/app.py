@@ -134,7 +134,7 @@ class _Exchange:
         if endpoint.has_runs and invocation.is_told:
             return await self._call(who, actor, runs.start_run(app.backend, invocation, f"{root}/{path}"))
         call = app.backend.call(invocation)
-        call = self._call(who, actor, call) if app.access.has_hook else call
+        call = self._call(who, actor, call) if app.access.asks_again else call
         result = await (until_disconnected(call, self._receive) if endpoint.has_runs else call)
         if invocation.is_told:
             return Response(None, 202, {"Preference-Applied": "respond-async"})
@@ -201,8 +201,14 @@ class _Exchange:
     async def _reauthorize(self, who: Any, actor: ActorName) -> None:
         """Ask the gateway's hook about a call that is under way. The nodes' own hooks have their `Review`."""
         assert self._invocation is not None
+        if not self._app.access.asks_again:
+            return
         try:
-            await self._app.access.authorize(who, actor, self._invocation.message.name)
+            try:
+                await self._app.access.authorize(who, actor, self._invocation.message.name)
+            except Exception:
+                self._invocation.is_revoked = True
+                raise
         except (Problem, NotAllowed) as refusal:
             refusal.certainty = MAYBE_EXECUTED
             raise

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import uuid
 from collections import Counter
 from collections.abc import Collection
@@ -13,6 +14,7 @@ from ...clients.client import Client
 from ...links.calls import Call
 from ...routing.router import Router
 from ...routing.streams import StreamReader
+from .disconnects import abandon_once_sent
 from .invocation import Invocation
 
 MAX_VALUES = 1 << 16
@@ -45,6 +47,13 @@ class ClientBackend:
 
     async def call(self, invocation: Invocation) -> Any:
         """See `Backend.call`."""
+        if invocation.asks_workflow:
+            router, call = self.begin(invocation)
+            try:
+                return await asyncio.shield(call)
+            except asyncio.CancelledError:
+                abandon_once_sent(router, call)
+                raise
         method, args, kwargs = self._method(invocation), invocation.args, invocation.kwargs
         return await (tell(method, *args, **kwargs) if invocation.is_told else method(*args, **kwargs))
 

@@ -9,6 +9,9 @@ from typing import Any
 from starlette.requests import ClientDisconnect
 from starlette.types import Receive
 
+from ...links.calls import Call
+from ...routing.router import Router
+
 GRACE = 1.0
 """Seconds in which the call goes on in any case. A client that hangs up at once still means to start the run."""
 
@@ -35,3 +38,14 @@ async def until_disconnected(call: Awaitable[Any], receive: Receive) -> Any:
         if block.expired():
             raise ClientDisconnect from None
         raise
+
+
+def abandon_once_sent(router: Router, call: Call) -> None:
+    """Stop waiting for the reply to a call. One that has not left this process yet is sent first, or times out."""
+    if call.done():
+        if not call.cancelled():
+            call.exception()  # Nobody is left to read it, and asyncio would log that.
+    elif call.is_waiting:
+        router.loop.call_later(GRACE, abandon_once_sent, router, call)
+    else:
+        router.abandon(call.number)

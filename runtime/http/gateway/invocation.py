@@ -10,6 +10,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, Protocol
 
 from ....actors.messages import TIMEOUT_MAX, Message
+from ....actors.run_verbs import split_verb
 from ...links.calls import Call
 from ...routing.router import Router
 from ...routing.streams import StreamReader
@@ -29,6 +30,8 @@ class Invocation:
         # Baggage is left out: a stranger could use it to put values into every span and log of the trace.
         self.trace = f"{headers.get('traceparent', '').partition(' ')[0]}  {headers.get('tracestate', '')}".rstrip()
         self.is_told = False
+        self.is_revoked = False
+        """Whether `authorize` has refused the call while it waited."""
         self.timeout: float | None = None
         self.idempotency_key: str | None = None
         self.digest = b""
@@ -55,6 +58,11 @@ class Invocation:
         other = copy.copy(self)
         other.message, other.args, other.timeout, other.is_told = message, args, timeout, False
         return other
+
+    @property
+    def asks_workflow(self) -> bool:
+        """Whether the call starts a run and waits for its result. Such a call must outlive a caller that hangs up."""
+        return self.message.options.resumable and split_verb(self.message.name)[1] is None and not self.is_told
 
     @property
     def may_stay_quiet(self) -> bool:

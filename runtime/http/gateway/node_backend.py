@@ -19,16 +19,17 @@ from ringcast.errors import NOT_SENT, CodecError, MailboxFull, NodeStopped, Wron
 
 from ....actors.messages import TIMEOUT_MAX
 from ....actors.ref import ActorRef
-from ....security.identity import CLIENT, Identity
+from ....security.identity import CLIENT, HTTP_SIGNER, Identity
 from ...clients.gateway import Gateway
 from ...codec.decoded_size import PART, weigh_slowly
 from ...config import NodeConfig
 from ...links.calls import SCALARS, Call, Parcel
-from ...links.sealed_calls import HTTP_SIGNER, PASSING, packed_caller
+from ...links.sealed_calls import PASSING, packed_caller
 from ...routing.router import Router
 from ...routing.streams import StreamReader
 from ...transport.frames import FOR_CLIENT
 from .bodies import too_many_values
+from .disconnects import abandon_once_sent
 from .invocation import Invocation
 from .user_call import UserCall
 
@@ -70,10 +71,17 @@ class NodeBackend:
         try:
             if invocation.is_told and not call.receipt.done():
                 await parts.router.deadlines.accepted(call.receipt, call.route, call.message, limit)
+            if invocation.asks_workflow:
+                return await asyncio.shield(call)
             if not invocation.is_told or not call.receipt.is_accepted:
                 return await call
         except asyncio.CancelledError:
-            parts.router.abandon(call.number)
+            if not invocation.asks_workflow:
+                parts.router.abandon(call.number)
+            elif invocation.is_revoked:
+                parts.router.revoke(call.number)
+            else:
+                abandon_once_sent(parts.router, call)
             raise
         call.add_done_callback(partial(_record_loss, parts))
         return None

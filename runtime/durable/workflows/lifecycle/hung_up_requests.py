@@ -1,0 +1,49 @@
+"""Keeps the HTTP request for a workflow in the mailbox when its caller hangs up.
+
+The gateway cancels the ask of a caller that has gone, so that a failure of the run is kept for an operator instead of
+being sent to nobody. Cancelling an ask normally takes it out of the mailbox, but a webhook that hangs up still wants
+its run.
+"""
+
+from __future__ import annotations
+
+import math
+from contextvars import Context
+from typing import TYPE_CHECKING
+
+from ringcast.clock import monotonic
+
+from .....actors.run_verbs import split_verb
+from .....security.identity import HTTP_SIGNER
+from ....activation.envelope import ClientSink, Envelope, Sink
+
+if TYPE_CHECKING:
+    from ....activation.cell import Cell
+
+
+def keep_without_caller(cell: Cell, sink: Sink, number: int) -> bool:
+    """If a cancelled ask is an HTTP user's, and has yet to start its run, leave it where it waits and return True."""
+    parked = cell.parked.get((sink, number)) if cell.parked else None
+    envelope = cell.find((sink, number)) if parked is None else parked[0]
+    if envelope is None or not _starts_run_for_http_user(envelope):
+        return False
+    if parked is not None and envelope.deadline != math.inf:
+        # It waits for room in a full mailbox. Its caller would have ended that wait at the deadline, and without an
+        # end such requests could pile up.
+        seconds_left = envelope.deadline - monotonic()
+        cell.host.loop.call_later(seconds_left, _give_up_parked, cell, envelope, context=Context())
+    envelope.deadline = math.inf  # A message without a deadline starts its run, and does not wait for the result.
+    return True
+
+
+def _starts_run_for_http_user(envelope: Envelope) -> bool:
+    sink = envelope.sink
+    if not (isinstance(sink, ClientSink) and sink.caller.signed_by == HTTP_SIGNER):
+        return False
+    verb = split_verb(envelope.message.name)[1]
+    return envelope.message.options.resumable and verb is None
+
+
+def _give_up_parked(cell: Cell, envelope: Envelope) -> None:
+    if cell.parked and cell.parked.pop((envelope.sink, envelope.number), None) is not None:
+        cell.host.dead_letter(cell, envelope, "its caller has hung up, and the mailbox stayed full")
