@@ -18,7 +18,7 @@ from ringcast.runtime.durable.workflows.lifecycle.runner import WorkflowRunner
 from ringcast.runtime.durable.workflows.replay.execution import Execution
 from ringcast.runtime.durable.workflows.replay.scheduler import ReplayScheduler
 from ringcast.runtime.durable.workflows.replay.tasks import WorkflowTasks
-from ringcast.runtime.durable.workflows.steps.calls import StepCall
+from ringcast.runtime.durable.workflows.steps.argument_copies import ArgumentCopies
 from ringcast.runtime.durable.workflows.steps.waits import Idleness, Waits
 from tests.simulation.workflows.trial import FAULTS, violations
 
@@ -52,7 +52,7 @@ def messages_overtake_the_resumption(patch: Patch) -> None:
 
 
 def a_method_shares_its_arguments(patch: Patch) -> None:
-    patch.setattr(StepCall, "_with_copies", lambda step, call: call)
+    patch.setattr(ArgumentCopies, "_copy", lambda copies, value: value)
 
 
 def only_the_running_steps_are_cancelled(patch: Patch) -> None:
