@@ -122,6 +122,7 @@ def _status(replies: Replies) -> Answer:
         "cluster": answering[0]["cluster"] if answering else None,
         "healthy": agreed and all(entry["answers"] and (entry["ready"] or entry["leaving"]) for entry in nodes),
         "agreed": agreed,
+        "formed": any(entry["view"]["number"] for entry in answering),  # a node is in view 0 until it is a member
         "nodes": nodes,
         **decider_of(answer for _, answer in answered(replies)),
     }
@@ -152,15 +153,33 @@ def _show_status(found: Answer) -> None:
     elif views and all(entry.get("stands_by") for entry in found["nodes"]):
         print_line(f"cluster {found['cluster']}: no member was asked, only a node that stands by; name one with --node")
     elif views:
-        count = len(found["nodes"])
-        what = "1 member, in" if count == 1 else f"{count} members, agreed on"
-        print_line(f"cluster {found['cluster']}: {what} view {views[0]}")
+        print_line(f"cluster {found['cluster']}: {_summary(found, views[0])}")
     for one in statements(cast("Decider", found)):
         print_sentence(
             one.found if one.about == "losses" else f"{one.about}: {one.found}", "yellow" if one.todo else ""
         )
         if one.todo:
             print_sentence(one.todo, lead="  ")
+
+
+def _summary(found: Answer, view: str) -> str:
+    """Describe nodes that all report the same view.
+
+    Scripts wait for these words. So only the nodes of a cluster that has formed are called members, and they are said
+    to agree only if the cluster is healthy.
+    """
+    count = len(found["nodes"])
+    if not found["formed"]:
+        nodes = "1 node that waits" if count == 1 else f"{count} nodes that wait"
+        return f"no member was found, only {nodes} to form or join it"
+    members = "1 member" if count == 1 else f"{count} members"
+    if found["healthy"]:
+        return f"{members}, in view {view}" if count == 1 else f"{members}, agreed on view {view}"
+    answering = [entry for entry in found["nodes"] if entry["answers"]]
+    unready = [entry for entry in answering if not (entry["ready"] or entry["leaving"])]
+    faults = {"not answering": count - len(answering), "not ready": len(unready)}
+    listed = ", ".join(f"{number} {fault}" for fault, number in faults.items() if number)
+    return f"{members}, in view {view}; {listed}"
 
 
 def _answers(entry: Answer) -> bool | str:

@@ -11,6 +11,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterator
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -34,6 +35,10 @@ def wait_until(condition: Callable[[], bool], explain: Callable[[], str]) -> Non
         time.sleep(0.05)
 
 
+def has_printed(log: Path, text: str) -> bool:
+    return text in log.read_text()
+
+
 class Terminal(contextlib.ExitStack):
     """A reader's shell, which stays on the loopback and has a port of its own."""
 
@@ -55,8 +60,8 @@ class Terminal(contextlib.ExitStack):
             "postgresql://shop@db.example/shop": database,
         }
         self._jobs: list[subprocess.Popen[bytes]] = []
-        self._printed = ""
-        self.killed: list[int] = []
+        self._expected_in_logs: dict[Path, str] = {}
+        self.outputs: list[str] = []
 
     def follow(self, block: Block) -> None:
         if block.language == "python":
@@ -88,39 +93,41 @@ class Terminal(contextlib.ExitStack):
                 for variable in variables:
                     name, _, value = variable.partition("=")
                     self._session.environment[name] = value
-            case ["kill", "-9", "PID"]:
-                self.killed.append(json.loads(self._printed)["pid"])
-                os.kill(self.killed[-1], signal.SIGKILL)
             case ["kill", *numbers, "&&", "wait"]:
+                self.expect_output_of_jobs()
                 jobs, self._jobs = self._jobs, []
                 for number in numbers:
                     jobs[int(number.removeprefix("%")) - 1].terminate()
                 assert {job.wait(LIMIT) for job in jobs} <= {0, -signal.SIGTERM}  # uvicorn raises the signal again
             case [*words, "&"]:
                 self._start(words, expected)
-            case ["curl", "-X", *_] | ["ringcast", "secret", *_]:  # these change something, so they get one try
-                assert self._prints(command, expected or "…"), f"$ {command}\n{self._printed}"
             case _:
-                wait_until(lambda: self._prints(command, expected), lambda: f"$ {command}\n{self._printed}")
+                self._run(command, expected or "…")
 
-    def _prints(self, command: str, expected: str) -> bool:
+    def expect_output_of_jobs(self) -> None:
+        """Wait until each job has printed what its comment shows."""
+        for log, expected in self._expected_in_logs.items():
+            wait_until(partial(has_printed, log, expected), log.read_text)
+
+    def _run(self, command: str, expected: str) -> None:
+        """Run a command once, as a reader who pastes it does. If it has to wait for something, the page must say so."""
         folder, environment = self._session.folder, self._session.environment
         done = subprocess.run(
-            shlex.split(command), cwd=folder, env=environment, capture_output=True, text=True, timeout=LIMIT
+            ["sh", "-c", command], cwd=folder, env=environment, capture_output=True, text=True, timeout=LIMIT
         )
-        self._printed = done.stdout if done.returncode == 0 else done.stdout + done.stderr
-        return done.returncode == 0 and fits(expected, done.stdout)
+        assert done.returncode == 0, f"$ {command}\n{done.stdout}{done.stderr}"
+        assert fits(expected, done.stdout), f"$ {command}\n{done.stdout}{done.stderr}"
+        self.outputs.append(done.stdout)
 
     def _start(self, words: list[str], expected: str) -> None:
-        """Start a job, and wait until each of its workers has printed what is expected."""
+        """Start a job. Like a shell, do not wait for it."""
         folder, environment = self._session.folder, self._session.environment
         log = folder / f"{uuid.uuid4().hex}.log"
         with log.open("wb") as file:
             job = subprocess.Popen(words, cwd=folder, env=environment, stdout=file, stderr=file, start_new_session=True)
         self.callback(self._end, job)
         self._jobs.append(job)
-        workers = int(words[words.index("--workers") + 1]) if "--workers" in words else 1
-        wait_until(lambda: log.read_text().count(expected.removeprefix("…")) >= workers, log.read_text)
+        self._expected_in_logs[log] = expected.removeprefix("…")
 
     @staticmethod
     def _end(job: subprocess.Popen[bytes]) -> None:
@@ -180,7 +187,8 @@ def test_one_machine_from_the_first_route_to_the_killed_worker_and_the_mailer(tm
     with Terminal(tmp_path, f"shop-{uuid.uuid4().hex[:8]}") as terminal:
         for block in PAGE[:SECOND_MACHINE]:
             terminal.follow(block)
-        assert len(terminal.killed) == 1
+    before, after = [json.loads(output)["pid"] for output in terminal.outputs if '"pid"' in output]
+    assert before != after, "another worker has the cart after the kill"
 
 
 def test_a_cart_that_is_filled_on_one_machine_is_seen_on_the_other(tmp_path: Path, database: str) -> None:
@@ -197,3 +205,5 @@ def test_a_cart_that_is_filled_on_one_machine_is_seen_on_the_other(tmp_path: Pat
         for line in on_one:
             one.enter(line)
         other.enter(on_the_other)
+        one.expect_output_of_jobs()
+        other.expect_output_of_jobs()

@@ -34,7 +34,12 @@ def has_three_members() -> bool:
     said = subprocess.run([SCRIPTS / "ringcast", "status"], capture_output=True, timeout=PATIENCE, check=False)
     sys.stdout.buffer.write(said.stdout + said.stderr)
     sys.stdout.flush()
-    return b"3 members" in said.stdout
+    return b"3 members, agreed" in said.stdout
+
+
+def is_healthy() -> bool:
+    said = subprocess.run([SCRIPTS / "ringcast", "status"], capture_output=True, timeout=PATIENCE, check=False)
+    return said.returncode == 0
 
 
 def deposit(port: int, cents: int) -> Any:
@@ -60,7 +65,7 @@ def main(readme: str, store: str = "sqlite:///bank.db") -> None:
             assert first["balance"] == 500
             (worker,) = [process for process in family.children(recursive=True) if process.pid == first["pid"]]
             worker.kill()
-            time.sleep(2)
+            wait_until(is_healthy, "The recovery from the kill")
             second = deposit(port, 250)
             assert second["balance"] == 750
             assert second["pid"] != first["pid"]

@@ -172,6 +172,37 @@ def test_status_of_a_cluster_that_agrees() -> None:
     assert document["nodes"][0]["stats"]["dead_letters"] == 4
 
 
+@pytest.mark.parametrize("count", [1, 2])
+def test_nodes_that_have_formed_no_cluster_are_not_called_members(count: int) -> None:
+    def answer(_: Answer) -> Answer:
+        return status_of("one", one.at, members) | unformed
+
+    unformed: Answer = {"ready": False, "view": {"lineage": "", "number": 0}}
+    with listening(answer, "one") as one, listening(lambda request: answer(request) | {"id": "two"}, "two") as two:
+        members = [member("one", one.at), member("two", two.at)][:count]
+        shown = ringcast_("status", "--node", one.at)
+        document = json.loads(ringcast_("status", "--node", one.at, "--json").stdout)
+    assert shown.exit_code == 1
+    assert f"cluster shop: no member was found, only {count} node" in shown.output
+    assert f"{count} member" not in shown.output
+    assert "agreed" not in shown.output
+    assert (document["formed"], document["agreed"], document["healthy"]) == (False, True, False)
+
+
+@pytest.mark.parametrize(
+    ("second", "summary"),
+    [
+        ({"ready": False}, "2 members, in view l/3; 1 not ready"),
+        ({"error": "too busy"}, "2 members, in view l/3; 1 not answering"),
+    ],
+)
+def test_the_summary_says_which_members_do_not_serve(second: Answer, summary: str) -> None:
+    with pair(lambda status: status | second) as (one, _):
+        shown = ringcast_("status", "--node", one.at)
+    assert shown.exit_code == 1
+    assert f"cluster shop: {summary}\n" in shown.output
+
+
 def test_a_member_that_hangs_is_told_apart_and_holds_up_nobody() -> None:
     with pair(lambda _: None) as (one, two):
         shown = ringcast_("status", "--node", one.at, "--timeout", "1")
