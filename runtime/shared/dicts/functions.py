@@ -129,6 +129,14 @@ def updated(shared: Shared, form: ValueFormat, key: Any, stored: bytes | None, c
             function=name_of(fn),
             advice="use mutate if the result is only to be returned, or transform if it is the new value",
         )
+    if origin is Origin.MISLED and shared.is_news(form.what, name_of(fn), origin):
+        shared.host.log.warning(
+            "update has stored the result of a function for which `type(value) is dict` was false",
+            shared_object=form.what,
+            function=name_of(fn),
+            why="it also has a lookup with a default, and so gets a subclass of dict",
+            advice="use transform, which passes a plain dict, or test with isinstance",
+        )
     return returned, result
 
 

@@ -3,8 +3,9 @@
 A part of a list or dict is recognised by its identity. The default of ``room.pop("absent", {})`` is not: only a
 subclass of `dict` sees that it came from a lookup. So a function gets such a subclass, unless its bytecode shows that
 it makes no such lookup and calls nothing unknown, and the value holds no object with code of its own. In doubt it is
-watched, which only ``type(value) is dict`` reveals. Nested dicts are never watched, because recursive functions do test
-for that. A result that may have come out of one is stored, with a warning.
+watched, which only ``type(value) is dict`` reveals. Code that is seen to make that test, as a recursive merge does,
+gets a plain dict, unless it is also seen to make a lookup; see `code_search`. Nested dicts are never watched, for the
+same reason. A result that may have come out of a dict that was not watched is stored, with a warning.
 """
 
 from __future__ import annotations
@@ -18,17 +19,15 @@ import sys
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import Enum, auto
-from itertools import takewhile
 from types import CodeType, FunctionType
 from typing import Any
 
-_CONSTANTS = "LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT"
-_PLAIN_STEPS = (*_CONSTANTS, "LOAD_FAST", "LOAD_DEREF", "PRECALL")
-_SCALARS = frozenset({type(None), bool, int, float, str, bytes})
+from .code_search import SCALARS, Findings, has_constant_default, nested_code, search
+
 _CONTAINERS = frozenset({tuple, list, set, frozenset})
 _METHODS = frozenset(
     {"__class__", "__name__"}
-    | {name for kind in (dict, *_SCALARS, *_CONTAINERS) for name in dir(kind) if not name.startswith("_")}
+    | {name for kind in (dict, *SCALARS, *_CONTAINERS) for name in dir(kind) if not name.startswith("_")}
 )
 _HARMLESS = frozenset(
     id(getattr(builtins, name))
@@ -48,6 +47,8 @@ class Origin(Enum):
     """The result is a part of the value, or the default of a lookup in it."""
     DOUBTFUL = auto()
     """It counts as new, but is a deeper part, or may be the default of a lookup that cannot be watched."""
+    MISLED = auto()
+    """It counts as new, but the function tests for the exact type, and had to be given a subclass of `dict`."""
 
 
 def call_watching(
@@ -61,9 +62,13 @@ def call_watching(
         return fn(value, *args, **kwargs), Origin.NEW
     contents = value.values() if value.__class__ is dict else value
     parts = list(contents)
-    if value.__class__ is dict and (
-        takes_scalars or not _makes_no_lookup([fn, *args, *kwargs.values()]) or _holds_code(value)
-    ):
+    arguments = [*args, *kwargs.values()]
+    may_look_up = value.__class__ is dict and (
+        takes_scalars or not _makes_no_lookup([fn, *arguments]) or _holds_code(value)
+    )
+    found = search(fn, arguments) if may_look_up else Findings()
+    needs_watching = found.has_lookup if takes_scalars else found.has_open_lookup
+    if may_look_up and (needs_watching or not found.tests_exact_type):
         watched = _WatchedDict.of(value, parts)
         result = fn(watched, *args, **kwargs)
         value.clear()
@@ -78,8 +83,9 @@ def call_watching(
     if is_part:
         return result, Origin.PART
     is_unlike = value.__class__ is result.__class__ is dict and value and value.keys().isdisjoint(result)
-    is_doubtful = is_unlike and (reference or any(result is one for level in _levels(value) for one in level))
-    return result, Origin.DOUBTFUL if is_doubtful else Origin.NEW
+    if is_unlike and (may_look_up or any(result is one for level in _levels(value) for one in level)):
+        return result, Origin.DOUBTFUL
+    return result, Origin.MISLED if needs_watching and found.tests_exact_type else Origin.NEW
 
 
 def _levels(value: object) -> Iterator[list[Any]]:
@@ -94,7 +100,7 @@ def _levels(value: object) -> Iterator[list[Any]]:
                 seen.add(id(one))
                 parts += one
                 parts += one.values() if one.__class__ is dict else ()
-        level = [] if _SCALARS.issuperset(map(type, parts)) else [one for one in parts if type(one) not in _SCALARS]
+        level = [] if SCALARS.issuperset(map(type, parts)) else [one for one in parts if type(one) not in SCALARS]
 
 
 def _holds_code(value: object) -> bool:
@@ -128,6 +134,10 @@ class _WatchedDict(dict[Any, Any], metaclass=_LikeDict):
         watched.returned = returned
         return watched
 
+    @property  # type: ignore[misc]
+    def __class__(self) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride]
+        return dict
+
     def get(self, key: Any, default: Any = None, /) -> Any:
         self.returned.append(found := super().get(key, default))
         return found
@@ -148,7 +158,7 @@ def _makes_no_lookup(found: list[Any]) -> bool:
     seen: set[int] = set(_HARMLESS)
     for one in found:  # grows while it is read
         kind: type = one.__class__
-        if kind in _SCALARS or id(one) in seen:
+        if kind in SCALARS or id(one) in seen:
             continue
         seen.add(id(one))
         if kind is FunctionType and (names := _globals_if_plain(one.__code__)) is not None:
@@ -166,34 +176,17 @@ def _makes_no_lookup(found: list[Any]) -> bool:
     return True
 
 
-def _codes(code: CodeType) -> Iterator[CodeType]:
-    yield code
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _codes(constant)
-
-
 @functools.lru_cache(maxsize=1024)
 def _globals_if_plain(code: CodeType) -> frozenset[str] | None:
     """Return the globals that code reads. Return None if it uses a name in any way that is not known to be harmless."""
     names: set[str] = set()
-    for steps in (list(dis.get_instructions(one)) for one in _codes(code)):
+    for steps in (list(dis.get_instructions(one)) for one in nested_code(code)):
         for at, step in enumerate(steps):
             if step.opname == "LOAD_GLOBAL":
                 names.add(step.argval)
             elif step.opcode in dis.hasname:
                 if step.opname not in ("LOAD_ATTR", "LOAD_METHOD") or step.argval not in _METHODS:
                     return None
-                if step.argval in ("get", "pop") and not _has_constant_default(step.argval, steps[at + 1 :]):
+                if step.argval in ("get", "pop") and not has_constant_default(step.argval, steps[at + 1 :]):
                     return None
     return frozenset(names)
-
-
-def _has_constant_default(method: str, following: list[dis.Instruction]) -> bool:
-    """Return whether the steps call a method at once with a constant default, or call `get` with none."""
-    given = list(takewhile(lambda one: one.opname.startswith(_PLAIN_STEPS), following))
-    call, loads = following[len(given)], [one for one in given if one.opname != "PRECALL"]
-    count = sum(max(one.opname.count("LOAD_FAST"), 1) for one in loads)  # one step may load two variables
-    if call.opname != "CALL" or call.arg != count:  # that call only makes an argument
-        return False
-    return (count == 2 and loads[-1].opname in _CONSTANTS) or (count == 1 and method == "get")

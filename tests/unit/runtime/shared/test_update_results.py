@@ -5,10 +5,10 @@ from __future__ import annotations
 import copy
 import itertools
 import operator
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 from ringcast import Dict, Node, NodeConfig
 from ringcast.testing import cluster, simulated
@@ -113,11 +113,16 @@ async def test_a_constant_default_is_not_stored_in_a_dict_that_could_hold_it(nod
     assert (await mixed.update("k", lambda room: room.get("bob", 7)), await mixed.get("k")) == (7, {"ann": 1})
 
 
+def is_plain(value: object) -> bool:
+    """Return whether a value is exactly a dict, in words that do not make `update` pass a plain one."""
+    return id(type(value)) == id(dict)
+
+
 @on_one_node
 async def test_libraries_take_a_watched_value_for_a_dict(node: Node) -> None:
     def look(room: Room) -> Any:
         kind: Any = type(room)
-        return {dict: "by table"}[kind], kind.__name__, repr(room), type(copy.deepcopy(room)) is dict
+        return {dict: "by table"}[kind], kind.__name__, repr(room), is_plain(copy.deepcopy(room))
 
     rooms: Dict[str, Any] = node.dict("rooms", dict)
     await rooms.set("k", {"ann": 1})
@@ -184,3 +189,83 @@ async def test_a_result_that_may_have_come_out_of_a_nested_dict_is_warned_of() -
     async with cluster(1, hosts=[], config=NodeConfig(pickle=True)) as c:
         await c.node(0).run(use)
         assert [entry.values["function"][-1] for entry in c.sim.log if "looked up" in str(entry)] == ["0", "1", "2"]
+
+
+def merged_by_type(old: Any, patch: Any) -> Any:
+    if type(old) is not dict or type(patch) is not dict:
+        return copy.deepcopy(patch)
+    return {**old, **{name: merged_by_type(old.get(name), patch[name]) for name in patch}}
+
+
+def merged_by_class(old: Any, patch: Any) -> Any:
+    if old.__class__ is not dict:
+        return copy.deepcopy(patch)
+    return {**old, **{name: merged_by_class(old.get(name, {}), patch[name]) for name in patch}}
+
+
+def merged_if_alike(old: Any, patch: Any) -> Any:
+    if type(old) is not type(patch) or not isinstance(patch, Mapping):
+        return copy.deepcopy(patch)
+    return {**old, **{name: merged_if_alike(old[name], patch[name]) for name in cast("Room", patch)}}
+
+
+class Merger:
+    def merge(self, room: Room) -> Any:
+        return self._merged(room)
+
+    @staticmethod
+    def _merged(room: Room) -> Any:
+        return merged_by_type(room, PATCH)
+
+
+SETTINGS = {"plan": "pro", "mail": {"weekly": True, "daily": True}}
+PATCH = {"mail": {"daily": False}}
+PATCHED = {"plan": "pro", "mail": {"weekly": True, "daily": False}}
+
+
+@on_one_node
+async def test_a_merge_that_tests_the_exact_type_keeps_the_value_through_any_chain_of_calls(node: Node) -> None:
+    settings: Dict[str, Any] = node.dict("settings", dict)
+    merges: list[Function] = [partial(one, patch=PATCH) for one in (merged_by_type, merged_by_class, merged_if_alike)]
+    merges += [Merger().merge, lambda room: Merger().merge(room)]
+    for outer, inner, merge in itertools.product(WAYS, WAYS, merges):
+        await settings.set("k", SETTINGS)
+        await settings.update("k", outer(inner(merge)))
+        assert await settings.get("k") == PATCHED
+
+
+@on_one_node
+async def test_a_default_is_not_stored_by_code_that_also_asks_for_types(node: Node) -> None:
+    event: object = "leave"
+    by_type: dict[type, Function] = {str: leave}
+    functions: list[Function] = [
+        lambda room: by_type[type(event)](room),
+        lambda room: getattr(room, "po" + "p")("absent", {"away": True}) if type(event) is str else None,
+        lambda room: EVENTS["leave"](room) if type(PATCH) is dict else None,
+    ]
+    rooms: Dict[str, Any] = node.dict("rooms", dict)
+    await rooms.set("k", {"ann": 1})
+    for function in functions:
+        assert (await rooms.update("k", function), await rooms.get("k")) == ({"away": True}, {"ann": 1})
+
+
+@simulated
+async def test_code_that_needs_both_a_plain_and_a_watched_dict_is_warned_of_once() -> None:
+    def seen_lookup(room: Room) -> Any:
+        return {"ann": room.get("ann", {})} if type(room) is dict else {"ann": 0}
+
+    def unseen_lookup(room: Room) -> Any:
+        return getattr(room, "po" + "p")("absent", {}) if type(room) is dict else None
+
+    async def use(node: Node) -> None:
+        rooms: Dict[str, Any] = node.dict("rooms", dict)
+        functions: list[Function] = [seen_lookup, unseen_lookup, partial(merged_by_type, patch=PATCH)]
+        for function in functions * 2:
+            await rooms.set("k", {"ann": 1})
+            await rooms.update("k", function)
+
+    async with cluster(1, hosts=[], config=NodeConfig(pickle=True)) as c:
+        await c.node(0).run(use)
+        first, second = [str(entry) for entry in c.sim.log if entry.level == "warning" and "function" in entry.values]
+        assert "`type(value) is dict` was false" in first
+        assert "may only have looked up" in second
