@@ -246,7 +246,8 @@ class LeaseWatch:
 
     def _log_loss(self) -> None:
         if waits_for := self.waits_for():
-            self._log.warning("this node serves nothing, and goes on by itself", waits_for=waits_for)
+            calls = "fail at once" if self.is_lost else "wait for that, each until its own timeout"
+            self._log.warning("this node serves nothing, and goes on by itself", waits_for=waits_for, calls=calls)
         else:
             self._log.warning(
                 "this node has lost its lease, and serves nothing: it does not reach a majority of its cluster. It "

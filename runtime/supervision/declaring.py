@@ -199,7 +199,11 @@ class Declarer:
                 second = self._spawner.encoded(self._bare(found), found.props, found.on).spec
                 log = self._host.log.bind(actor=display(child._type_name, child._key), supervisor=parent.name)
                 if changed := changed_argument(self._host.codec, running, first, second, earlier):
-                    log.warning("a child restarts, because its declaration has changed", differs=changed)
+                    log.warning(
+                        "a child restarts, because its declaration has changed",
+                        differs=changed,
+                        advice="if no release has changed it, make that value in the child's constructor",
+                    )
                     outdated.append(child)
                 elif changed := changed_argument(self._host.codec, running, first, second):
                     log.warning(

@@ -64,6 +64,7 @@ class Expiry:
         """The classes whose rows are being walked, with whether another walk must follow."""
         self.date, self.alarms = AgreedDate(self._host, self._store), retention.alarms
         self._unlogged = Counter[str]()
+        self._warned_classes: set[str] = set()
 
     @property
     def is_busy(self) -> bool:
@@ -120,6 +121,16 @@ class Expiry:
         self._unlogged[kind.name] += 1
         if not is_logging:
             self._host.background(self._keep_logging(kind.name))
+
+    def warn_of_background_call(self, kind: Kind) -> None:
+        """Warn, once for each class, that a state has expired under a call which may still write to it."""
+        if kind.name not in self._warned_classes:
+            self._warned_classes.add(kind.name)
+            self._host.log.warning(
+                "a state has expired during a background call, which goes on with the initial state",
+                actor_class=kind.name,
+                advice="change the state when the call begins, and make expire_after longer than the call takes",
+            )
 
     async def _keep_logging(self, name: str) -> None:
         while count := self._unlogged[name]:

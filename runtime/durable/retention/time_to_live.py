@@ -82,5 +82,7 @@ class TimeToLive(Participant):
                 await context.delete_state()
                 await context.save()
                 self._expiry.note_deletion(self._cell.kind)
+                if self._cell.side is not None and self._cell.side.background:
+                    self._expiry.warn_of_background_call(self._cell.kind)
         finally:
             self._is_deleting = False

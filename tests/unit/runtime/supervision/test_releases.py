@@ -143,6 +143,7 @@ async def test_only_a_changed_argument_restarts_a_running_child() -> None:
         assert events[3:] == ["start settings"]
         assert (await (await top.child("settings")).value()).password == "s3cret"
         assert len(logged(c, "its declaration has changed")) == 1
+        assert logged(c, "make that value in the child's constructor")
         assert not logged(c, "s3cret")
 
 

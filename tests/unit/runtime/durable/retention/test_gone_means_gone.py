@@ -122,6 +122,26 @@ async def test_a_state_whose_key_is_too_long_to_expire_stays_beside_a_background
         await export
 
 
+@testing.simulated
+async def test_an_expiry_during_a_background_call_is_warned_of_once_and_without_the_key() -> None:
+    async with testing.cluster(1) as c:
+
+        def warnings() -> list[str]:
+            return [str(entry) for entry in c.sim.log if "expired during a background call" in str(entry)]
+
+        await c.ref(Report, "idle").add(1)
+        await asyncio.sleep(2 * SPAN)
+        assert warnings() == []
+        reports = [c.ref(Report, key) for key in ("secret-1", "secret-2")]
+        for report in reports:
+            await report.add(1)
+        await asyncio.gather(*(report.export() for report in reports))
+        assert [await report.add(0) for report in reports] == [0, 0]
+        (warning,) = warnings()
+        assert "gone.Report" in warning
+        assert "secret" not in warning
+
+
 def test_the_agreed_date_is_the_cautious_median() -> None:
     leads: list[list[float | None]] = [[], [1], [-9], [9], [-9, -9], [0, 9], [None], [None, -9], [None, 0]]
     bounds = [(0, 0), (0, 0), (-9, 0), (0, 9), (-9, -9), (0, 0), (-math.inf, 0), (-9, 0), (0, 0)]
