@@ -72,8 +72,8 @@ def main() -> None:
         subprocess.run([sys.executable, "-m", "ringcast", *backup], check=True)
         (out / "store.backup").chmod(0o644)
         impersonal((out / "store.backup").read_bytes())
-        with contextlib.closing(sqlite3.connect(f"{folder}/store.sqlite")) as file:
-            file.execute("VACUUM")  # free pages hold what was deleted
+        with contextlib.closing(sqlite3.connect(f"{folder}/store.sqlite")) as database:
+            database.execute("VACUUM")  # free pages hold what was deleted
         impersonal(stored := Path(folder, "store.sqlite").read_bytes())
         (out / "store.sqlite").write_bytes(stored)
         for file in Path(folder).glob("store.sqlite-cluster-*"):  # the cluster's row

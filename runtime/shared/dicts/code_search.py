@@ -11,13 +11,12 @@ import contextlib
 import dis
 import functools
 import inspect
-import operator
 import sysconfig
 from collections import Counter, deque
 from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from types import CodeType, FunctionType, MethodType
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
 _CONSTANTS = "LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT"
 _PLAIN_STEPS = (*_CONSTANTS, "LOAD_FAST", "LOAD_DEREF", "PRECALL")
@@ -42,10 +41,12 @@ class Findings(NamedTuple):
 
 def search(function: object, arguments: Sequence[object]) -> Findings:
     """Return what a function does, together with the application's functions that it names or is given."""
-    found = Findings()
-    for code in _reachable_code(function, arguments):
-        found = Findings(*map(operator.or_, found, _findings_in(code)))
-    return found
+    found = [_findings_in(code) for code in _reachable_code(function, arguments)]
+    return Findings(
+        tests_exact_type=any(one.tests_exact_type for one in found),
+        has_lookup=any(one.has_lookup for one in found),
+        has_open_lookup=any(one.has_open_lookup for one in found),
+    )
 
 
 def _reachable_code(function: object, arguments: Sequence[object]) -> Iterator[CodeType]:
@@ -55,7 +56,7 @@ def _reachable_code(function: object, arguments: Sequence[object]) -> Iterator[C
     own_package: str | None = None
     while waiting and len(seen) < OBJECTS_MAX:
         one = waiting.popleft()
-        kind = cast("type", type(one))
+        kind = _type_of(one)
         if kind in SCALARS or id(one) in seen:
             continue
         seen[id(one)] = one
@@ -71,6 +72,11 @@ def _reachable_code(function: object, arguments: Sequence[object]) -> Iterator[C
             waiting += _named_by(one, owners)
 
 
+def _type_of(value: object) -> type[object]:
+    """Return the real class of a value. Unlike ``__class__``, this runs no code of a proxy."""
+    return type(value)
+
+
 def _may_have_methods(value: object) -> bool:
     kind = type(value)
     return not (kind in SCALARS or kind in _TABLES or kind is FunctionType)
@@ -78,7 +84,7 @@ def _may_have_methods(value: object) -> bool:
 
 def _parts_of(value: Any) -> list[object]:
     """Return what may run when something other than a function is called, or is used as a table of functions."""
-    kind = cast("type", type(value))
+    kind = _type_of(value)
     if kind in _TABLES:
         return [] if len(value) > OBJECTS_MAX else list(value.values() if kind is dict else value)
     if kind is functools.partial:

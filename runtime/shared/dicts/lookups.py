@@ -68,7 +68,7 @@ def call_watching(
     )
     found = search(fn, arguments) if may_look_up else Findings()
     needs_watching = found.has_lookup if takes_scalars else found.has_open_lookup
-    if may_look_up and (needs_watching or not found.tests_exact_type):
+    if value.__class__ is dict and may_look_up and (needs_watching or not found.tests_exact_type):
         watched = _WatchedDict.of(value, parts)
         result = fn(watched, *args, **kwargs)
         value.clear()

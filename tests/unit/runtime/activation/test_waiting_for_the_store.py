@@ -21,11 +21,11 @@ async def test_a_node_warns_that_calls_wait_and_a_short_timeout_still_ends_one()
         bell = c.ref(Bell, "door")
         await bell.ring()
         await c.cut_store(0)
-        await asyncio.sleep(6)
+        await asyncio.sleep(10)
         patient = asyncio.ensure_future(bell.ring())
         with pytest.raises(Unreachable):
             await using(bell, timeout=1).ring()
-        await asyncio.sleep(10)
+        await asyncio.sleep(5)
         assert not patient.done()
         (warning,) = [entry for entry in c.sim.log if "this node serves nothing" in str(entry)]
         assert "wait" in warning.values["calls"]

@@ -194,7 +194,8 @@ async def test_a_result_that_may_have_come_out_of_a_nested_dict_is_warned_of() -
 def merged_by_type(old: Any, patch: Any) -> Any:
     if type(old) is not dict or type(patch) is not dict:
         return copy.deepcopy(patch)
-    return {**old, **{name: merged_by_type(old.get(name), patch[name]) for name in patch}}
+    before, changes = cast("Room", old), cast("Room", patch)
+    return before | {name: merged_by_type(before.get(name), changes[name]) for name in changes}
 
 
 def merged_by_class(old: Any, patch: Any) -> Any:
@@ -227,8 +228,8 @@ PATCHED = {"plan": "pro", "mail": {"weekly": True, "daily": False}}
 async def test_a_merge_that_tests_the_exact_type_keeps_the_value_through_any_chain_of_calls(node: Node) -> None:
     settings: Dict[str, Any] = node.dict("settings", dict)
     merges: list[Function] = [partial(one, patch=PATCH) for one in (merged_by_type, merged_by_class, merged_if_alike)]
-    merges += [Merger().merge, lambda room: Merger().merge(room)]
-    for outer, inner, merge in itertools.product(WAYS, WAYS, merges):
+    methods: list[Function] = [Merger().merge, lambda room: Merger().merge(room)]
+    for outer, inner, merge in itertools.product(WAYS, WAYS, merges + methods):
         await settings.set("k", SETTINGS)
         await settings.update("k", outer(inner(merge)))
         assert await settings.get("k") == PATCHED
