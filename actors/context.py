@@ -302,7 +302,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         Their callers get a `CallError` that says so, once the handler has cleaned up. Calls that are still in the
         mailbox are not affected, and neither is the call that cancels.
 
-        The runs of a resumable handler are cancelled with the turn's save, for good. The step that runs or waits raises
+        The runs of a workflow are cancelled with the turn's save, for good. The step that runs or waits raises
         `RunCancelled`, and later steps still work, to compensate. With `children`, the runs that are their steps are
         cancelled too, and theirs. `RunHandle.cancel` ends a single run.
 
@@ -316,13 +316,13 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
     ) -> Coroutine[Any, Any, A | None]:
         """Wait for a condition, holding no turn: ``await self.context.until(lambda: self.state.version > seen, 30)``.
 
-        It is for background handlers, streams, tasks and resumable handlers. The condition is tried now and after each
+        It is for background handlers, streams, tasks and workflows. The condition is tried now and after each
         turn, once that is saved. A call that waits here is cancelled when the actor moves; a run goes on.
 
         Args:
             condition: A plain function that looks at the actor, and changes nothing.
             timeout: Seconds to wait; None for no limit.
-            name: Only in a resumable handler, which records the deadline and the outcome under it, as for a `step`.
+            name: Only in a workflow, which records the deadline and the outcome under it, as for a `step`.
 
         Returns:
             The condition's first true value, or None at the timeout.
@@ -341,7 +341,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         return cast("Coroutine[Any, Any, A | None]", steps.wait(name, seconds, condition))
 
     def sleep(self: Context[DurableActor[Any]], duration: float | timedelta, *, name: str) -> Coroutine[Any, Any, None]:
-        """Wait in a resumable handler. The deadline is recorded under `name`, and the run leaves memory meanwhile.
+        """Wait in a workflow. The deadline is recorded under `name`, and the run leaves memory meanwhile.
 
         Raises:
             RuntimeError: If called anywhere else, or twice with one name.
@@ -380,7 +380,9 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         backoff: Backoff | None = None,
         retry_if: RetryIf | None = None,
     ) -> Any:
-        """Call ``call(*args)`` in a resumable handler, and record its outcome: ``await step("charge", charge, cents)``.
+        """Call ``call(*args)`` as a step of a workflow, and record its outcome: ``await step("charge", charge, cents)``.
+
+        A workflow is a method with ``@handler(resumable=True)``, and a run is one call of it.
 
         When the run is resumed, the step returns the recorded result or raises the recorded exception. A step that was
         cut off runs again; `message_id` is the same each time, and serves as the idempotency key for other services.
@@ -402,7 +404,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
             StepInterrupted: If a step with `once` was cut off.
             RunCancelled: If `cancel` has ended the run.
             CodecError: If the result cannot be stored. That is recorded too, and not tried again.
-            RuntimeError: If called outside a resumable handler, inside another step, or twice with one name.
+            RuntimeError: If called outside a workflow, inside another step, or twice with one name.
         """
         if not callable(call):
             if isinstance(call, Coroutine):
@@ -412,7 +414,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         return self._steps("step()").step(name, functools.partial(call, *args), policy)
 
     def emit(self, item: object) -> None:
-        """Give an item to the followers of a run, inside one of its steps: ``self.context.emit(token)``.
+        """Give an item to the followers of a workflow's run, inside a step: ``self.context.emit(token)``.
 
         It takes no turn and no write. The items are saved with the step's record; see `RunHandle.follow`.
 
@@ -506,7 +508,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         """The id of the current message if it is a reminder's tick or was sent with `send`, otherwise None.
 
         It is the same each time that the message is delivered, so it serves as an idempotency key for other services.
-        In a resumable handler it is the id of the running step, and between steps that of the run.
+        In a workflow it is the id of the running step, and between steps that of the run.
         """
         return self._activation.message_id
 

@@ -37,6 +37,8 @@ class DurableActor(Actor, Generic[S]):
     Asks are sent immediately and are not rolled back. Data that grows belongs in a `stored_list` or `stored_dict`, and
     a message that must survive a crash is sent with `Context.send`; both are saved with the state.
 
+    A method with ``@handler(resumable=True)`` is a workflow, which goes on after a crash; see `Context.step`.
+
     Beside the class keywords of `Actor`, ``shares_commit=True`` gives that option of `handler` to all that save.
     ``expire_after=``, in seconds or as a `timedelta`, deletes the state of a keyed actor that has saved nothing for
     that long, and has no reminder, run or unsent message. Subclasses inherit it; ``None`` turns it off.

@@ -186,9 +186,10 @@ def handler(
         background: Start in mailbox order, and then hold no turn: the actor handles other messages meanwhile, and does
             not go idle. Change its state inside `Context.turn`. At most ``mailbox`` such calls run at one actor; the
             next one waits, with the messages behind it.
-        resumable: In a durable actor, save the call and run it in the background, until it has ended: after a crash or
-            a move it starts again, and its recorded steps return their outcomes; see `Context.step`. Its `timeout`
-            cancels nothing. It is the default of an ask, and makes a move wait for a running step.
+        resumable: Make the handler of a durable actor a workflow, which other systems call durable execution. Each
+            call is saved, and runs in the background until it has ended: after a crash or a move it starts again, and
+            its recorded steps return their outcomes; see `Context.step`. Its `timeout` cancels nothing. It is the
+            default of an ask, and makes a move wait for a running step.
         shares_commit: In a durable actor, promise that the handler changes nothing but its own actor: the state,
             collections, sent messages, tells and reminders. Such messages that wait then run one after the other, and
             are written once. Defaults to the ``shares_commit`` keyword of the class.
@@ -197,7 +198,7 @@ def handler(
         cancellable: Cancel the running handler when the call is cancelled.
         expose: Whether clients may call the handler. Defaults to the ``expose`` keyword of the defining class, which is
             False unless set.
-        overlap: For a call of a resumable handler while the actor has a run of it. With ``"allow"`` they go side by
+        overlap: For a call of a workflow while the actor has a run of it. With ``"allow"`` they go side by
             side, and with ``"queue"`` one at a time, in order. ``"replace"`` cancels that run, and begins when it has
             ended. ``"skip"`` joins it, and begins none.
         keep: For how long an ended run stays, with its outcome, steps and events; see `RunHandle`.

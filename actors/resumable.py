@@ -22,7 +22,7 @@ Ts = TypeVarTuple("Ts")
 
 @dataclass(frozen=True, slots=True)
 class CurrentRun:
-    """The run of a resumable handler that the calling code belongs to; see `current_run`.
+    """The run of a workflow that the calling code belongs to; see `current_run`.
 
     Attributes:
         id: That of its `RunHandle`: the idempotency key of its call, or else a random text.
@@ -100,7 +100,7 @@ def _workflow(what: str) -> Any:
 
 
 def current_run() -> CurrentRun | None:
-    """Return the run that the calling code belongs to, or None outside a run. It is for code that has no ``self``."""
+    """Return the workflow's run that the calling code belongs to, or None. It is for code that has no ``self``."""
     if (turn := running_turn()) is None or getattr(sink := turn.envelope.sink, "run_id", None) is None:
         return None
     step_id, context = None if sink.try_number is None else sink.message_id, getattr(turn.cell.actor, "context", None)

@@ -1,4 +1,4 @@
-"""`start` and `RunHandle`: begin a run of a resumable handler now, and ask about it later.
+"""`start` and `RunHandle`: begin a run of a workflow (a resumable handler) now, and ask about it later.
 
 A handle is a ref, a handler's name and an id, and holds nothing in the cluster. Its verbs are messages to the actor
 (see `run_verbs`), each of which may be repeated. So the handle outlasts moves and crashes by asking again.
@@ -75,7 +75,7 @@ class RunEvent:
 
 @dataclass(frozen=True, slots=True)
 class RunStep:
-    """The record of one step of a run. Times are Unix seconds, and None where release 0.3 has made the record.
+    """The record of one step of a workflow. Times are Unix seconds, and None where release 0.3 has made the record.
 
     Attributes:
         name: Its name.
@@ -104,7 +104,7 @@ class RunStep:
 @named("ringcast.RunHandle")
 @dataclass(frozen=True, init=False, repr=False)
 class RunHandle(Generic[Result_co]):
-    """One run of a resumable handler. `start` gives one, and it can be stored and sent like a ref.
+    """One run of a workflow, which is a resumable handler. `start` gives one, and it can be stored and sent like a ref.
 
     Attributes:
         id: The idempotency key of the run's call, or else a random text.
@@ -233,7 +233,7 @@ class RunHandle(Generic[Result_co]):
 
 
 async def start(method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> RunHandle[R]:
-    """Start a run of a resumable handler, and return once it is saved: ``run = await start(chat.answer, "Why?")``.
+    """Start a run of a workflow, and return once it is saved: ``run = await start(chat.answer, "Why?")``.
 
     If the ref has an idempotency key, that is the run's id, and a second start with it gives the same run.
 

@@ -1,6 +1,7 @@
 """A distributed actor runtime for asyncio, whose nodes discover each other.
 
-Applications import the public API from this package.
+Applications import the public API from this package. For workflows (durable execution), begin at `handler`,
+`Context.step` and `start`.
 """
 
 from __future__ import annotations

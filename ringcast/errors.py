@@ -11,7 +11,7 @@ are kept when an error is pickled or sent to another node.
     │   ├── ActorStopped          the actor has ended permanently
     │   ├── CallCycle             a call chain returned to an actor that waits for it
     │   ├── WrongArguments        the arguments do not match the handler (also a TypeError)
-    │   ├── RunCancelled          the actor has cancelled the run of a resumable handler
+    │   ├── RunCancelled          the actor has cancelled the run of a workflow
     │   ├── StepInterrupted       a step with once=True was cut off, and does not run again
     │   ├── UnknownRun            a handle's run does not exist, or is not kept any more
     │   ├── WorkerLost            a task's worker process died (also a BrokenExecutor)
@@ -151,11 +151,11 @@ class WrongArguments(CallError, TypeError):
 
 
 class RunCancelled(CallError):
-    """`Context.cancel` has ended a run. Its waiting step raises this, and later steps still work, to compensate."""
+    """A workflow's run was cancelled. Its waiting step raises this, and later steps still work, to compensate."""
 
 
 class StepInterrupted(CallError):
-    """A step with ``once=True`` was cut off by a crash or a move. It may have taken effect, and does not run again."""
+    """A workflow's step with ``once=True`` was cut off. It may have taken effect, and does not run again."""
 
 
 class UnknownRun(CallError):

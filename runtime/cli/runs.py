@@ -1,4 +1,4 @@
-"""`ringcast runs`: lists, shows, cancels and retries the runs of resumable handlers."""
+"""`ringcast runs`: lists, shows, cancels and retries the runs of workflows (resumable handlers)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _INTERNAL = ("row", "place", "now", "failure")
 
 @click.group()
 def runs() -> None:
-    """List, show, cancel or retry the runs of resumable handlers."""
+    """List, show, cancel or retry the runs of workflows (resumable handlers)."""
 
 
 @runs.command("list")
@@ -33,7 +33,7 @@ def runs() -> None:
 @click.option("--after", metavar="CURSOR", help="Continue behind the run with this cursor.")
 @click.option("--limit", type=click.IntRange(1), default=50, show_default=True, help="Print at most this many.")
 def list_runs(options: QueryOptions, wanted: str | None, status: str | None, after: str | None, limit: int) -> None:
-    """List runs, the newest first, without activating their actors."""
+    """List the runs of workflows, the newest first, without activating their actors."""
 
     async def ask() -> list[Row]:
         search, found = RunSearch(options.inquiry()), list[Row]()
@@ -69,7 +69,7 @@ def _names_run(command: Callable[..., None]) -> Callable[..., None]:
 @query_options
 @_names_run
 def show_run(options: QueryOptions, id: str, wanted: str | None) -> None:
-    """Print a run with its steps and their times, without activating its actor.
+    """Print a workflow's run with its steps and their times, without activating its actor.
 
     ID is the run's id, or the unique id that logs show. Exits with code 1 if no run or more than one has it.
     """
@@ -96,7 +96,7 @@ def show_run(options: QueryOptions, id: str, wanted: str | None) -> None:
 @_names_run
 @click.option("--children", is_flag=True, help="Also cancel the runs that are its steps, and theirs.")
 def cancel(options: QueryOptions, id: str, wanted: str | None, children: bool) -> None:
-    """Cancel one run. Its handler gets RunCancelled, and may still compensate.
+    """Cancel one run of a workflow. Its handler gets RunCancelled, and may still compensate.
 
     Exits with code 1 if the run is not found, or has ended.
     """
@@ -108,7 +108,7 @@ def cancel(options: QueryOptions, id: str, wanted: str | None, children: bool) -
 @_names_run
 @click.option("--from", "step", metavar="STEP", help="Repeat this step and all later ones, also those that succeeded.")
 def retry(options: QueryOptions, id: str, wanted: str | None, step: str | None) -> None:
-    """Resume a run that has failed, and repeat the steps that have ended it.
+    """Resume a workflow's run that has failed, and repeat the steps that have ended it.
 
     With --from it also takes a run that is done or cancelled, if its handler has keep=.
     Exits with code 1 if the run is not found, or cannot be retried.

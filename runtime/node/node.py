@@ -429,7 +429,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         after: str | None = None,
         limit: int | None = None,
     ) -> AsyncIterator[FoundRun]:
-        """Iterate over the runs of a class's keyed actors, the newest first, without activating any.
+        """Iterate over the workflow runs of a class's keyed actors, the newest first, without activating any.
 
         Example::
 
