@@ -380,7 +380,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         backoff: Backoff | None = None,
         retry_if: RetryIf | None = None,
     ) -> Any:
-        """Call ``call(*args)`` as a step of a workflow, and record its outcome: ``await step("charge", charge, cents)``.
+        """Call ``call(*args)`` as a workflow's step, and record its outcome: ``await step("charge", charge, cents)``.
 
         A workflow is a method with ``@handler(resumable=True)``, and a run is one call of it.
 

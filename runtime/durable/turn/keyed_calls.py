@@ -1,4 +1,14 @@
-"""The turn of a call with an idempotency key, which saves its reply with the state and so takes effect once."""
+"""Runs a call that has an idempotency key, so that it takes effect once.
+
+The reply is saved under the key, in the same write as the actor's state. A retry finds that reply and gets it, without
+the handler running again. A stored reply is a list:
+
+* ``[digest of the arguments, result]``, or
+* ``[digest of the arguments, None, exception, status]`` for a workflow's run that has raised. Releases before 0.3
+  refuse this longer form.
+
+If the call is a step of a workflow, the reply is also saved as a receipt; see `step_receipts`.
+"""
 
 from __future__ import annotations
 
@@ -20,13 +30,21 @@ if TYPE_CHECKING:
 
 
 async def run_keyed(cell: TransactionalCell, sink: Remembered, envelope: Envelope) -> Any:
-    """Answer a call with an idempotency key from what is stored, or run it and store its reply."""
-    method = envelope.message.name
-    key, step = reply_key(method, sink.key), StepAsk.of(envelope)
+    """Answer a call that has an idempotency key from its stored reply, or run its handler and store the reply.
 
-    def reply_of(value: Any) -> Reply:
+    Args:
+        cell: The activation of the actor that is called.
+        sink: Takes the reply, and has the idempotency key and the digest of the arguments.
+        envelope: The call.
+    """
+    method = envelope.message.name
+    key = reply_key(method, sink.key)
+    step = StepAsk.of(envelope)
+
+    def encode_reply(value: Any) -> Reply:
+        """Return what the transaction stores of the handler's result. Raising here undoes the handler's changes."""
         try:
-            reply = _reply(cell, key, [sink.arguments, value])
+            reply = _new_reply(cell, key, [sink.arguments, value], KEEP)
         except CodecError as error:
             assert cell.transaction is not None
             why = f"its reply cannot be stored with its key: {error}"
@@ -35,53 +53,89 @@ async def run_keyed(cell: TransactionalCell, sink: Remembered, envelope: Envelop
             stage_receipt(cell, step, sink.key, reply.reply)
         return reply
 
-    async def run_once(step: StepAsk) -> Any:
+    async def run_at_most_once(step: StepAsk) -> Any:
+        """Save an empty receipt before the handler runs, so that after a crash it is known to have begun."""
         assert cell.transaction is not None
         stage_receipt(cell, step, sink.key, None)
         await cell.transaction.save_early()
         return await cell.invoke(envelope)
 
-    if (step or cell.row.may_have_reply(key)) and (found := await stored_reply(cell, sink, envelope)) is not None:
-        return found[0]
+    # The row often knows that it has no such reply, which saves a read. It does not know that of a step's receipt.
+    if step is not None or cell.row.may_have_reply(key):
+        found = await stored_reply(cell, sink, envelope)
+        if found is not None:
+            return found[0]
     if step is not None:
         lift_deadline(envelope, step)
-    return await transact(cell, run_once(step) if step and step.once else cell.invoke(envelope), envelope, reply_of)
+    handling = run_at_most_once(step) if step is not None and step.once else cell.invoke(envelope)
+    return await transact(cell, handling, envelope, encode_reply)
 
 
 async def look_for_replies(cell: TransactionalCell, envelopes: list[Envelope]) -> None:
-    """Read what is stored for the keys of several calls that share a commit."""
+    """Read the stored replies and receipts for all calls that share one commit, instead of once for each call.
+
+    They go into ``cell.shared.stored_replies``, where None says that the store has none.
+    """
     assert cell.shared is not None
-    keyed = [(one, one.sink.key) for one in envelopes if isinstance(one.sink, Remembered)]
-    if keys := list(filter(cell.row.may_have_reply, (reply_key(one.message.name, key) for one, key in keyed))):
-        cell.shared.stored_replies = await cell.store.replies(cell.row.name, keys)
-    if steps := [STEP_RECEIPT + key for one, key in keyed if StepAsk.of(one)]:
-        cell.shared.stored_replies |= dict.fromkeys(steps) | await cell.store.find_items(cell.row.name, steps)
+    reply_keys: list[str] = []
+    receipt_keys: list[str] = []
+    for envelope in envelopes:
+        if not isinstance(envelope.sink, Remembered):  # It has no idempotency key.
+            continue
+        key = reply_key(envelope.message.name, envelope.sink.key)
+        if cell.row.may_have_reply(key):
+            reply_keys.append(key)
+        if StepAsk.of(envelope) is not None:
+            receipt_keys.append(STEP_RECEIPT + envelope.sink.key)
+    if reply_keys:
+        cell.shared.stored_replies = await cell.store.replies(cell.row.name, reply_keys)
+    if receipt_keys:
+        receipts = await cell.store.find_items(cell.row.name, receipt_keys)
+        cell.shared.stored_replies |= dict.fromkeys(receipt_keys) | receipts
 
 
 def stored_result(
     cell: TransactionalCell, method: str, key: str, arguments: bytes | None, *outcome: object, seconds: float
 ) -> Reply:
-    """Return the reply to store for some seconds under the idempotency key of a run, or raise `CodecError`.
+    """Return the reply to store under an idempotency key when a workflow's run ends.
 
-    `outcome` is the result, or None, the exception and the run's status. Releases before 0.3 refuse a third part.
+    Args:
+        cell: The activation of the run's actor.
+        method: The name of the workflow.
+        key: The idempotency key.
+        arguments: The digest of the call's arguments, which tells a retry from a reused key.
+        outcome: Either the result alone, or None, the encoded exception and the run's status.
+        seconds: For how long the reply is stored.
+
+    Raises:
+        CodecError: If the result cannot be encoded.
     """
-    return _reply(cell, reply_key(method, key), [arguments, *outcome], seconds)
+    return _new_reply(cell, reply_key(method, key), [arguments, *outcome], seconds)
 
 
-def _reply(cell: TransactionalCell, key: str, parts: list[object], seconds: float | None = None) -> Reply:
-    return Reply(key, cell.store.codec.pack(parts), cell.host.dates.latest() + (KEEP if seconds is None else seconds))
+def _new_reply(cell: TransactionalCell, key: str, parts: list[object], seconds: float) -> Reply:
+    """Encode a reply that expires after `seconds`. A recent jump of the wall clock backwards does not shorten that."""
+    expires = cell.host.dates.latest() + seconds
+    return Reply(key, cell.store.codec.pack(parts), expires)
 
 
 async def stored_reply(
     cell: TransactionalCell, sink: Remembered, envelope: Envelope, *, raises: bool = True
 ) -> tuple[Any] | None:
-    """Return the stored result of a call with an idempotency key, if there is one. It `raises` a stored failure."""
-    key = reply_key(envelope.message.name, sink.key)
-    found = None if StepAsk.of(envelope) is None else await reply_in_receipt(cell, envelope, sink.key)
-    if found is None and cell.shared is not None and key in cell.shared.stored_replies:
-        found = cell.shared.stored_replies[key]
-    elif found is None and cell.row.may_have_reply(key):
-        found = await cell.store.reply(cell.row.name, key)
+    """Return ``(result,)`` if an earlier call with the same idempotency key has a stored reply, and otherwise None.
+
+    If that call was a workflow's run that raised, its exception is raised again, unless `raises` is False.
+
+    Raises:
+        WrongArguments: If the key was first used with other arguments.
+        StepInterrupted: If the call is a step with ``once=True`` that was cut off.
+    """
+    found = None
+    if StepAsk.of(envelope) is not None:
+        # A receipt outlives the ordinary reply, and is found even if the handler was renamed.
+        found = await reply_in_receipt(cell, envelope, sink.key)
+    if found is None:
+        found = await _read_reply(cell, reply_key(envelope.message.name, sink.key))
     if found is None:
         return None
     arguments, value, *failure = cell.store.codec.unpack_stored(found, value_at=1)
@@ -91,7 +145,26 @@ async def stored_reply(
     return (value,)
 
 
+async def _read_reply(cell: TransactionalCell, key: str) -> bytes | None:
+    """Return the encoded reply under a key, from what a shared commit has read ahead, or else from the store."""
+    if cell.shared is not None and key in cell.shared.stored_replies:
+        return cell.shared.stored_replies[key]
+    if cell.row.may_have_reply(key):
+        return await cell.store.reply(cell.row.name, key)
+    return None
+
+
 def require_retry(cell: TransactionalCell, arguments: Any, sink: Remembered, envelope: Envelope) -> None:
-    """Raise `WrongArguments` unless a call has the arguments with whose digest its key was first used."""
-    if arguments != sink.arguments and not is_step_ask(envelope) and not is_retry(arguments, envelope, cell.host.codec):
-        raise cell.error(WrongArguments, envelope.message, f"{cell.name}.{envelope.message.name}: {OTHER_ARGUMENTS}")
+    """Raise `WrongArguments` if a call reuses an idempotency key with other arguments than the first call had.
+
+    `arguments` is the stored digest of the first call's arguments.
+    """
+    if arguments == sink.arguments:
+        return
+    # A workflow's step is identified by its key alone: a replay or a deployment may compute other arguments.
+    if is_step_ask(envelope):
+        return
+    # Equal arguments can have another digest, for example after a deployment has added a parameter with a default.
+    if is_retry(arguments, envelope, cell.host.codec):
+        return
+    raise cell.error(WrongArguments, envelope.message, f"{cell.name}.{envelope.message.name}: {OTHER_ARGUMENTS}")

@@ -1,8 +1,11 @@
-"""Makes a step that asks a durable actor take effect once, however late it is repeated. This is the asked actor's side.
+"""Makes a workflow's step that asks a durable actor take effect once. This is the side of the actor that is asked.
 
-The ask has the step's id as its idempotency key, which is all that release 0.3 knows. It also names the step's record,
-as the only entry of its call chain. The actor then stores the reply a second time, as a *receipt*. That item is
-found by the key alone, whatever the handler and the arguments are now, and stays until the asking run needs it no more.
+The ask has the step's id as its idempotency key. An ordinary reply under such a key expires after a day, but a workflow
+may repeat its step much later. So the actor stores the reply a second time, as a *receipt*. A receipt is found by the
+key alone, whatever the handler and the arguments are called by now, and stays until the asking run no longer needs it.
+
+To tell the actor which step asks, the ask carries a `StepAsk` as the only entry of its call chain. A node of release
+0.3 ignores that entry, and goes by the idempotency key alone.
 """
 
 from __future__ import annotations
@@ -24,22 +27,26 @@ if TYPE_CHECKING:
     from .cell import TransactionalCell
 
 STEP_RECEIPT = RECEIPT * 2
-"""Begins the keys of the receipts. Release 0.3 leaves them alone, unless it erases their actor."""
+"""The prefix of the receipts' keys. Release 0.3 leaves these items alone, unless it erases their actor."""
 
-_KEY = re.compile("[0-9a-f]{32}")
+_STEP_ID = re.compile("[0-9a-f]{32}")
+
 _PARKING = "is_parking"
+"""The attribute that marks the error from `parking`. It is sent between nodes."""
 
 
 class StepAsk(NamedTuple):
-    """The step that an ask comes from.
+    """Describes the workflow step that an ask comes from. It is sent as a tuple, in this order.
 
     Attributes:
-        row: The row of the asking actor.
+        row: The row of the asking actor in the store.
         item: The key of the step's record in that row.
-        may_park: Whether it would wait to be woken, instead of for an answer; see `parents`.
-        is_parked: Whether it has been told to, so that its call must have begun.
+        may_park: Whether the step can be *parked*: stop waiting for an answer, so that its run can leave memory, and
+            be woken when the child workflow that it has called ends.
+        is_parked: Whether the step has been parked before, which proves that its child has begun.
         once: Whether the handler must not run again after it was cut off.
-        is_limited: Whether the ask's time limit is the step's. Otherwise the step asks again for as long as it takes.
+        is_limited: Whether the program has given the ask a time limit. Otherwise the step asks again after each
+            timeout, for as long as it takes.
     """
 
     row: str
@@ -50,45 +57,73 @@ class StepAsk(NamedTuple):
     is_limited: bool = False
 
     def as_chain(self) -> tuple[ChainEntry, ...]:
-        """Return the call chain of the ask."""
+        """Return the call chain that carries this description to the actor that is asked."""
         return ((STEP_ASK, tuple(self), 0, 0),)
 
     @classmethod
     def of(cls, envelope: Envelope) -> StepAsk | None:
-        """Return the step that has made an ask, if one has."""
-        if not is_step_ask(envelope) or not isinstance(sink := envelope.sink, Remembered):
+        """Return the description that an ask carries, or None if the ask is not a well-formed step of a workflow."""
+        sink = envelope.sink
+        if not (is_step_ask(envelope) and isinstance(sink, Remembered)):  # The latter has the idempotency key.
+            return None
+        # The key becomes part of a receipt's name, so anything but a step's id is treated as an ordinary call.
+        if not _STEP_ID.fullmatch(sink.key):
             return None
         match envelope.chain[0][1]:
-            case [str(row), str(item), bool(a), bool(b), bool(c), bool(d), *_] if _KEY.fullmatch(sink.key):
-                return cls(row, item, a, b, c, d)
+            # A later release may append fields.
+            case [str(row), str(item), bool(may_park), bool(is_parked), bool(once), bool(is_limited), *_]:
+                return cls(row, item, may_park, is_parked, once, is_limited)
             case _:
                 return None
 
 
 def parking(cell: TransactionalCell, envelope: Envelope) -> BaseException:
-    """Return the answer that tells a step to wait until it is woken. One that does not know of that asks again."""
-    error = cell.error(CallTimeout, envelope.message, f"{cell.name}.{envelope.message.name} goes on", MAYBE_EXECUTED)
+    """Return the answer with which a child workflow tells its parent's step to stop waiting until it is woken.
+
+    It is a marked `CallTimeout`, so that a parent which does not know the mark simply asks again.
+    """
+    what = f"{cell.name}.{envelope.message.name} goes on"
+    error = cell.error(CallTimeout, envelope.message, what, MAYBE_EXECUTED)
     vars(error)[_PARKING] = True
     return error
 
 
 def is_parking(error: BaseException) -> bool:
-    """Return whether an error comes from `parking`."""
+    """Return whether an error is a child workflow's request that its parent stop waiting until it is woken."""
     return _PARKING in vars(error)
 
 
-# ---- receipts ----------------------------------------------------------------------------------------------------
+def lift_deadline(envelope: Envelope, ask: StepAsk) -> None:
+    """Remove the default deadline from a step's ask, before its handler runs.
+
+    The handler's own calls would inherit that deadline and fail, although the step is willing to wait: after a timeout
+    it only asks again. A limit that the program has set stays.
+    """
+    if not ask.is_limited:
+        envelope.deadline = math.inf
+
+
+# ---- receipts: items whose value is [asking row, key of the step's record, encoded reply or None] -----------------
 
 
 async def reply_in_receipt(cell: TransactionalCell, envelope: Envelope, key: str) -> bytes | None:
-    """Return the stored reply to a step, if there is one. Raise `StepInterrupted` if only its beginning is stored."""
-    items, item = cell.open_items(), STEP_RECEIPT + key
+    """Return the encoded reply in the receipt of the step whose idempotency key is `key`, or None if there is none.
+
+    Raises:
+        StepInterrupted: If the receipt has no reply. The handler of a step with ``once=True`` then began, and was cut
+            off before its result was saved.
+    """
+    items = cell.open_items()
+    item = STEP_RECEIPT + key
+    # A shared commit reads its receipts ahead, but an earlier call of the same commit may have changed this one since.
     if cell.shared is not None and item in cell.shared.stored_replies and item not in items.changes:
-        found = cell.shared.stored_replies[item]
+        receipt = cell.shared.stored_replies[item]
     else:
-        found = await items.find(item, is_own=True)
-    reply: bytes | None = None if found is None else decode(found)[2]
-    if found is not None and reply is None:
+        receipt = await items.find(item, is_own=True)
+    if receipt is None:
+        return None
+    reply: bytes | None = decode(receipt)[2]
+    if reply is None:
         what = (
             f"{cell.name}.{envelope.message.name} was cut off by a crash, a move or an outage, and may have taken "
             f"effect. Its step has once=True, so it does not run again: find out what happened, in a further step"
@@ -98,15 +133,12 @@ async def reply_in_receipt(cell: TransactionalCell, envelope: Envelope, key: str
 
 
 def stage_receipt(cell: TransactionalCell, ask: StepAsk, key: str, reply: bytes | None) -> None:
-    """Add a receipt to the open transaction. Without a reply it says that the handler is about to run."""
-    if (collector := cell.store.collector) is not None:
-        collector.note_receipt(cell.row.name, STEP_RECEIPT + key, b"")
-    elif not ask.once:  # nothing could remove it from this store
+    """Add a step's receipt to the open transaction. One without a `reply` says that the handler is about to run."""
+    item = STEP_RECEIPT + key
+    collector = cell.store.collector
+    if collector is not None:
+        collector.note_receipt(cell.row.name, item, b"")  # It removes the receipt once the step no longer needs it.
+    elif not ask.once:
+        # This store cannot remove items, so receipts would pile up. Only ``once=True`` cannot do without one.
         return
-    cell.open_items().changes[STEP_RECEIPT + key] = encode([ask.row, ask.item, reply])
-
-
-def lift_deadline(envelope: Envelope, ask: StepAsk) -> None:
-    """Keep the calls of a handler from inheriting a time limit after which its step would only ask again."""
-    if not ask.is_limited:
-        envelope.deadline = math.inf
+    cell.open_items().changes[item] = encode([ask.row, ask.item, reply])

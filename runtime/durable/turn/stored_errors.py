@@ -1,8 +1,13 @@
-"""Stores the exception of a step, and raises it again as the class that the handler catches.
+"""Stores the exception of a workflow's step or run, and rebuilds it as the class that the workflow catches.
 
-A class that was made in a function, as botocore makes its errors, has no name by which it could be imported. Such an
-exception is stored as its nearest base class that has one, and gets its own class back if this process has that. One
-that is too large is stored in the same way, with the beginning of its message.
+An exception is stored in its *wire form*, as a failed call sends it: ``[class name, message, traceback, body]``. The
+body is the encoded exception, or None if only the three texts could be kept.
+
+Two kinds of exceptions are stored as a *stand-in*, an instance of the nearest class in their MRO that can be decoded:
+
+* One whose class was made in a function, as botocore makes its errors, and so cannot be imported by name. It gets its
+  own class back if this process has that.
+* One that is too large. It keeps the beginning of its message, and its small attributes.
 """
 
 from __future__ import annotations
@@ -21,110 +26,98 @@ from ..rows.printable import printable
 if TYPE_CHECKING:
     from ...codec.codec import Codec
 
-_raised: weakref.WeakValueDictionary[str, type[BaseException]] = weakref.WeakValueDictionary()
-"""The last class of each name that was stored as a base class. Several may have one name."""
+TEXT_MAX = 16_384
+"""The characters that are stored of an exception's message, and of its traceback."""
+
+_replaced_classes: weakref.WeakValueDictionary[str, type[BaseException]] = weakref.WeakValueDictionary()
+"""By name, the class that was last stored as a stand-in. Classes that functions make may share a name."""
 
 _UNSTORED = "why_unstored"
+"""The attribute that marks the error from `unstored_result`. It is stored."""
 
-TEXT_MAX = 16_384
-"""The characters that are kept of an exception's message, and of its traceback."""
+
+# ---- encoding and decoding ---------------------------------------------------------------------------------------
 
 
 def stored_error(error: BaseException, node: str, codec: Codec, most: int) -> list[Any]:
-    """Return an exception's wire form. Its arguments and attributes are kept if they take at most `most` bytes."""
-    name, text, traceback, body = cast("list[Any]", error_to_wire(error, node, codec))
-    wire = [printable(name), printable(text[:TEXT_MAX]), printable(traceback[-TEXT_MAX:]), body]
-    is_large = (size := len(body or b"")) > most
-    if not is_large and (isinstance(error, RemoteError) or type(error_from_wire(wire, codec)) is not RemoteError):
-        return wire
-    args, attributes = error.args, vars(error)
-    if is_large:
-        args = (f"{wire[1][:1000]}… (cut off: the exception takes {size} bytes, and a run stores {most})",)
-        attributes = {name: value for name, value in attributes.items() if _is_small(value, codec, most // 64)}
-    for base in type(error).__mro__[0 if is_large else 1 :]:
-        with contextlib.suppress(Exception):  # a mixin, or a class whose `__new__` needs arguments
-            if issubclass(base, Exception):
-                plain = base.__new__(base)
-                plain.args = args
-                vars(plain).update(attributes)
-                body = error_to_wire(plain, node, codec, has_traceback=False)[3]
-                if type(error_from_wire([*wire[:3], body], codec)) is base and len(cast("bytes", body)) <= 2 * most:
-                    _raised[wire[0]] = type(error)
-                    return [*wire[:3], body]
-    return [*wire[:3], None]
+    """Return an exception as ``[class name, message, traceback, body]``, ready to be stored.
+
+    Args:
+        error: The exception.
+        node: This node's id, for the heading of the traceback.
+        codec: Encodes the body.
+        most: The most bytes that the body should take. A larger exception is cut down.
+    """
+    name, message, traceback, body = cast("list[Any]", error_to_wire(error, node, codec))
+    texts = [printable(name), printable(message[:TEXT_MAX]), printable(traceback[-TEXT_MAX:])]
+    size = len(body or b"")
+    if size > most:
+        args: tuple[Any, ...] = (
+            f"{texts[1][:1000]}… (cut off: the exception takes {size} bytes, and a run stores {most})",
+        )
+        attributes = {name: value for name, value in vars(error).items() if _is_small(value, codec, most // 64)}
+        classes = type(error).__mro__
+    elif isinstance(error, RemoteError) or type(error_from_wire([*texts, body], codec)) is not RemoteError:
+        return [*texts, body]  # It decodes to its own class. `RemoteError` is what the codec makes of any other.
+    else:
+        args = error.args
+        attributes = vars(error)
+        classes = type(error).__mro__[1:]
+
+    # Store a stand-in of the first class that survives encoding and decoding.
+    for base in classes:
+        with contextlib.suppress(Exception):  # The `__new__` of a class may need arguments.
+            if not issubclass(base, Exception):  # a mixin
+                continue
+            stand_in = _instance_of(base, args, attributes)
+            body = cast("bytes", error_to_wire(stand_in, node, codec, has_traceback=False)[3])
+            if type(error_from_wire([*texts, body], codec)) is base and len(body) <= 2 * most:
+                _replaced_classes[texts[0]] = type(error)
+                return [*texts, body]
+    return [*texts, None]
 
 
 def _is_small(value: object, codec: Codec, most: int) -> bool:
+    """Return whether a value can be encoded, and then takes at most `most` bytes."""
     with contextlib.suppress(Exception):
         return len(codec.pack(value)) <= most
     return False
 
 
-def has_lost_its_class(wire: list[Any], error: BaseException) -> bool:
-    """Return whether an exception came back from `raised_again` as a stand-in, although it had a class when stored."""
-    return type(error) is RemoteError and wire[3] is not None and wire[0] != _name(RemoteError)
-
-
-def mark_final(error: BaseException) -> BaseException:
-    """Mark an error as the end of a call, so that no step takes it for a failure to reach the actor."""
-    if isinstance(error, RingcastError):
-        vars(error)[FINAL] = True
+def _instance_of(cls: type[BaseException], args: tuple[Any, ...], attributes: dict[str, Any]) -> BaseException:
+    """Make an exception without calling its constructor, whose parameters are unknown."""
+    error = cls.__new__(cls)
+    error.args = args
+    vars(error).update(attributes)
     return error
-
-
-def is_final(error: BaseException) -> bool:
-    """Return whether an error is known to be the end of a call, which asking again would only repeat."""
-    return not isinstance(error, RingcastError) or isinstance(error, RemoteError) or FINAL in vars(error)
-
-
-def unstored_result(handler: str, reason: str, detail: str) -> CodecError:
-    """Return the error that stands for the result of a run that is done. `reason` must be fit for an HTTP user."""
-    error = CodecError(f"{handler} has completed, but its result cannot be stored, because {reason}: {detail}")
-    vars(error).update({FINAL: True, _UNSTORED: reason})
-    return error
-
-
-def why_unstored(error: BaseException) -> str | None:
-    """Return the reason of an `unstored_result`, or None for any other error."""
-    return vars(error).get(_UNSTORED)
-
-
-def leaves(error: BaseException) -> Iterator[BaseException]:
-    """Yield the exceptions in a group, or else the one."""
-    if isinstance(error, BaseExceptionGroup):
-        for part in cast("BaseExceptionGroup[BaseException]", error).exceptions:
-            yield from leaves(part)
-    else:
-        yield error
-
-
-def causes(error: BaseException) -> list[BaseException]:
-    """Return an exception with all that have led to it."""
-    found, waiting = {id(error): error}, [error]
-    while waiting:
-        last = waiting.pop()
-        for one in (*leaves(last), last.__cause__, last.__context__):
-            if one is not None and id(one) not in found:
-                found[id(one)] = one
-                waiting.append(one)
-    return list(found.values())
 
 
 def raised_again(wire: list[Any], codec: Codec) -> BaseException:
-    """Return the exception of a `stored_error`."""
+    """Rebuild a stored exception. One that was stored as a base class gets its own class back, if that can be found."""
     error = error_from_wire(wire, codec)
-    if not isinstance(error, RemoteError) and _name(type(error)) != wire[0]:
-        found = _raised.get(wire[0]) or next((cls for cls in _heirs(type(error)) if _name(cls) == wire[0]), None)
-        if found is not None and issubclass(found, type(error)):
-            own = found.__new__(found)
-            own.args = error.args
-            vars(own).update(vars(error))
-            return own
-    return error
+    class_name = wire[0]
+    if isinstance(error, RemoteError) or _qualified_name(type(error)) == class_name:
+        return error
+    own_class = _replaced_classes.get(class_name)
+    if own_class is None:  # Another process has stored it.
+        own_class = next((cls for cls in _subclasses(type(error)) if _qualified_name(cls) == class_name), None)
+    if own_class is None or not issubclass(own_class, type(error)):
+        return error
+    return _instance_of(own_class, error.args, vars(error))
+
+
+def has_lost_its_class(wire: list[Any], error: BaseException) -> bool:
+    """Return whether a stored exception was rebuilt as a mere `RemoteError`, because its class is gone from the code.
+
+    The workflow's ``except`` would then no longer catch it, and the replay would take another path.
+    """
+    class_name, _, _, body = wire
+    had_class = body is not None and class_name != _qualified_name(RemoteError)
+    return had_class and type(error) is RemoteError
 
 
 def explain_lost_attribute(error: BaseException, failure: BaseException) -> None:
-    """Add the remedy to an error that comes from an attribute which a step's stored exception lacks."""
+    """Add advice to a workflow's `error`, if it is about an attribute that a step's stored `failure` lacks."""
     if isinstance(error, AttributeError) and error.obj is failure:
         error.add_note(
             f"A step's exception is stored, and {error.name!r} could not be. Catch it inside the step's function, and "
@@ -132,11 +125,76 @@ def explain_lost_attribute(error: BaseException, failure: BaseException) -> None
         )
 
 
-def _name(cls: type) -> str:
+def _qualified_name(cls: type) -> str:
+    """Return the name of a class as the wire form of an exception has it."""
     return f"{cls.__module__}:{cls.__qualname__}"
 
 
-def _heirs(cls: type[BaseException]) -> Iterator[type[BaseException]]:
-    for heir in reversed(cls.__subclasses__()):
-        yield heir
-        yield from _heirs(heir)
+def _subclasses(cls: type[BaseException]) -> Iterator[type[BaseException]]:
+    """Yield all direct and indirect subclasses, the newest first."""
+    for subclass in reversed(cls.__subclasses__()):
+        yield subclass
+        yield from _subclasses(subclass)
+
+
+# ---- final errors ------------------------------------------------------------------------------------------------
+
+
+def mark_final(error: BaseException) -> BaseException:
+    """Mark an error as the outcome of a call, and return it.
+
+    Steps and handles ask again after errors such as `CallTimeout`, which usually mean that the actor was not reached.
+    But a handler can also raise such an error itself, and then asking again would only repeat it.
+    """
+    if isinstance(error, RingcastError):
+        vars(error)[FINAL] = True
+    return error
+
+
+def is_final(error: BaseException) -> bool:
+    """Return whether an error is known to be the outcome of a call, rather than a failure to reach the actor."""
+    is_of_application = not isinstance(error, RingcastError) or isinstance(error, RemoteError)
+    return is_of_application or FINAL in vars(error)
+
+
+def unstored_result(handler: str, reason: str, detail: str) -> CodecError:
+    """Return the error that callers get in place of a result, if a run has completed and that cannot be stored.
+
+    Args:
+        handler: The actor and the workflow, for the message.
+        reason: A short cause, which the gateway may show to an HTTP user.
+        detail: The full explanation, which may show parts of the result.
+    """
+    error = CodecError(f"{handler} has completed, but its result cannot be stored, because {reason}: {detail}")
+    vars(error).update({FINAL: True, _UNSTORED: reason})
+    return error
+
+
+def why_unstored(error: BaseException) -> str | None:
+    """If an error stands in for the result of a completed run, return why that could not be stored. Otherwise None."""
+    return vars(error).get(_UNSTORED)
+
+
+# ---- groups and chains of exceptions -----------------------------------------------------------------------------
+
+
+def leaves(error: BaseException) -> Iterator[BaseException]:
+    """Yield the exceptions inside an exception group, however deeply nested. Any other exception yields itself."""
+    if isinstance(error, BaseExceptionGroup):
+        for member in cast("BaseExceptionGroup[BaseException]", error).exceptions:
+            yield from leaves(member)
+    else:
+        yield error
+
+
+def causes(error: BaseException) -> list[BaseException]:
+    """Return an exception and all that have led to it: causes, contexts and members of groups, each once."""
+    found = {id(error): error}  # By identity, because an exception need not be hashable.
+    unvisited = [error]
+    while unvisited:
+        current = unvisited.pop()
+        for earlier in (*leaves(current), current.__cause__, current.__context__):
+            if earlier is not None and id(earlier) not in found:
+                found[id(earlier)] = earlier
+                unvisited.append(earlier)
+    return list(found.values())

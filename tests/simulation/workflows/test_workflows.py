@@ -79,7 +79,7 @@ def no_run_waits_for_its_turn(patch: Patch) -> None:
 
 
 def a_follower_is_owed_no_restart(patch: Patch) -> None:
-    patch.setattr(event_log, "_split", Mock(return_value=[]))
+    patch.setattr(event_log, "_split_tags", Mock(return_value=[]))
 
 
 def an_ended_run_is_not_listed(patch: Patch) -> None:

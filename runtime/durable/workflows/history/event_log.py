@@ -1,12 +1,16 @@
-"""The events of one run, and the positions of their followers. No I/O and no clock.
+"""The log of the items that a run's steps emit, and the positions of the followers that read it. No I/O and no clock.
 
-What the steps emit forms one log. Each record of a step saves all of the log that is new, also the items of other
-steps, so the stored log is always a beginning of the one in memory. When a try begins whose step has items in the log,
-a restart is added first.
+All steps of a run emit into one log. Emitting writes nothing. Instead, each time that a step's record is saved, all new
+events are saved with it, also those of other steps. So the stored log is always a prefix of the one in memory.
 
-A crash cuts off the unsaved end, which followers may have seen, and of which the next activation knows nothing. So a
-position holds what that needs: the activation's epoch, the number of events, and a *tag* for each step that had unsaved
-events then. A follower who was beyond the cut goes on at the cut, and is *owed* a restart for each of those steps.
+A step may be tried again. If it has items in the log by then, a *restart* event is added first, which tells followers
+to discard those items.
+
+A crash loses the unsaved end of the log. A follower may have seen that end, but the next activation knows nothing of
+it, and so adds no restart. Therefore a follower's *position* carries what is needed to make up for that: the epoch of
+the activation, the number of events that it has seen, and a short hash, or *tag*, of each step that had unsaved events
+at that moment. A follower that comes back with a position beyond the cut continues at the cut. It gets a restart of its
+own for each of the tagged steps, before that step's next item.
 """
 
 from __future__ import annotations
@@ -20,21 +24,28 @@ from .keys import digest
 from .records import decode, encode
 
 OVERHEAD = 32
-"""The bytes that an item counts beside its encoding."""
+"""The bytes that each item counts against the limits, in addition to its encoding."""
 
 PAGE_BYTES = 256 << 10
+"""About the most bytes of one stored page."""
 
-_TAG = 8
-_POSITION = re.compile(r"([0-9a-f]{1,16})-([0-9a-f]{1,8})-((?:[0-9a-f]{8})*)-((?:[0-9a-f]{8})*)-([0-9a-f]{8})")
+_TAG_LENGTH = 8
+
+_POSITION = re.compile(
+    r"(?P<text>(?P<epoch>[0-9a-f]{1,16})-(?P<count>[0-9a-f]{1,8})"
+    r"-(?P<unsaved>(?:[0-9a-f]{8})*)-(?P<pending>(?:[0-9a-f]{8})*))-[0-9a-f]{8}"
+)
+"""A position: the epoch, the count of events, the tags of unsaved steps, those of pending restarts, and a checksum."""
 
 
 class EmittedEvent(NamedTuple):
-    """One event in the log.
+    """One event in the log: an item, or a restart.
 
     Attributes:
-        item: The encoded item; None for a restart.
-        epoch: That of the activation which has added it.
-        saved: How many events were saved at that moment.
+        step: The name of the step.
+        item: The encoded item, or None for a restart.
+        epoch: The epoch of the activation that added the event. A later activation has a higher one.
+        saved: How many of the log's events had been saved when this one was added.
     """
 
     step: str
@@ -44,19 +55,20 @@ class EmittedEvent(NamedTuple):
 
 
 FollowerEvent: TypeAlias = tuple[str, str, bytes | None]
-"""The position, the step and the item of an event for one follower."""
+"""An event as one follower gets it: the position after it, the step's name, and the item or None for a restart."""
 
 
 class EventLog:
-    """The events of one run.
+    """All events of one run, saved or not.
 
     Attributes:
-        size: The bytes of all its items.
-        shown: By step, the bytes of its items since its last restart.
+        events: The events, in order.
+        size: The bytes of all items, also of those that a restart has discarded.
+        shown: For each step that has emitted since its last restart, the bytes of those items.
     """
 
     def __init__(self, saved: Iterable[EmittedEvent] = ()) -> None:
-        """Begin with the stored events."""
+        """Begin with the events that were read from the store."""
         self.events: list[EmittedEvent] = []
         self.size = 0
         self.shown: dict[str, int] = {}
@@ -64,7 +76,7 @@ class EventLog:
             self.add(event)
 
     def add(self, event: EmittedEvent) -> None:
-        """Append an event."""
+        """Append an event, and keep the counts of bytes up to date."""
         self.events.append(event)
         if event.item is None:
             self.shown.pop(event.step, None)
@@ -74,110 +86,176 @@ class EventLog:
             self.shown[event.step] = self.shown.get(event.step, 0) + size
 
     def items_of(self, step: str) -> list[bytes]:
-        """Return a step's items since its last restart."""
+        """Return the encoded items that a step has emitted since its last restart."""
         items: list[bytes] = []
         for event in self.events:
-            if event.step == step:
-                items.clear() if event.item is None else items.append(event.item)
+            if event.step != step:
+                continue
+            if event.item is None:
+                items.clear()
+            else:
+                items.append(event.item)
         return items
 
     def part(self, start: int, most_bytes: int) -> list[EmittedEvent]:
-        """Return the events from the index `start` on, up to the first that reaches `most_bytes`."""
+        """Return the events from index `start` on, up to and including the one with which they reach `most_bytes`."""
         end = start
-        while end < len(self.events) and most_bytes > 0:
+        size = 0
+        while end < len(self.events) and size < most_bytes:
             event = self.events[end]
-            end, most_bytes = end + 1, most_bytes - OVERHEAD - len(event.item or b"") - len(event.step)
+            size += OVERHEAD + len(event.item or b"") + len(event.step)
+            end += 1
         return self.events[start:end]
 
     def pages(self, start: int) -> Iterator[tuple[int, bytes]]:
-        """Yield the stored form of the events from `start` on, each page with the index of its first."""
+        """Encode the events from index `start` on for the store. Yield each page with the index of its first event."""
         while events := self.part(start, PAGE_BYTES):
-            steps = {step: number for number, step in enumerate(dict.fromkeys(event.step for event in events))}
-            yield start, encode([list(steps), [(steps[event.step], *event[1:]) for event in events]])
+            # A page has each step's name once, and its events refer to the names by number.
+            names = list(dict.fromkeys(event.step for event in events))
+            numbers = {name: number for number, name in enumerate(names)}
+            rows = [(numbers[event.step], event.item, event.epoch, event.saved) for event in events]
+            yield start, encode([names, rows])
             start += len(events)
 
 
 def read_page(page: bytes) -> list[EmittedEvent]:
-    """Return the events in one of `EventLog.pages`."""
-    steps, rows = decode(page)
-    return [EmittedEvent(steps[step], item, epoch, saved) for step, item, epoch, saved in rows]
+    """Decode a stored page of events."""
+    names, rows = decode(page)
+    return [EmittedEvent(names[number], item, epoch, saved) for number, item, epoch, saved in rows]
+
+
+class _ResumePoint(NamedTuple):
+    """Where a follower that comes back had got to.
+
+    Attributes:
+        epoch: The epoch of the last event that it saw.
+        seen: How many events it saw.
+        unsaved_tags: The tags of the steps that had unsaved events at that moment.
+    """
+
+    epoch: int
+    seen: int
+    unsaved_tags: list[str]
 
 
 class Follower:
-    """Reads a log from its beginning, and gives what one follower has yet to see.
+    """Turns a run's log, read from its beginning, into the events that one follower has not seen yet.
 
     Attributes:
-        index: The number of events that it has read.
+        index: How many events of the log it has read, including those that it has skipped.
     """
 
     def __init__(self, run: str, after: object) -> None:
-        """Follow the run of a unique id behind a position, if any. Raise `ValueError` if that is none of this run."""
-        self.index, self._seed = 0, zlib.crc32(run.encode())
-        self._skips: tuple[int, int, list[str]] | None = None
-        """The epoch, the count and the tags of the position, until the follower is there."""
-        self._owed: dict[str, None] = {}
-        self._unsaved: dict[str, int] = {}
-        """The steps with unsaved events as of the last one, each with the count at its latest."""
+        """Follow the run whose unique id is `run`, from its beginning or after the position `after`.
+
+        Raises:
+            ValueError: If `after` is neither None nor a position in this run.
+        """
+        self.index = 0
+        self._checksum_seed = zlib.crc32(run.encode())  # so that a position of another run is refused
+        self._resume_point: _ResumePoint | None = None
+        """Set while events are skipped, because the follower has seen them before."""
+        self._pending_restarts: dict[str, None] = {}
+        """The tags of the steps of which the follower has items that a crash has lost. It is an ordered set."""
         self._has_items: dict[str, bool] = {}
-        """By step, whether its last event is an item."""
-        self._epoch = self._saved = 0
-        self._tags = ""
+        """For each step, whether its last event is an item, rather than a restart."""
+
+        # These describe the last event that was read, and go into its position.
+        self._epoch = 0
+        self._saved = 0
+        self._unsaved_steps: dict[str, int] = {}
+        """The steps that had unsaved events, each with the `index` after its latest event."""
+        self._unsaved_tags = ""
+
         if after is not None:
             found = _POSITION.fullmatch(after) if isinstance(after, str) else None
-            if found is None or self._signed(found[0][:-9]) != after:
+            if found is None or self._with_checksum(found["text"]) != after:
                 raise ValueError("that is not the position of one of its events")
-            self._skips = int(found[1], 16), int(found[2], 16), _split(found[3])
-            self._owed = dict.fromkeys(_split(found[4]))
+            unsaved_tags = _split_tags(found["unsaved"])
+            self._resume_point = _ResumePoint(int(found["epoch"], 16), int(found["count"], 16), unsaved_tags)
+            self._pending_restarts = dict.fromkeys(_split_tags(found["pending"]))
 
     def read(self, events: Sequence[EmittedEvent]) -> list[FollowerEvent]:
-        """Take the next events of the log, and return those to give."""
-        given: list[FollowerEvent] = []
+        """Take the next events of the log, and return those to send: the new ones, and restarts for lost items."""
+        to_send: list[FollowerEvent] = []
         for event in events:
-            if self._skips is not None and (self.index >= self._skips[1] or event.epoch > self._skips[0]):
-                self._arrive()
-            if self._skips is None and self._owed and self._owed.pop(_tag(event.step), 0) is None and event.item:
-                given.append((self._position(), event.step, None))
-            self._note(event)
-            if self._skips is None:
-                given.append((self._position(), event.step, event.item))
-        return given
+            point = self._resume_point
+            # An event of a later activation is new to the follower, even if it had seen more: a crash has cut the log.
+            if point is not None and (self.index >= point.seen or event.epoch > point.epoch):
+                self._stop_skipping()
+            is_new = self._resume_point is None
+            # If the event is a restart itself, the follower needs no other.
+            if is_new and self._take_pending_restart(event.step) and event.item is not None:
+                to_send.append((self._position(), event.step, None))
+            self._advance(event)
+            if is_new:
+                to_send.append((self._position(), event.step, event.item))
+        return to_send
 
     def finish(self, steps: Iterable[str]) -> list[FollowerEvent]:
-        """Return the restarts that are still owed at the end of a run with these steps: they have lost all items."""
-        self._arrive()
-        lost = [step for step in steps if not self._has_items.get(step)] if self._owed else []
-        return [(self._position(), step, None) for step in lost if self._owed.pop(_tag(step), 0) is None]
+        """At the end of a run with these `steps`, return the restarts that the follower still needs.
+
+        They are for the steps of which it saw items that a crash has lost, and which emitted nothing afterwards.
+        """
+        self._stop_skipping()
+        return [
+            (self._position(), step, None)
+            for step in steps
+            if not self._has_items.get(step) and self._take_pending_restart(step)
+        ]
 
     @property
     def may_be_owed(self) -> bool:
-        """Whether `finish` could return anything."""
-        return bool(self._owed) or (self._skips is not None and self.index < self._skips[1])
+        """Whether `finish` could return a restart. If not, the caller need not read the names of the run's steps."""
+        return bool(self._pending_restarts) or self._has_seen_lost_events
 
-    def _arrive(self) -> None:
-        if self._skips is not None and self.index < self._skips[1]:
-            self._owed |= dict.fromkeys(self._skips[2])
-        self._skips = None
+    @property
+    def _has_seen_lost_events(self) -> bool:
+        """Whether the follower had seen more events than were read. If none of those follow, a crash has lost them."""
+        return self._resume_point is not None and self.index < self._resume_point.seen
 
-    def _note(self, event: EmittedEvent) -> None:
-        is_same = event.saved == self._saved and event.step in self._unsaved
+    def _stop_skipping(self) -> None:
+        """Treat all further events as new. If a crash has lost some that the follower saw, plan restarts for those."""
+        if self._resume_point is not None and self._has_seen_lost_events:
+            self._pending_restarts |= dict.fromkeys(self._resume_point.unsaved_tags)
+        self._resume_point = None
+
+    def _take_pending_restart(self, step: str) -> bool:
+        """Return whether the follower needs a restart of a step, and count that as sent."""
+        if not self._pending_restarts:  # the usual case, which needs no hash
+            return False
+        tag = _tag(step)
+        is_pending = tag in self._pending_restarts
+        self._pending_restarts.pop(tag, None)
+        return is_pending
+
+    def _advance(self, event: EmittedEvent) -> None:
+        """Count an event as read, and work out which steps had unsaved events when it was added."""
+        # Most events follow one of the same step with no save in between, and leave the tags as they are.
+        has_same_tags = event.saved == self._saved and event.step in self._unsaved_steps
         self.index += 1
+        self._epoch = event.epoch
         self._has_items[event.step] = event.item is not None
-        self._unsaved[event.step], self._epoch = self.index, event.epoch
-        if not is_same:
+        self._unsaved_steps[event.step] = self.index
+        if not has_same_tags:
             self._saved = event.saved
-            self._unsaved = {step: count for step, count in self._unsaved.items() if count > event.saved}
-            self._tags = "".join(map(_tag, self._unsaved))
+            self._unsaved_steps = {step: index for step, index in self._unsaved_steps.items() if index > event.saved}
+            self._unsaved_tags = "".join(map(_tag, self._unsaved_steps))
 
     def _position(self) -> str:
-        return self._signed(f"{self._epoch:x}-{self.index:x}-{self._tags}-{''.join(self._owed)}")
+        """Return the text from which a new `Follower` can continue after the events that were read so far."""
+        pending_tags = "".join(self._pending_restarts)
+        return self._with_checksum(f"{self._epoch:x}-{self.index:x}-{self._unsaved_tags}-{pending_tags}")
 
-    def _signed(self, text: str) -> str:
-        return f"{text}-{zlib.crc32(text.encode(), self._seed):08x}"
+    def _with_checksum(self, text: str) -> str:
+        return f"{text}-{zlib.crc32(text.encode(), self._checksum_seed):08x}"
 
 
 def _tag(step: str) -> str:
-    return digest(step, _TAG)
+    """Return the short hash that stands for a step's name in a position."""
+    return digest(step, _TAG_LENGTH)
 
 
-def _split(tags: str) -> list[str]:
-    return [tags[start : start + _TAG] for start in range(0, len(tags), _TAG)]
+def _split_tags(tags: str) -> list[str]:
+    """Return the single tags of a position, which has them without a separator."""
+    return [tags[start : start + _TAG_LENGTH] for start in range(0, len(tags), _TAG_LENGTH)]

@@ -1,7 +1,8 @@
-"""`WaitingCallers`: the asks that wait for the runs of one activation.
+"""Keeps track of the callers that wait for the results of an activation's runs.
 
-A run's failure is deleted only if a caller is known to be there for it. So an ask stops counting when its time is over,
-when its caller withdraws it, and when its caller's node has gone.
+It matters whether a caller is still there. A failed run is deleted only if somebody gets its exception, and is
+otherwise kept for an operator. So an ask stops counting when its deadline has passed, when its caller cancels it, and
+when its caller's node has left the cluster. None of these stops the run.
 """
 
 from __future__ import annotations
@@ -22,23 +23,30 @@ if TYPE_CHECKING:
     from ...turn.cell import TransactionalCell
 
 SEARCHED = 256
-"""The messages of a mailbox among which a withdrawn ask with an idempotency key is looked for."""
+"""How many messages at the head of a mailbox are searched for a cancelled ask that has an idempotency key."""
 
-Call = tuple[Sink, int]
+CallId = tuple[Sink, int]
+"""Identifies one call: where its reply goes, and its number there."""
 
 
 class WaitingCallers:
-    """The asks of one activation. `WorkflowRun.callers` has those of one run, and only this class changes it."""
+    """The asks that wait for the runs of one activation. Only this class changes `WorkflowRun.callers`.
+
+    An ask is an `Envelope`. If it has an idempotency key, its sink is a `Remembered`, which may stand for several
+    calls with that key.
+    """
 
     def __init__(self, cell: TransactionalCell) -> None:
-        """Start with none."""
         self._cell = cell
-        self._by_call: dict[Call, tuple[WorkflowRun, Envelope]] = {}
+        self._by_call: dict[CallId, tuple[WorkflowRun, Envelope]] = {}
 
     def add(self, run: WorkflowRun, envelope: Envelope) -> None:
-        """Let an ask wait for a run."""
-        if run.callers and not self._is_there(oldest := next(iter(run.callers))):
-            self.remove(run, oldest)
+        """Let an ask wait for the end of a run."""
+        if run.callers:
+            # Nothing else removes a caller that has vanished, and a long run may be asked again and again.
+            oldest = next(iter(run.callers))
+            if not self._is_waiting(oldest):
+                self.remove(run, oldest)
         run.callers[envelope] = None
         for call in callers_of(envelope):
             self._by_call[call] = run, envelope
@@ -47,49 +55,73 @@ class WaitingCallers:
         """Forget an ask without answering it."""
         del run.callers[envelope]
         for call in callers_of(envelope):
-            if self._by_call.get(call, (None, None))[1] is envelope:
+            # A call that was sent again has the same id, and its entry belongs to the newer envelope.
+            entry = self._by_call.get(call)
+            if entry is not None and entry[1] is envelope:
                 del self._by_call[call]
 
     def take(self, run: WorkflowRun) -> list[Envelope]:
-        """Forget the asks of a run, and return them."""
+        """Forget all asks of a run without answering them, and return them."""
         callers = list(run.callers)
         for envelope in callers:
             self.remove(run, envelope)
         return callers
 
     def answer(self, run: WorkflowRun, value: object, error: BaseException | None) -> None:
-        """Give each ask of a run its result or its exception. One with a key gets what its retry would get."""
-        for asker in self.take(run):
-            assert asker.sink is not None
-            its = run.unstored if error is None and isinstance(asker.sink, Remembered) else error
-            asker.sink.reply(asker.number, value) if its is None else asker.sink.fail(asker.number, its)
+        """Send each ask of a run its exception `error`, or if that is None its result `value`."""
+        for envelope in self.take(run):
+            sink = envelope.sink
+            assert sink is not None
+            if error is not None:
+                sink.fail(envelope.number, error)
+            elif run.unstored is not None and isinstance(sink, Remembered):
+                # The result could not be stored, so a retry with this idempotency key would get that error. The first
+                # call gets the same, or the two would disagree.
+                sink.fail(envelope.number, run.unstored)
+            else:
+                sink.reply(envelope.number, value)
 
     def waiting(self, run: WorkflowRun) -> Iterator[Envelope]:
-        """Yield the asks of a run whose callers may still wait."""
-        return filter(self._is_there, list(run.callers))
+        """Yield the asks of a run whose callers may still be waiting. They may be removed meanwhile."""
+        return filter(self._is_waiting, list(run.callers))
 
     def wait(self, run: WorkflowRun) -> bool:
-        """Return whether a caller may still wait for a run."""
-        return any(map(self._is_there, run.callers))
+        """Return whether any caller may still be waiting for a run, even one that is disconnected just now."""
+        return any(map(self._is_waiting, run.callers))
 
     def would_hear(self, run: WorkflowRun) -> bool:
-        """Return whether a caller waits for a run, and is connected."""
-        sinks = (sink for envelope in self.waiting(run) for sink, _ in callers_of(envelope))
-        return any(getattr(sink.inner if isinstance(sink, ClientSink) else sink, "is_up", True) for sink in sinks)
+        """Return whether an answer would reach somebody now: a caller waits for the run, and its connection is up."""
+        for envelope in self.waiting(run):
+            for sink, _ in callers_of(envelope):
+                link = sink.inner if isinstance(sink, ClientSink) else sink
+                if getattr(link, "is_up", True):  # A caller on this node has no connection that could be down.
+                    return True
+        return False
 
-    def _is_there(self, envelope: Envelope) -> bool:
+    def _is_waiting(self, envelope: Envelope) -> bool:
+        """Return whether an ask has time left, and the node of at least one of its callers is still a member."""
         members = self._cell.host.kinds.members
         return envelope.deadline > monotonic() and any(sink.peer in members for sink, _ in callers_of(envelope))
 
     def withdraw(self, sink: Sink, number: int, *, expired: bool) -> bool:
-        """End the wait of an ask, but not its run. Return whether it was found."""
-        if (found := self._by_call.pop((sink, number), None)) is None:
+        """Stop a call from waiting for its run, which goes on. Return whether the call was found.
+
+        Args:
+            sink: Where the call's reply would go.
+            number: The call's number there.
+            expired: Whether its time has run out. It then gets a `CallTimeout` which says that the run goes on.
+                Otherwise the caller has cancelled it, and gets nothing.
+        """
+        entry = self._by_call.pop((sink, number), None)
+        if entry is None:
             return False
-        run, envelope = found
+        run, envelope = entry
+        has_other_calls = False
         if isinstance(envelope.sink, Remembered):
             envelope.sink.dismiss(sink, number)
-        if envelope in run.callers and not (isinstance(envelope.sink, Remembered) and envelope.sink.waiting()):
-            del run.callers[envelope]
+            has_other_calls = bool(envelope.sink.waiting())  # with the same idempotency key
+        if not has_other_calls:
+            run.callers.pop(envelope, None)
         if expired:
             place = f"running on node {self._cell.host.node_id}, where its run goes on"
             sink.fail(number, timed_out(self._cell, envelope.message, MAYBE_EXECUTED, place))
@@ -97,10 +129,15 @@ class WaitingCallers:
 
 
 def withdraw_early(cell: TransactionalCell, sink: Sink, number: int) -> None:
-    """Keep an ask from counting whose caller has gone before its run was saved. The run still begins."""
+    """Handle the cancellation of an ask whose run is not saved yet, but will begin all the same.
+
+    That is so for the message that the actor is handling, and for a queued one with an idempotency key. Such an ask
+    must not count as a waiting caller later, or a failure of its run would be sent to nobody, and then deleted.
+    """
     for envelope in (cell.current, *islice(cell.queue or (), SEARCHED)):
-        if envelope is not None and envelope.message.options.resumable and (sink, number) in callers_of(envelope):
-            if isinstance(envelope.sink, Remembered):
-                envelope.sink.dismiss(sink, number)
-            elif envelope is cell.current:
-                envelope.deadline = 0.0
+        if envelope is None or not envelope.message.options.resumable or (sink, number) not in callers_of(envelope):
+            continue
+        if isinstance(envelope.sink, Remembered):
+            envelope.sink.dismiss(sink, number)
+        elif envelope is cell.current:
+            envelope.deadline = 0.0  # An ask whose deadline has passed does not count as waiting.
