@@ -35,7 +35,7 @@ from ringcast.logger import get_logger
 from ...actors.naming import adopted_names
 from ...actors.props import Props
 from ...discovery.msgpack_check import LEVELS
-from . import constants, extensions, pickles
+from . import constants, extensions, pickles, whole_values
 from .adapters import DumpedField, adapter_of, declares_fields, with_dumped_fields
 from .bounds import Bounds
 from .buffers import (
@@ -137,7 +137,7 @@ class Codec(Decoder):
             DumpedField: (Code.FIELD, DumpedField.parts),
         }
         self._encoders: dict[type, Callable[[Any], object]] = {}
-        self._pack_leaf = self._packer()
+        self._pack_leaf = _new_packer(self._encode)
         self._flattener = Flattener(self._take_apart, self._flat_name)
         self._with_scripts: dict[bool, Codec] = {}
         self._copier = Copier(self._take_apart, self._repacked, self.explain, ref_type)
@@ -164,7 +164,14 @@ class Codec(Decoder):
             )
         return self._with_scripts.get(own, self)
 
-    def _variant(self, *, allow_pickle: bool, defines: Selection | None = None, of: type[Codec] | None = None) -> Codec:
+    def _variant(
+        self,
+        *,
+        allow_pickle: bool,
+        defines: Selection | None = None,
+        of: type[Codec] | None = None,
+        is_for_store: bool = False,
+    ) -> Codec:
         return (of or Codec)(
             allow_pickle=allow_pickle,
             ref_type=self._ref_type,
@@ -174,13 +181,15 @@ class Codec(Decoder):
             bounds=self._bounds,
             has_tracebacks=self._has_tracebacks,
             defines=defines,
+            is_for_store=is_for_store,
         )
 
     def like(self, of: type[C]) -> C:
         """Return a codec of a subclass that packs just as this one does."""
-        made = cast("C", self._variant(allow_pickle=self._allow_pickle, defines=self._defines, of=of))
-        made._is_for_store = self._is_for_store
-        return made
+        made = self._variant(
+            allow_pickle=self._allow_pickle, defines=self._defines, of=of, is_for_store=self._is_for_store
+        )
+        return cast("C", made)
 
     @functools.cached_property
     def _trial(self) -> Codec:
@@ -386,6 +395,10 @@ class Codec(Decoder):
         # A bytes object may be shared, and a bytearray is a snapshot. A read-only array must become writable.
         return self.unpack_parts(head, [it if type(it.obj) in (bytes, bytearray) else bytearray(it) for it in apart])
 
+    def refuses(self, value: object) -> bool:
+        """Return whether `pack` would raise for a value."""
+        return self._refusal(value) is not None
+
     def explain(self, value: object, root: str) -> CodecError:
         """Return an error that says which part of `value` cannot be serialized, and why.
 
@@ -455,8 +468,8 @@ class Codec(Decoder):
         return None
 
     def _packer(self) -> Callable[[object], bytes]:
-        packer = _Packer(strict_types=True, default=self._encode, buf_size=4096)
-        return cast("Callable[[object], bytes]", packer.pack)
+        pack = _new_packer(self._encode)
+        return whole_values.checking(pack) if self._is_for_store else pack
 
     def _encode(self, value: object) -> object:
         """Return the extension for a value that msgpack lacks."""
@@ -645,6 +658,9 @@ class Codec(Decoder):
         This applies to bytearray, memoryview, str with lone surrogates and, during `pack_parts`, large bytes.
         """
         kind = type(value)
+        if self._is_slow and (kind is list or kind is dict):
+            # The fast pass may have failed because a thread resized a container. No thread can resize a copy.
+            value = cast("Any", value).copy()
         if kind is list:
             items = cast("list[object]", value)
             if not self._may_need_replacing(items):
@@ -736,6 +752,10 @@ class _Describer(Codec):
 
     def _class_parts(self, cls: type) -> object:
         return f"{cls.__module__}:{cls.__qualname__}"
+
+
+def _new_packer(encode: Callable[[object], object]) -> Callable[[object], bytes]:
+    return cast("Callable[[object], bytes]", _Packer(strict_types=True, default=encode, buf_size=4096).pack)
 
 
 def _is_utf8(text: str) -> bool:

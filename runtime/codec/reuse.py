@@ -9,16 +9,22 @@ What an object refers to is asked of the garbage collector, which answers for ma
 gaps. It leaves out the keys of a dict that has none but plain strings, so those are compared apart. It does not say
 which slots are unset, so a record with such a slot is not kept. And Python 3.13 may give the values of a ``__dict__``
 as those of its owner, and then tells nothing about that dict.
+
+A thread may change a record at any moment. So the note of what a record refers to must be older than the bytes that are
+kept with it. Otherwise a change between the two would be in the note and not in the bytes, and would never be packed.
 """
 
 from __future__ import annotations
 
+import functools
 import gc
 import sys
 from collections.abc import Callable, Iterable
 from itertools import chain
 from operator import is_
 from typing import Any, NamedTuple, cast
+
+from ringcast.errors import CodecError
 
 from .codec import Codec
 from .copier import TIMES, has_fixed_zone
@@ -54,6 +60,12 @@ class _Kept(NamedTuple):
     depth: int
     """The codec's limits on nesting hold for the extension at this depth, or further out."""
     extension: object
+
+    def is_unchanged(self) -> bool:
+        """Return whether the record still refers to the very same objects."""
+        containers, referents, named, names, _, _ = self
+        now = gc.get_referents(*containers)
+        return len(now) == len(referents) and all(map(is_, now, referents)) and tuple(chain(*named)) == names
 
 
 _NEVER = _Kept((), (), (), (), -1, None)
@@ -92,6 +104,11 @@ class ReusingCodec(Codec):
         self._reused: dict[int, _Kept] = {}
         self._new: list[tuple[object, int, object]] = []
 
+    @functools.cached_property
+    def _plain_codec(self) -> Codec:
+        """A codec that packs as this one does, and reuses nothing."""
+        return self.like(Codec)
+
     def pack_with(self, kept: KeptRecords, pack: Callable[[Codec], bytes]) -> bytes:
         """Return ``pack(self)``, which takes unchanged records from `kept`, and bring that up to date."""
         self._before = kept.records
@@ -99,11 +116,21 @@ class ReusingCodec(Codec):
             packed = pack(self)
             if kept.is_worth_adding_to(len(self._reused)):
                 for record, depth, extension in self._new:
-                    self._reused[id(record)] = self._keep(record, depth, extension)
+                    noted = self._keep(record, depth, extension)
+                    if noted is _NEVER or self._has_these_bytes(record, noted):
+                        self._reused[id(record)] = noted
             kept.records = self._reused
             return packed
         finally:
             self._before, self._reused, self._new = {}, {}, []
+
+    def _has_these_bytes(self, record: object, noted: _Kept) -> bool:
+        """Return whether a record's bytes fit the note that was taken after them, as they do unless a thread ran."""
+        try:
+            packed_again = self._plain_codec._encode(record)
+        except (CodecError, RuntimeError, TypeError, ValueError):  # it has changed, or is changing right now
+            return False
+        return packed_again == noted.extension and noted.is_unchanged()
 
     def _encoder_for(self, cls: type) -> Callable[[Any], object]:
         encoder = super()._encoder_for(cls)
@@ -121,15 +148,12 @@ class ReusingCodec(Codec):
 
     def _reused_or_packed(self, record: object) -> object:
         if (kept := self._before.get(id(record))) is not None:
-            containers, referents, named, names, depth, extension = kept
             if kept is _NEVER:
                 self._reused[id(record)] = kept
                 return self._extension(record)
-            now = gc.get_referents(*containers)
-            is_same = len(now) == len(referents) and all(map(is_, now, referents)) and tuple(chain(*named)) == names
-            if is_same and self._depth <= depth:
+            if self._depth <= kept.depth and kept.is_unchanged():
                 self._reused[id(record)] = kept
-                return extension
+                return kept.extension
         inner = len(self._new)
         extension = self._extension(record)
         if len(extension[1]) <= RECORD_BYTES_MAX:
@@ -138,12 +162,15 @@ class ReusingCodec(Codec):
 
     def _keep(self, record: object, depth: int, extension: object) -> _Kept:
         containers: list[object] = []
+        referents: list[object] = []
         named: list[Iterable[object]] = []
         found: list[Any] = [record]
         immutable = self._copier.immutable
         for one in found:  # grows while it is read
             kind = type(cast("object", one))
             names: Any = None
+            if kind.__dictoffset__ and self._is_watched(kind):
+                vars(one)  # Python creates this dict at its first use, which changes what the record refers to
             parts = gc.get_referents(one)
             if kind is dict and len(parts) >= len(one):
                 containers.append(one)
@@ -162,9 +189,13 @@ class ReusingCodec(Codec):
                 return _NEVER
             if len(containers) > CONTAINERS_MAX:
                 return _NEVER
+            # The note holds the parts that this walk follows. Asking for them again could give a container that a
+            # thread has put there since, and nothing would watch the inside of that one.
+            referents += parts
+            if kind in _SEQUENCES:
+                referents += _END
             found += [part for part in parts if type(part) not in immutable and part is not kind and part is not names]
-        referents = tuple(gc.get_referents(*containers))
-        return _Kept(tuple(containers), referents, tuple(named), tuple(chain(*named)), depth, extension)
+        return _Kept(tuple(containers), tuple(referents), tuple(named), tuple(chain(*named)), depth, extension)
 
 
 def _are_names(names: Any) -> bool:

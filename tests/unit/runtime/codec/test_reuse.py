@@ -19,7 +19,7 @@ import numpy
 import pydantic
 import pytest
 
-from ringcast import CodecError, DurableActor
+from ringcast import CodecError, DurableActor, register
 from ringcast.runtime.codec.codec import Codec
 from ringcast.runtime.codec.reuse import KeptRecords, ReusingCodec
 from ringcast.testing import cluster, simulated
@@ -296,3 +296,41 @@ def test_a_plain_subclass_of_a_frozen_dataclass_is_copied() -> None:
         copy: Any = codec.copy(sent)
         copy[0].tag = "changed"
         assert vars(sent[0]) == {"a": 1, "b": 1}
+
+
+interruptions: list[Callable[[], object]] = []
+"""Changes that a thread makes in the middle of a packing. Each happens once, when a `Pause` is packed."""
+
+
+class Pause:
+    """A value whose packing runs Python code, and so lets another thread run."""
+
+
+def _dump_pause(pause: Pause) -> None:
+    if interruptions:
+        interruptions.pop()()
+
+
+register(Pause, name="reuse.Pause", dump=_dump_pause, load=lambda _: Pause())
+
+
+def test_a_change_of_a_record_that_is_already_packed_is_seen_by_the_next_packing() -> None:
+    plain, kept, record = new_codec(), KeptRecords(), Plain()
+    reusing, state = plain.like(ReusingCodec), [record, Pause()]
+    interruptions.append(lambda: setattr(record, "a", 2))
+    assert reusing.pack_with(kept, lambda codec: codec.pack(state)) != plain.pack(state)
+    assert reusing.pack_with(kept, lambda codec: codec.pack(state)) == plain.pack(state)
+
+
+@pytest.mark.parametrize("size", [1, 5000])
+@pytest.mark.parametrize("is_nested", [False, True])
+@pytest.mark.parametrize("resize", ["append", "pop", "add key"])
+def test_a_container_that_is_resized_during_its_packing_can_be_read_again(
+    resize: str, is_nested: bool, size: int
+) -> None:
+    items: list[object] = [Pause(), "x" * size, 2]
+    fields: dict[str, object] = {"items": items, "last": 3}
+    changes = {"append": lambda: items.append(4), "pop": items.pop, "add key": lambda: fields.update(more=5)}
+    interruptions.append(changes[resize])
+    codec, state = new_codec(), Plain(fields) if is_nested else fields
+    assert codec.pack(state) == codec.pack(state)

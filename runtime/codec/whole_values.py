@@ -1,0 +1,50 @@
+"""Notices that a thread has resized a list while it was packed.
+
+msgpack writes a list's length, and then as many items as it finds. Packing a record among them runs Python code, during
+which another thread may add or remove items. The result is then shorter or longer than one value, and nothing could
+read it again. A message like that fails one call, but a stored state would be lost. So the store's codec checks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, cast
+
+import msgpack
+
+from ringcast.errors import CodecError
+
+_msgpack = cast("Any", msgpack)  # msgpack has no type annotations
+
+_REUSED_BYTES = 4096
+"""The most bytes for which one reader is used again. A reader keeps the largest buffer that it ever needed."""
+
+
+def checking(pack: Callable[[object], bytes]) -> Callable[[object], bytes]:
+    """Return a function like `pack`, which raises `CodecError` unless its result is exactly one value."""
+    reused_reader = _reader(_REUSED_BYTES)
+
+    def pack_and_check(value: object) -> bytes:
+        nonlocal reused_reader
+        data = pack(value)
+        reader = reused_reader if len(data) <= _REUSED_BYTES else _reader(len(data))
+        end = reader.tell() + len(data)
+        reader.feed(data)
+        try:
+            reader.skip()
+            is_whole = reader.tell() == end
+        except _msgpack.OutOfData:
+            is_whole = False
+        except _msgpack.StackError:  # the codec's own check of the depth gives the better reason
+            reused_reader = _reader(_REUSED_BYTES)
+            return data
+        if not is_whole:
+            reused_reader = _reader(_REUSED_BYTES)  # it has stopped in the middle of these bytes
+            raise CodecError("a thread has changed a list while it was encoded")
+        return data
+
+    return pack_and_check
+
+
+def _reader(size: int) -> Any:
+    return _msgpack.Unpacker(max_buffer_size=size, read_size=size)
