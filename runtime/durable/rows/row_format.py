@@ -9,11 +9,14 @@ Earlier releases refuse it in the same way. A row with runs has another text, wh
 
 from __future__ import annotations
 
+import functools
 import re
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import CodecError
 
+from ...codec.cached_values import Place, cached_places, remove_cached
 from ...codec.records import derives
 from ...codec.reuse import KeptRecords, ReusingCodec
 from .comparison import encodes_to
@@ -99,6 +102,8 @@ class RowFormat:
     def pack(self, state: Any, reminders: ReminderTable = NO_REMINDERS, kept: KeptRecords | None = None) -> bytes:
         """Encode a state, by default without reminders. Its records that are `kept` and unchanged take less time.
 
+        A cached value that cannot be encoded is removed from its record, since its property can compute it again.
+
         Raises:
             CodecError: If a value cannot be encoded. The message gives its path within the state.
             TypeError: If the state has the wrong type or an undeclared field.
@@ -111,8 +116,23 @@ class RowFormat:
                 row = self._reusing.pack_with(kept, lambda codec: self._form.pack(codec, FORMAT, state, _EMPTY))
             return with_reminders(row, reminders.encoded(self._codec.pack)) if reminders else row
         except CodecError as error:
+            if self._remove_cached(state, lambda place, value: self._codec.refuses(value)):
+                return self.pack(state, reminders, kept)
             shown = state if derives(state.__class__, "pydantic", "BaseModel") else self._form.content(state)
             raise type(error)(str(self._codec.explain(shown, "self.state"))) from error
+
+    def remove_cached_since(self, state: Any, earlier: Callable[[], Any]) -> bool:
+        """Remove the cached values that a state has gained, and return whether there were any.
+
+        Args:
+            state: It is changed in place.
+            earlier: Returns a copy of the state as it was. It is called only if the state has cached values.
+        """
+        earlier_places = functools.cache(lambda: cached_places(earlier()))
+        return self._remove_cached(state, lambda place, value: place not in earlier_places())
+
+    def _remove_cached(self, state: Any, should_remove: Callable[[Place, object], bool]) -> bool:
+        return remove_cached(state, should_remove, includes_root=self._form.stores_cached_values)
 
     async def packs_to(self, state: Any, packed: bytes) -> bool:
         """Return whether ``pack(state) == packed``, without blocking the loop."""

@@ -1,7 +1,8 @@
 """The stored form of an actor's state, and migration from older schemas.
 
 A record (dataclass, pydantic model, msgspec Struct) is stored as its fields by name. The actor declares the class, so
-its name is not stored and it may be renamed or moved. Any other state is stored as a value.
+its name is not stored and it may be renamed or moved. The values of its cached properties are left out. Any other state
+is stored as a value.
 
 On loading, missing fields get their defaults, and unknown fields are carried along; see `unknown_fields`. Both at once
 are an error, because a field may have been renamed: the actor must handle that with `schema` and `migrate`.
@@ -17,7 +18,6 @@ import contextlib
 import copy
 from collections.abc import Callable, Iterator
 from dataclasses import MISSING
-from functools import cached_property
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from ringcast.errors import NOT_SENT, CodecError, StoreError
@@ -25,6 +25,7 @@ from ringcast.errors import NOT_SENT, CodecError, StoreError
 from ....actors.naming import named_classes
 from ....actors.topics import classes_of
 from ...codec.adapters import DumpedField, load_field
+from ...codec.cached_values import is_cached
 from ...codec.dataclass_kind import keeps_all_in_dict
 from ...codec.extensions import Code
 from ...codec.former_names import adopt_former_names
@@ -75,18 +76,33 @@ class _RecordForm:
         if self._defaults:
             content = self._defaults | content
         others = None if self._fields is None else self.kind.fields_in(content).keys() - self._fields
+        if others and (cached := {name for name in others if self._is_cached(name)}):
+            others -= cached
+            content = self._without(content, cached)
         if others and (others := others - unknown_fields(state).keys()):
             raise TypeError(f"{self.name} has no field {min(others)!r}, and only fields are stored: declare it")
         if self._extras is not None and (attributes := self._attributes(self._extras(state))):
             return content | {ATTRIBUTES: attributes}
         return content
 
+    def _without(self, content: Any, names: set[str]) -> dict[str, Any]:
+        """Return a copy of a content without some fields. The content itself may be the state's ``__dict__``."""
+        fields = self.kind.fields_in(content).copy()
+        for name in names:
+            fields.pop(name, None)
+        return content | {"__dict__": fields} if self.kind.code is Code.MODEL else fields
+
+    @property
+    def stores_cached_values(self) -> bool:
+        """Whether the record's own cached values are stored. They are in a model that allows any field."""
+        return self._fields is None
+
     def _attributes(self, extras: dict[str, Any]) -> dict[str, Any]:
         found: dict[str, Any] = extras.get("attributes", {})
         return {name: it for name, it in found.items() if not self._is_cached(name)}
 
     def _is_cached(self, name: str) -> bool:
-        return type(getattr(self.cls, name, None)) is cached_property
+        return is_cached(self.cls, name)
 
     def unknown_in(self, content: Any) -> dict[str, Any]:
         """Return the stored fields that the class lacks. Unlike a nested record, a state has no other attributes."""
@@ -150,6 +166,7 @@ class StateForm:
 
     Attributes:
         is_by_fields: Whether the type is one record class, whose instances are stored as their fields.
+        stores_cached_values: Whether a state's own cached values are stored, as those of the records in it are.
     """
 
     def __init__(self, kind: Any, schema: int) -> None:
@@ -158,6 +175,7 @@ class StateForm:
         self._name = getattr(kind, "__qualname__", str(kind))
         self._own = _form_of(kind)
         self.is_by_fields = self._own is not None
+        self.stores_cached_values = self._own is None or self._own.stores_cached_values
         try:
             classes = classes_of(kind)
         except TypeError:  # such as a type variable

@@ -5,6 +5,9 @@ blamed on the handler that made it, whatever runs alongside.
 
 That would make every read of a large state slow. There, only each handler's first steps are checked, and the state
 is compared with the last save before the next transaction. Once a change was found, all calls are checked.
+
+Reading a `functools.cached_property` of a nested record changes the encoding too. That is no fault of the handler, so
+the new cached value is just removed again.
 """
 
 from __future__ import annotations
@@ -14,6 +17,8 @@ from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import CodecError, StoreError
 
 from ...activation.envelope import Envelope
 
@@ -56,11 +61,25 @@ class ReadGuard:
         size = len(self.cell.state.last_saved)
         return size <= LARGE_STATE or self.has_found_change or steps <= FIRST_STEPS + CHECKED_BYTES // size
 
+    def has_changed_since(self, snapshot: bytes) -> bool:
+        """Return whether the state differs from a snapshot, after removing the cached values that it has gained."""
+        state = self.cell.state
+        if state.snapshot() == snapshot:
+            return False
+        actor: Any = self.cell.actor
+        try:
+            has_removed = actor is not None and state.form.remove_cached_since(
+                actor.state, partial(state.decoded, snapshot)
+            )
+        except (StoreError, CodecError, TypeError):  # the snapshot does not decode, which undoing the change reports
+            return True
+        return not has_removed or state.snapshot() != snapshot
+
     def before_transaction(self) -> None:
         """Undo what unchecked steps have changed, unless that could also undo the work of a background task."""
         cell = self.cell
         cell.state.has_unchecked_reads = False
-        if cell.state.snapshot() != cell.state.last_saved and not cell.state.has_background_work:
+        if not cell.state.has_background_work and self.has_changed_since(cell.state.last_saved):
             self.has_found_change = True
             what = "a read_only handler or a callback changed the state; the change is undone"
             cell.host.log.error(what, actor=cell.name, handlers=sorted(self._steps))
@@ -129,7 +148,7 @@ class _WatchedTurn:
 
     def _end_step(self) -> None:
         cell, before, self._before = self._guard.cell, self._before, None
-        if before is None or cell.state.snapshot() == before:
+        if before is None or not self._guard.has_changed_since(before):
             return
         self._has_changed = self._guard.has_found_change = True
         if cell.transaction is None:
