@@ -2,7 +2,7 @@
 
 There is one for each index, and one for the whole set of a class. They stand for the class's schema too, because a
 `migrate` may change any value. An SQL view counts as an index. Its token also stands for the names of the state's
-fields and the members of its enums, so a release that changes these writes the JSON anew.
+fields, the members of its enums and what hides or masks a field, so a release that changes these writes the JSON anew.
 """
 
 from __future__ import annotations
@@ -14,6 +14,8 @@ import hashlib
 import inspect
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, get_args, get_origin, get_type_hints
+
+from .serialization_marks import marks_in
 
 if TYPE_CHECKING:
     from .actor import ActorType
@@ -67,7 +69,7 @@ def announced(features: Mapping[str, str]) -> set[str]:
 
 @functools.lru_cache(256)
 def _shape_of(cls: Any) -> str:
-    """Describe the fields and the members that the annotations of a class's state lead to."""
+    """Describe the fields, the members and the marks that the annotations of a class's state lead to."""
     kinds, shapes = [cls.__state_type__], list[str]()
     for kind in kinds:
         inner = [get_origin(kind), *get_args(kind), getattr(kind, "__value__", None)]  # the last is that of an alias
@@ -83,6 +85,8 @@ def _shape_of(cls: Any) -> str:
             with contextlib.suppress(NameError, TypeError):
                 inner += get_type_hints(kind).values()
         kinds += [one for one in inner if one is not None and all(one is not seen for seen in kinds)]
+    # Without marks, the shape is that of release 0.4, whose nodes then maintain the same view.
+    shapes += [f"{field}: {mark}" for field, mark in marks_in(cls.__state_type__, enters_records=True)]
     return ";".join(sorted(set(shapes)))
 
 

@@ -62,13 +62,17 @@ class Entries:
     Attributes:
         id: See `index_id`.
         stamp: See `stamps`.
+        has_indexes: Whether the class has an index, and not just a view.
         has_view: Whether the class has an SQL view.
+        report: Logs why an actor is left out.
     """
 
     def __init__(self, actor: ActorType, states: SavedStates, report: Callable[[StoreError], None]) -> None:
         """Work for a class with indexes. `report` gets the reason for which a repair has left an actor out."""
-        self.actor, self.states, self._report = actor, states, report
+        self.actor, self.states, self.report = actor, states, report
         self._indexes = cast("type[DurableActor[Any]]", actor.cls).__indexes__
+        self._state_type = cast("type[DurableActor[Any]]", actor.cls).__state_type__
+        self.has_indexes = bool(self._indexes)
         self.has_view = bool(getattr(actor.cls, "__sql_view__", None))
         self.id = index_id(stored_name(actor))
         self.stamp = base64.b64decode(tokens_of(actor)[0])[: stamps.STAMP_BYTES]
@@ -97,10 +101,10 @@ class Entries:
         if not self.has_view:
             return None
         try:
-            text = json_text(state)
+            text = json_text(state, self._state_type)
         except Exception as error:  # whatever the application's serializers raise
             name, text = display(self.actor.name, key), "null"
-            self._report(StoreError(f"{name}: its state is null in the SQL view: {error!r:.300}", certainty=NOT_SENT))
+            self.report(StoreError(f"{name}: its state is null in the SQL view: {error!r:.300}", certainty=NOT_SENT))
         return f"{json_text(plain_key(key))}\n{text}".encode()
 
     def repair(self, row: Row, *, is_starting: bool = False) -> tuple[Write, Keys]:
@@ -121,7 +125,7 @@ class Entries:
                 except StoreError as error:
                     errors, is_starting = [error], False
         for reason in errors:
-            self._report(reason)
+            self.report(reason)
         stamp = bytes(stamps.STAMP_BYTES) if errors and not is_starting else self.stamp
         op_id = stamps.repair_operation(stamp, os.urandom(6), row.ver + 1)
         write = Write(row.id, row.ver, op_id, row.schema, stored, row.due, items=((JSON_ITEM, json),))
@@ -135,8 +139,10 @@ class Entries:
         stored, end = row.payload or b"", key_part(key)
         payload = bare(stored) or b""
         state = self.states.load(key, row.schema, payload)
+        # This comes first, because an index function or a serializer may change the state, as by filling a cache.
+        filled = self.states.filled(row.schema, stored, state)
         derived = self.of(key, end, state, failed), self.json_item(key, state)
-        if (filled := self.states.filled(row.schema, stored, state)) is not None:
+        if filled is not None:
             again = self.states.load(key, row.schema, payload)
             if derived != (self.of(key, end, again, lambda _: None), self.json_item(key, again)):
                 stored = filled

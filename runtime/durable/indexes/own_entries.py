@@ -1,10 +1,15 @@
-"""Keeps the index entries of one activation in step with its writes."""
+"""Keeps the index entries and the view's JSON of one activation in step with its writes.
+
+Both are derived from a copy that is decoded from the bytes of the write, and never from the actor's own objects. A
+thread may have changed those since they were encoded, and an index function or a serializer could change them, for
+example by reading a `functools.cached_property`.
+"""
 
 from __future__ import annotations
 
 import os
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING
 
 from ringcast.errors import StaleActivation, StoreError, VersionConflict
 
@@ -63,7 +68,7 @@ class OwnEntries(Participant):
         return stamps.first_operation(self._entries.stamp, os.urandom(11))
 
     def add_to(self, write: Write, state: bytes) -> Write:
-        """Add the changes of entries to a write of the actor's present state.
+        """Add the changes of entries to a write of the encoded `state`.
 
         Raises:
             StoreError: If an index has no value that it can hold.
@@ -76,32 +81,41 @@ class OwnEntries(Participant):
             self._planned = self._saved
             return write
         else:
-            present = cast("Any", cell.actor).state
-            if is_same_state:  # a state that a build has left out may stay as it is
-                self._planned = entries.of(cell.key, self._end or "", present, lambda _: None)
-            else:
-                self._planned = self.present()
-            json = entries.json_item(cell.key, present)
+            self._planned, json = self._derive(state, may_leave_out=is_same_state, needs_json=True)
         if entries.has_view:
             write = write._replace(items=(*write.items, (JSON_ITEM, json)))
         return with_entries(write, entries.id, self._saved, self._planned)
 
-    def present(self) -> Keys:
-        """Return the entries of the actor's present state; see `add_to` for errors."""
-        cell = self._cell
+    def _derive(self, packed: bytes, *, may_leave_out: bool, needs_json: bool) -> tuple[Keys, bytes | None]:
+        """Return the entries and the JSON of an encoded state; see `add_to` for errors.
+
+        Args:
+            packed: The state, as it is to be saved.
+            may_leave_out: Whether an index may lack a value. A state that a build has left out may stay as it is.
+            needs_json: Whether to make the JSON, if the class has a view.
+        """
+        cell, entries = self._cell, self._entries
         if self._end is None:
             raise cell.failure(
                 f"{cell.name:.200} is not saved: its key is too long for a class with an index or a view"
             )
         try:
-            return self._entries.of(cell.key, self._end, cast("Any", cell.actor).state)
+            state = entries.states.load(cell.key, entries.states.form.schema, packed)
+        except StoreError as error:
+            # A class without an index would save this state too. A build leaves it out in the same way.
+            entries.report(error)
+            return (), None
+        try:
+            keys = entries.of(cell.key, self._end, state, (lambda _: None) if may_leave_out else None)
         except StoreError as error:
             raise cell.failure(f"{error.args[0]}. The change is not saved") from error.__cause__
+        return keys, entries.json_item(cell.key, state) if needs_json else None
 
     def may_share(self, has_new_state: bool) -> bool:
         """Return True, or raise `StoreError` if the present state has no value for an index."""
-        if has_new_state and self._cell.spawn_state is None:
-            self.present()
+        may_fail = self._entries.has_indexes or self._end is None
+        if has_new_state and may_fail and self._cell.spawn_state is None:
+            self._derive(self._cell.state.pack(), may_leave_out=False, needs_json=False)
         return True
 
     def commit(self) -> None:

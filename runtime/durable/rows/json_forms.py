@@ -8,24 +8,35 @@ from __future__ import annotations
 
 import dataclasses
 import enum
+import functools
 import json
 import math
 import re
+import sys
 from collections import deque
 from collections.abc import Callable, Mapping
 from datetime import date, time, timedelta
-from typing import Any, cast
+from typing import Any, Optional, cast
 
+from ....actors.serialization_marks import SECRET, marks_in
 from ...codec.extensions import Code
 from ...codec.records import content_of, derives
 from ...codec.registered import registered
+from .hex_serializers import Handler, serializer_with_fallback
 
 _ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+")
 _REFUSED = re.compile("[\x00\ud800-\udfff]")
 """The characters that PostgreSQL's JSON cannot hold."""
 
+_TOO_LARGE = 10**4300
+"""Python refuses to write an integer of this size as a text."""
+
 _SEQUENCES = list, tuple, set, frozenset, deque
 _encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), check_circular=False).encode
+
+_LENIENT_MAX = 256
+_lenient_serializers: dict[int, tuple[object, Any]] = {}
+"""Serializers by their id, each with its variant that refuses no bytes."""
 
 
 def plain(value: object, of_bytes: Callable[[Any], str] = str) -> Any:
@@ -57,14 +68,19 @@ def plain(value: object, of_bytes: Callable[[Any], str] = str) -> Any:
 def as_pydantic(value: Any) -> Any:
     """Convert a value as pydantic's JSON mode does, but never to JSON that PostgreSQL refuses.
 
-    So NaN and infinity become None, and NUL and lone surrogates U+FFFD. Bytes that are no UTF-8, which pydantic
-    refuses, become hexadecimal. A registered class counts as what its ``dump`` gives.
+    So NaN, infinity and huge integers become None, and NUL and lone surrogates U+FFFD. Bytes that are no UTF-8, which
+    pydantic refuses, become hexadecimal. A registered class counts as what its ``dump`` gives.
+
+    Raises:
+        Exception: Whatever a serializer of the application raises. The value is never written without it.
     """
     cls: Any = value.__class__
     if cls is str:
         return value if value.isascii() and "\x00" not in value else _REFUSED.sub("\ufffd", value)
-    if cls is int or cls is bool or value is None:
+    if cls is bool or value is None:
         return value
+    if cls is int:
+        return value if abs(value) < _TOO_LARGE else None
     if cls is float:
         return value if math.isfinite(value) else None
     if cls is list:
@@ -74,8 +90,10 @@ def as_pydantic(value: Any) -> Any:
     return as_pydantic(_simpler(value, cls))
 
 
-def json_text(value: object) -> str:
-    """Return `as_pydantic` as one line of JSON."""
+def json_text(value: object, declared: Any = None) -> str:
+    """Return `as_pydantic` as one line of JSON. The value's `declared` type may hide or mask parts of it too."""
+    if declared is not None and declared is not type(value) and (adapter := _adapter_if_marked(declared)) is not None:
+        value = _serialized(value, adapter.serializer, adapter.core_schema)
     return _encode(as_pydantic(value))
 
 
@@ -84,13 +102,12 @@ def _simpler(value: Any, cls: type[Any]) -> object:
     if isinstance(value, enum.Enum):
         return value.value
     if (serializer := getattr(cls, "__pydantic_serializer__", None)) is not None:
-        try:
-            return serializer.to_python(value, mode="json", warnings=False, fallback=as_pydantic)
-        except ValueError:  # such as bytes that are no UTF-8
-            return serializer.to_python(value, warnings=False)
+        return _serialized(value, serializer, cls.__pydantic_core_schema__)
     if (found := registered(cls)) is not None:
         return found.dump(value)
     if dataclasses.is_dataclass(cls):
+        if (adapter := _adapter_if_marked(cls)) is not None:
+            return _serialized(value, adapter.serializer, adapter.core_schema)
         return {one.name: getattr(value, one.name, None) for one in dataclasses.fields(cls)}
     if derives(cls, "msgspec", "Struct"):
         return {name: getattr(value, name) for name in cls.__struct_fields__}
@@ -99,6 +116,53 @@ def _simpler(value: Any, cls: type[Any]) -> object:
     if isinstance(value, Mapping):
         return dict(cast("Mapping[object, object]", value))
     return list(cast("list[object]", value)) if isinstance(value, _SEQUENCES) else _scalar(value)
+
+
+def _adapter_if_marked(hint: Any) -> Any:
+    """Return pydantic's ``TypeAdapter`` for a type that is no model, if it has an exclusion or a serializer."""
+    try:
+        hash(hint)
+    except TypeError:  # such as a type with a dict as its metadata
+        return _new_adapter_if_marked.__wrapped__(hint)
+    return _new_adapter_if_marked(hint)
+
+
+@functools.lru_cache(1024)
+def _new_adapter_if_marked(hint: Any) -> Any:
+    # A secret needs no help, because its own text is the mask.
+    if all(mark == SECRET for _, mark in marks_in(hint, enters_records=False)):
+        return None
+    pydantic: Any = sys.modules["pydantic"]
+    # A dataclass takes no configuration from an adapter, but it does as a part of another type.
+    return pydantic.TypeAdapter(Optional[hint], config={"arbitrary_types_allowed": True})  # noqa: UP045
+
+
+def _serialized(value: object, serializer: Any, schema: Any) -> object:
+    """Return what one of pydantic's serializers writes in JSON mode, given the core schema that it was made of."""
+    options = {"mode": "json", "warnings": False, "fallback": as_pydantic}
+    try:
+        return serializer.to_python(value, **options)
+    except ValueError:  # such as bytes that are no UTF-8; a serializer that raises does so again below
+        if id(serializer) not in _lenient_serializers:
+            if len(_lenient_serializers) >= _LENIENT_MAX:
+                _lenient_serializers.clear()
+            _lenient_serializers[id(serializer)] = serializer, serializer_with_fallback(schema, _write_leniently)
+        return _lenient_serializers[id(serializer)][1].to_python(value, **options)
+
+
+def _write_leniently(value: Any, handler: Handler) -> object:
+    """Write a value with pydantic's `handler`, and in parts if that refuses it. Only those parts are written here."""
+    try:
+        return as_pydantic(handler(value))
+    except sys.modules["pydantic_core"].PydanticSerializationUnexpectedValue:  # it is another member of a union
+        raise
+    except ValueError:
+        if isinstance(value, dict):
+            items = cast("dict[object, object]", value).items()
+            return {_name(key): _write_leniently(item, handler) for key, item in items}
+        if isinstance(value, _SEQUENCES):
+            return [_write_leniently(item, handler) for item in cast("list[object]", value)]
+        return as_pydantic(value)
 
 
 def _scalar(value: object) -> object:

@@ -10,9 +10,11 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime
-from typing import Any, cast
+from functools import cached_property
+from typing import Annotated, Any, cast
 from uuid import UUID, uuid4
 
+import pydantic
 import pytest
 
 from ringcast import After, DurableActor, NodeConfig, index, stored_list, testing
@@ -164,7 +166,7 @@ async def test_a_set_that_loads_in_another_order_leaves_the_index_working() -> N
         await c.ref(cls, 1).put(set(range(9)))
         await c.ref(cls, 1).keep({1, 8})
         assert await keys(c, cls.by, "acme") == [1]
-        assert logged(c, "an actor has a stale entry")
+        assert not logged(c, "an actor has a stale entry")  # the entry has the order of the saved set
 
 
 @simulated
@@ -177,6 +179,56 @@ async def test_the_view_follows_a_new_field_and_its_json_goes_with_the_keyword()
             cls = await deploy(c, lambda case: case.value, wider, view=view)
             assert await c.count(cls.by) == 1
             assert await c.sim.store.find_items(row, [JSON_ITEM]) == item
+
+
+def stars(text: str) -> str:
+    return "*" * len(text)
+
+
+@dataclass
+class HiddenCase:
+    value: Annotated[Any, pydantic.Field(exclude=True)] = None
+
+
+@dataclass
+class MaskedCase:
+    value: Annotated[Any, pydantic.PlainSerializer(stars)] = None
+
+
+@simulated
+async def test_the_view_follows_a_release_that_hides_a_field_and_its_rollback() -> None:
+    cls, row = release(lambda case: case.value, view="tickets"), '["exact.Ticket",1]'
+    async with cluster(1, hosts=HOSTS) as c:
+        await c.ref(cls, 1).put("ann")
+        for state, shown in ((HiddenCase, b"{}"), (MaskedCase, b'{"value":"***"}'), (Case, b'{"value":"ann"}')):
+            cls = await deploy(c, lambda case: case.value, state, view="tickets")
+            assert await keys(c, cls.by, "ann") == [1]
+            await asyncio.sleep(1)
+            assert await c.sim.store.find_items(row, [JSON_ITEM]) == {JSON_ITEM: b"1\n" + shown}
+
+
+@dataclass
+class Price:
+    cents: int
+
+    @cached_property
+    def doubled(self) -> int:
+        return 2 * self.cents
+
+
+@simulated
+async def test_neither_a_save_nor_a_build_stores_what_an_index_function_does_to_the_state() -> None:
+    def take_last(case: Any) -> object:
+        return case.value[0].doubled, case.value.pop().cents, str(getattr(case, "id", ""))
+
+    with_id = make_dataclass("Case", [("id", UUID, field(default_factory=uuid4))], bases=(Case,))
+    cls = release(take_last)
+    async with cluster(1, hosts=HOSTS) as c:
+        await c.ref(cls, 1).put([Price(1), Price(5)])
+        cls = await deploy(c, take_last, with_id, version=2)  # the build stores the state, with its new id
+        assert await c.count(cls.by, (2, 5)) == 1
+        saved: Any = await c.read(c.ref(cls, 1))
+        assert list(map(vars, saved.value)) == [{"cents": 1}, {"cents": 5}]
 
 
 @simulated(tls=True)

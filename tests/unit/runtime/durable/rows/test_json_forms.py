@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import base64
 import enum
+import hashlib
 import json
 import re
 from dataclasses import dataclass
 from datetime import UTC, timedelta, timezone
-from typing import Any
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 import numpy as np
@@ -15,6 +17,7 @@ import pydantic
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from typing_extensions import TypedDict
 
 from ringcast import register
 from ringcast.runtime.durable.rows.json_forms import as_pydantic, json_text, plain
@@ -100,3 +103,158 @@ def test_the_plain_form_stays_and_loses_nothing() -> None:
     value = Box([Status.OPEN, timedelta(1), Money(5), np.arange(2000), object(), b"\xff"])
     shown = ["OPEN", "1 day, 0:00:00", 5, [*range(2000)], "<object object>", "ff"]
     assert plain(value, bytes.hex) == {"content": shown}
+
+
+PNG, CARD, MASK = b"\x89PNG", "4111 1111 1111 1111", "**** 1111"
+
+
+def mask(card: str) -> str:
+    return f"**** {card[-4:]}"
+
+
+Masked = Annotated[str, pydantic.PlainSerializer(mask, when_used="json")]
+Hidden = Annotated[str, pydantic.Field(exclude=True)]
+
+
+class Scan(pydantic.BaseModel):
+    card: Masked = CARD
+    image: bytes = PNG
+
+
+class Wrapped(Scan):
+    @pydantic.model_serializer(mode="wrap")
+    def with_mark(self, handler: Any) -> Any:
+        return handler(self) | {"mark": b"\xff"}
+
+
+class Tree(Scan):
+    children: list[Tree] = []
+
+
+class Open(Scan, extra="allow"):
+    pass
+
+
+class Encoded(pydantic.BaseModel, ser_json_bytes="base64"):
+    image: bytes = b"\xff\xff\x00"
+
+
+class Signed(pydantic.BaseModel):
+    image: bytes = PNG
+
+    @pydantic.computed_field  # type: ignore[prop-decorator]
+    @property
+    def digest(self) -> bytes:
+        return hashlib.sha256(self.image).digest()
+
+
+@pydantic.dataclasses.dataclass
+class Checked:
+    card: Masked = CARD
+    image: bytes = PNG
+
+
+@dataclass
+class Marked:
+    card: Masked = CARD
+    image: bytes = PNG
+    note: Hidden = "secret"
+
+
+class Keyed(TypedDict):
+    card: Masked
+    image: bytes
+
+
+class Pair(NamedTuple):
+    name: str
+    image: bytes
+
+
+SCAN = {"card": MASK, "image": PNG.hex()}
+Base64 = Annotated[bytes, pydantic.PlainSerializer(lambda data: base64.b64encode(data).decode())]
+Upper = Annotated[bytes, pydantic.WrapSerializer(lambda data, handler: handler(data).upper())]
+
+
+HINTED: list[tuple[Any, Any, Any]] = [
+    (bytes, PNG, PNG.hex()),
+    (bytes, b"text", "text"),
+    (Base64, PNG, "iVBORw=="),
+    (Upper, PNG, "89504E47"),
+    (dict[bytes, list[bytes | None]], {PNG: [PNG, b"a", None]}, {PNG.hex(): [PNG.hex(), "a", None]}),
+    (dict[str, int], {"\ud800": 1}, {"\ufffd": 1}),
+    (list[bytes | Masked], [CARD, PNG], [MASK, PNG.hex()]),
+    (list[bytes | Signed | Scan], [Scan(), PNG], [SCAN, PNG.hex()]),
+    (Any, {"a": (Scan(), timedelta(seconds=2), Box(PNG))}, {"a": [SCAN, 2.0, {"content": PNG.hex()}]}),
+    (pydantic.SerializeAsAny[Scan], Tree(), SCAN | {"children": []}),
+    (Tree, Tree(children=[Tree()]), SCAN | {"children": [SCAN | {"children": []}]}),
+    (Wrapped, Wrapped(), SCAN | {"mark": "ff"}),
+    (Open, Open.model_validate({"more": [PNG]}), SCAN | {"more": [PNG.hex()]}),
+    (Encoded, Encoded(), {"image": "__8A"}),
+    (Signed, Signed(), {"image": PNG.hex(), "digest": hashlib.sha256(PNG).hexdigest()}),
+    (pydantic.RootModel[list[bytes]], pydantic.RootModel[list[bytes]]([PNG]), [PNG.hex()]),
+    (Checked, Checked(), SCAN),
+    (Marked, Marked(), SCAN),
+    (Keyed, {"card": CARD, "image": PNG}, SCAN),
+    (Pair, Pair("a", PNG), ["a", PNG.hex()]),
+]
+
+
+@pytest.mark.parametrize(("hint", "value", "written"), HINTED)
+def test_bytes_that_are_no_text_change_nothing_else(hint: Any, value: Any, written: Any) -> None:
+    config = pydantic.ConfigDict(ser_json_timedelta="float")
+    fields: dict[str, Any] = {"scan": (Scan, Scan()), "wait": (timedelta, timedelta(seconds=1)), "part": (hint, ...)}
+    model = pydantic.create_model("Holder", __config__=config, **fields).model_construct(part=value)
+    assert as_pydantic(model) == {"scan": SCAN, "wait": 1.0, "part": written}
+
+
+@pytest.mark.parametrize("image", [b"text", PNG])
+def test_a_value_is_never_written_without_its_serializer(image: bytes) -> None:
+    class Failing(pydantic.BaseModel):
+        image: bytes
+        card: str = CARD
+
+        @pydantic.field_serializer("card", when_used="json")
+        def mask(self, card: str) -> str:
+            raise ValueError("no mask")
+
+    for value in (Failing(image=image), Account(content=[PNG, Failing(image=image)])):
+        with pytest.raises(ValueError, match="no mask"):
+            json_text(value)
+
+
+@dataclass
+class Decorated:
+    card: str = CARD
+    note: str = pydantic.Field("secret", exclude=True)
+    price: Any = None
+
+    @pydantic.field_serializer("card")
+    def mask(self, card: str) -> str:
+        return mask(card)
+
+
+@dataclass
+class Bounded:
+    count: Annotated[int, pydantic.Field(gt=0)]
+    box: Box
+
+
+@dataclass
+class Crate(Box):
+    label: str
+
+
+def test_marks_outside_models_are_heeded() -> None:
+    assert as_pydantic(Box([Marked()])) == {"content": [SCAN]}
+    assert as_pydantic(Decorated(note="secret", price=Money(5))) == {"card": MASK, "price": 5}
+    assert json.loads(json_text({"card": CARD, "image": PNG}, Keyed)) == SCAN
+    assert json.loads(json_text([CARD], list[Masked])) == [MASK]
+
+
+def test_a_dataclass_without_marks_keeps_the_fields_of_subclasses() -> None:
+    assert as_pydantic(Bounded(1, Crate(2, "a"))) == {"count": 1, "box": {"content": 2, "label": "a"}}
+
+
+def test_a_huge_integer_costs_only_itself() -> None:
+    assert json.loads(json_text([10**5000, 10**4299])) == [None, 10**4299]

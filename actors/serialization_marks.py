@@ -1,0 +1,127 @@
+"""Finds the *marks* by which annotations tell pydantic to hide a value, or to write it in another way.
+
+A mark is an exclusion, a serializer or a secret. An SQL view heeds them, and is written anew when they change. So each
+has a description that is the same in every process. This module does not import pydantic.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+import sys
+from collections.abc import Iterator
+from types import SimpleNamespace
+from typing import Annotated, Any, get_args, get_origin, get_type_hints
+
+SECRET = "secret"
+"""The description of the mark that a type such as ``SecretStr`` is."""
+
+
+def marks_in(hint: Any, *, enters_records: bool) -> set[tuple[str, str]]:
+    """Return the marks in a type, each as the field that has it, such as ``Profile.email``, and a description.
+
+    Args:
+        hint: The type.
+        enters_records: Whether to look into the dataclasses and models that are nested in it.
+    """
+    marks: set[tuple[str, str]] = set()
+    seen: dict[tuple[str, int], object] = {}
+    waiting: list[tuple[str, Any]] = [("", hint)] if "pydantic" in sys.modules else []
+    while waiting:
+        field, part = waiting.pop()
+        if (field, id(part)) in seen:
+            continue
+        seen[field, id(part)] = part
+        marks.update((field, description) for description in _descriptions(part))
+        if _is_class(part):
+            is_record = hasattr(part, "__dataclass_fields__") or hasattr(part, "__pydantic_serializer__")
+            if enters_records or not is_record or part is hint:
+                marks.update((f"{part.__name__}.{name}", mark) for name, mark in _decorated_serializers(part))
+                waiting += [(f"{part.__name__}.{name}", declared) for name, declared in _declarations(part)]
+        else:
+            waiting += [(field, inner) for inner in _parts_of(part)]
+    return marks
+
+
+def _parts_of(hint: Any) -> list[Any]:
+    """Return the types and the metadata that a generic type, an alias or a field's declaration consists of."""
+    if _is_from_pydantic(hint.__class__, "FieldInfo"):
+        return [hint.annotation, *hint.metadata]
+    if get_origin(hint) is Annotated:
+        return list(get_args(hint))
+    parts = [get_origin(hint), *get_args(hint), getattr(hint, "__supertype__", None)]
+    with contextlib.suppress(NameError):  # an alias may name something that only type checkers import
+        parts.append(getattr(hint, "__value__", None))
+    return [part for part in parts if part is not None]
+
+
+def _declarations(cls: Any) -> Iterator[tuple[str, Any]]:
+    """Yield the name of each field of a class, with its annotation or with its ``Field(…)``."""
+    if hasattr(cls, "model_fields") and hasattr(cls, "__pydantic_serializer__"):
+        yield from cls.model_fields.items()
+        return
+    if not any(hasattr(cls, name) for name in ("__dataclass_fields__", "__struct_fields__", "_fields", "__total__")):
+        return
+    for name, declared in getattr(cls, "__dataclass_fields__", {}).items():
+        if _is_from_pydantic(declared.default.__class__, "FieldInfo"):
+            yield name, declared.default
+    for base in cls.__mro__:
+        module = getattr(sys.modules.get(base.__module__), "__dict__", {})
+        for name, written in _annotations_of(base).items():
+            # One at a time, so that a name which only type checkers import does not hide the other fields' marks.
+            with contextlib.suppress(Exception):  # an annotation is an expression, which can raise anything
+                holder = SimpleNamespace(__annotations__={name: written})
+                yield name, get_type_hints(holder, module, include_extras=True)[name]
+
+
+def _annotations_of(cls: type) -> dict[str, Any]:
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format, get_annotations
+
+        return get_annotations(cls, format=Format.FORWARDREF)
+    annotations: dict[str, Any] = vars(cls).get("__annotations__", {})
+    return annotations
+
+
+def _descriptions(part: Any) -> Iterator[str]:
+    """Describe the marks that a type, a piece of metadata or a field's declaration is by itself."""
+    if _is_class(part):
+        if _is_from_pydantic(part, "_SecretBase"):
+            yield SECRET
+    elif _is_from_pydantic(part.__class__, "FieldInfo"):
+        if part.exclude:
+            yield "excluded"
+        if getattr(part, "exclude_if", None) is not None:
+            yield f"excluded if {_name_of(part.exclude_if)}"
+    elif _is_from_pydantic(part.__class__, "PlainSerializer") or _is_from_pydantic(part.__class__, "WrapSerializer"):
+        yield f"serialized by {_name_of(part.func)}"
+
+
+def _decorated_serializers(cls: type) -> Iterator[tuple[str, str]]:
+    """Yield the marks that ``@field_serializer`` and ``@model_serializer`` have made in a class."""
+    collected: Any = getattr(cls, "__pydantic_decorators__", None)
+    if collected is not None:
+        infos = {name: one.info for name, one in (collected.field_serializers | collected.model_serializers).items()}
+    else:  # a plain dataclass, whose methods are still wrapped
+        members = (item for base in cls.__mro__ for item in vars(base).items())
+        infos = {
+            name: member.decorator_info
+            for name, member in members
+            if _is_from_pydantic(member.__class__, "PydanticDescriptorProxy")
+        }
+    for name, info in infos.items():
+        if "Serializer" in info.__class__.__name__:
+            for field in getattr(info, "fields", ("",)):
+                yield field, f"serialized by {name}"
+
+
+def _is_class(hint: object) -> bool:
+    return inspect.isclass(hint) and get_origin(hint) is None
+
+
+def _is_from_pydantic(cls: type, name: str) -> bool:
+    return any(base.__name__ == name and base.__module__.startswith("pydantic.") for base in cls.__mro__)
+
+
+def _name_of(function: object) -> str:
+    return str(getattr(function, "__name__", type(function).__name__))
