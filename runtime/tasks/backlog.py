@@ -2,6 +2,8 @@
 
 Tasks with equal demands wait in one `Lane`, oldest first. A lane is offered to every member that could run it. An offer
 stands until it is withdrawn, or until a request is answered with nothing.
+
+A member whose installed application differs from the submitter's gets only the tasks that no other member can run.
 """
 
 from __future__ import annotations
@@ -93,6 +95,8 @@ class Backlog:
     def __init__(self) -> None:
         """Start without tasks and without members."""
         self.capacities: dict[str, Capacity] = {}
+        self.other_apps: dict[str, list[str]] = {}
+        """The members that may have other code than the submitter, each with the applications that differ."""
         self.lanes: dict[int, Lane] = {}
         self.count = self.submits = 0
         """The number of waiting tasks, and of those among them that belong to no map."""
@@ -111,7 +115,12 @@ class Backlog:
         self._count(lane, span, len(span.payloads))
 
     def able(self, demand: Demand) -> list[str]:
-        """Return the members that can run tasks with this demand."""
+        """Return the members that are to run tasks with this demand."""
+        suitable = self.suitable(demand)
+        return [node for node in suitable if node not in self.other_apps] or suitable
+
+    def suitable(self, demand: Demand) -> list[str]:
+        """Return the members that can run tasks with this demand, whatever code they have."""
         return [
             node
             for node, capacity in self.capacities.items()

@@ -42,6 +42,7 @@ class Hello(NamedTuple):
         reserved: Slots that are lent to something other than tasks.
         memory: `NodeConfig.task_memory`.
         places: `NodeConfig.async_tasks`.
+        apps: The digest of each installed application by its name; None from a release that does not tell.
     """
 
     machine: str
@@ -54,6 +55,20 @@ class Hello(NamedTuple):
     allows_pickle: bool
     max_message_bytes: int
     revision: int = 0
+    apps: dict[str, str] | None = None
+
+    def with_apps(self, apps: dict[str, str]) -> Hello:
+        """Return the hello of a node that has these applications installed."""
+        return self._replace(apps=apps)
+
+    def other_apps(self, wanted: Mapping[str, str]) -> list[str]:
+        """Return those of the `wanted` applications of which this node may have other content.
+
+        One that the node lacks is not among them. The task may not need it, and otherwise the node refuses the task.
+        """
+        if self.apps is None:
+            return list(wanted)
+        return [name for name, digest in wanted.items() if self.apps.get(name, digest) != digest]
 
     @property
     def summary(self) -> str:

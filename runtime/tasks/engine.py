@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import sys
 from collections.abc import AsyncIterator, Awaitable
 from typing import TYPE_CHECKING, Any
 
@@ -21,6 +22,7 @@ from ringcast.system.forks import notify_after_fork
 from .capacity import Hello
 from .channels import Channels
 from .dask_host import DaskHost
+from .installed_apps import installed_apps
 from .packing import Packer
 from .plain import Plain
 from .pool import WorkerPool
@@ -51,9 +53,13 @@ class Engine:
         self._pool = pool = WorkerPool(me, data_dir)
         self._packer = packer = Packer(me, pool.files, host.kinds.ref_by_name)
         self.channels = channels = Channels(host, calls, codec, lambda node: self.roster.answered(node))
+        apps = installed_apps(tuple(map(str, sys.path)) if pool.has_processes else ())  # a simulation reads no files
+        hello = hello.with_apps({name: app.digest for name, app in apps.items()})
         self.roster: Roster = Roster(me, hello, channels, self._on_lost, self._on_members_changed)
         self._transfers = Transfers(host, pool.files, channels, self.roster)
-        self._programs = programs = Programs(channels, self.roster, packer, self._transfers, is_real=pool.has_processes)
+        self._programs = programs = Programs(
+            channels, self.roster, packer, self._transfers, apps, is_real=pool.has_processes
+        )
         shared = host, channels, self.roster, self._transfers, packer, Plain(packer, codec), programs
         self.submitter = Submitter(*shared, task_bytes)
         self.runner = Runner(*shared, pool)

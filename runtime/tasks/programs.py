@@ -9,13 +9,14 @@ from __future__ import annotations
 import inspect
 import operator
 import pickle
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from . import importer
 from .channels import PIECE_BYTES, Channels
 from .execution import Notice, Program
 from .importer import Modules
+from .installed_apps import InstalledApp
 from .jobs import Payload, handles_in
 from .kept import Kept
 from .output import log_levels
@@ -29,10 +30,18 @@ class Programs:
     """The programs that one node has sent and received. In a simulation there are none, and `is_real` is False."""
 
     def __init__(
-        self, channels: Channels, roster: Roster, packer: Packer, transfers: Transfers, *, is_real: bool
+        self,
+        channels: Channels,
+        roster: Roster,
+        packer: Packer,
+        transfers: Transfers,
+        apps: Mapping[str, InstalledApp],
+        *,
+        is_real: bool,
     ) -> None:
         """Register the handlers of submitters' messages."""
         self._channels, self._roster, self._packer, self._transfers = channels, roster, packer, transfers
+        self._apps = {name: app for name, app in apps.items() if app.modules}
         self.is_real = is_real
         self.on_received: Callable[[str], None] = lambda node: None
         self._sources = Sources()
@@ -54,6 +63,15 @@ class Programs:
             if not all(map(operator.is_, current, self._own)):
                 self._own = current
         return self._own
+
+    def nodes_with_other_apps(self) -> dict[str, list[str]]:
+        """Return the nodes that may have other content in an application that this process uses, with its names."""
+        if not self._apps:
+            return {}
+        self._sources.refresh()
+        used = {name: app.digest for name, app in self._apps.items() if any(map(self._sources.uses, app.modules))}
+        others = {node: hello.other_apps(used) for node, hello in self._roster.hellos.items()}
+        return {node: names for node, names in others.items() if names}
 
     def of(self, node: str) -> Program | None:
         """Return the program in which a submitter's tasks run; None for a node of an earlier release."""

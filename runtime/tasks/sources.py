@@ -109,6 +109,11 @@ class Sources:
         self._unimported: dict[str, object] = {}
         self._counts, self._fresh_until = (0, 0), 0.0
         self._script_imports: list[str] | None = None
+        self._named_packages: set[str] = set()
+
+    def uses(self, package: str) -> bool:
+        """Return whether a top-level module is imported, or is named by an ``import`` statement of the application."""
+        return package in sys.modules or package in self._named_packages
 
     def refresh(self) -> None:
         """Follow imports, reloads and edits. Without any, this is quick."""
@@ -137,6 +142,7 @@ class Sources:
         folders: dict[str, list[str]] = {}
         for name in named:  # grows while it is read
             self._find(files, folders, name, named)
+        self._named_packages = {name.partition(".")[0] for name in named}
         self._files, modules = files, {name: file.sent for name, file in files.items() if not file.is_local}
         self.modules = self.modules if modules == self.modules else modules
         self.versions = self.versions if versions == self.versions else versions

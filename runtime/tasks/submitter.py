@@ -46,6 +46,11 @@ _PROXY_REFUSED = (
     "has a proxy of a multiprocessing manager, which works only on the submitter's node, and that cannot run the task: "
     "give it slots, or return the values as results"
 )
+_PASSED_OVER = "a node is not known to have the submitter's code of a package, and leaves the tasks to the others"
+_RUNS_OTHER_CODE = (
+    "no node that can run a task is known to have the submitter's code of a package, so a node runs its own: "
+    "install the same on all nodes"
+)
 _INDIRECT = frozenset({list, dict})
 
 
@@ -230,6 +235,9 @@ class Submitter:
             for (node, number), chunk in self.chunks.items():
                 if ranges := chunk.cancelled():
                     send(node, "cancel", number, ranges)
+        if backlog.count:
+            backlog.other_apps = self._programs.nodes_with_other_apps()  # members and imports change
+            self._warn_of_passed_over()
         for nodes in ([self._roster.me], self._roster.hellos):  # what this node starts at once causes no traffic
             for node, lane in backlog.offers(nodes, now):
                 send(node, "offer", lane.number, *lane.demand.needs)
@@ -243,6 +251,20 @@ class Submitter:
         if backlog.lanes and not self._is_ticking:
             self._is_ticking = True
             self.loop.call_later(PREFER_SECONDS / 2, self._tick)
+
+    def _warn_of_passed_over(self) -> None:
+        """Log the nodes that get no share of the waiting tasks because of their code."""
+        backlog = self.backlog
+        for lane in backlog.lanes.values() if backlog.other_apps else ():
+            able = backlog.able(lane.demand)
+            # A member that has not answered yet may turn out to have other code too.
+            if not self._roster.awaited.issuperset(able):
+                for node in set(backlog.suitable(lane.demand)).difference(able):
+                    self._warn_of_other_apps(node, _PASSED_OVER)
+
+    def _warn_of_other_apps(self, node: str, what: str) -> None:
+        for name in self.backlog.other_apps.get(node, ()):
+            self._on_notice(node, what, {"package": name})
 
     def _tick(self) -> None:
         self._is_ticking = False
@@ -291,6 +313,7 @@ class Submitter:
             except Refused as refused:
                 self._on_refusal(node, number, *refused.args[0])
             else:
+                self._warn_of_other_apps(node, _RUNS_OTHER_CODE)
                 self._channels.send(node, "chunk", number, *order)
                 return
         self._channels.send(node, "nothing", number)

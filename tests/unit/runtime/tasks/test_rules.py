@@ -207,3 +207,18 @@ def test_files_go_to_the_first_usable_folder_and_stay_inside_it(tmp_path: Path) 
     assert files.view("3.ab.node") == (tmp_path / "3.ab").read_bytes() == b"abc"
     with pytest.raises(ValueError, match="not the handle"):
         files.view("3./../ab.node")
+
+
+def test_a_member_with_other_code_gets_only_what_no_other_can_run() -> None:
+    backlog = Backlog()
+    backlog.capacities = {"new": Capacity(ONE, {}), "old": Capacity(ONE, {"gpu": "yes"})}
+    backlog.other_apps = {"old": ["shop"]}
+    assert (backlog.able(Demand(ONE)), backlog.width(Demand(ONE))) == (["new"], 1)
+    assert backlog.able(Demand(ONE, (("gpu", "yes"),))) == backlog.able(Demand(ONE, refused_by=("new",))) == ["old"]
+
+
+def test_an_application_differs_unless_a_node_has_the_same_or_says_that_it_has_none() -> None:
+    earlier_release = Hello("far", 1, 1 << 30, None, 0, None, 100, True, 1 << 20)
+    wanted = {"same": "1", "other": "1", "lacking": "1"}
+    assert earlier_release.other_apps(wanted) == list(wanted)
+    assert earlier_release.with_apps({"same": "1", "other": "2", "unused": "2"}).other_apps(wanted) == ["other"]
