@@ -1,0 +1,48 @@
+"""A mailbox holds exactly as many messages of local senders as its class says, also while it drains."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from ringcast import Actor, handler, tell
+from ringcast.testing import cluster, simulated
+
+BOUND = 3
+
+
+class Clerk(Actor, mailbox=BOUND):
+    running = most_running = 0
+
+    async def work(self) -> None:
+        await asyncio.sleep(2)
+
+    @handler(background=True)
+    async def work_aside(self) -> int:
+        self.running += 1
+        self.most_running = max(self.most_running, self.running)
+        await asyncio.sleep(2)
+        self.running -= 1
+        return self.most_running
+
+
+@pytest.mark.parametrize("senders", [BOUND + 1, BOUND + 4])
+@simulated
+async def test_a_sender_waits_exactly_while_the_mailbox_is_full(senders: int) -> None:
+    async with cluster(1) as c:
+        clerk = c.ref(Clerk, 1)
+        await tell(clerk.work)
+        await asyncio.sleep(1)  # the first message is being handled, and has left the mailbox
+        tells = [asyncio.ensure_future(tell(clerk.work)) for _ in range(senders)]
+        await asyncio.sleep(0.1)
+        for accepted in range(BOUND, senders + 1):
+            assert [told.done() for told in tells] == [True] * accepted + [False] * (senders - accepted)
+            await asyncio.sleep(2)  # one turn ends, which makes room for one message
+
+
+@simulated
+async def test_no_more_background_calls_run_than_the_mailbox_holds() -> None:
+    async with cluster(1) as c:
+        clerk = c.ref(Clerk, 1)
+        assert max(await asyncio.gather(*(clerk.work_aside() for _ in range(BOUND + 2)))) == BOUND
