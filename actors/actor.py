@@ -62,8 +62,8 @@ class ClassKeywords(TypedDict, total=False):
 _defined: weakref.WeakSet[type[Actor]] = weakref.WeakSet()
 _named: dict[str, weakref.WeakSet[type[Actor]]] = {}
 """The classes that have a ``name=`` keyword, by that name."""
-_declared: weakref.WeakKeyDictionary[type, dict[str, tuple[bool, HandlerOptions]]] = weakref.WeakKeyDictionary()
-"""Whether each handler in a class's body streams, and its options, in case a test replaces it before its first use."""
+_declared: weakref.WeakKeyDictionary[type, dict[str, tuple[bool, HandlerOptions, bool]]] = weakref.WeakKeyDictionary()
+"""For each handler in a class's body, `streams`, `options` and `is_from_sql`, in case a test replaces it early."""
 _listeners: list[Callable[[], None]] = []
 
 
@@ -187,7 +187,9 @@ def _check_body(cls: type[Actor]) -> None:
         elif (method := method_of(name, value)) is not None:
             if method.options.shares_commit and not cls.__is_durable__:
                 raise TypeError(f"{where} has shares_commit=True, but only a DurableActor[…] commits anything")
-            _declared.setdefault(cls, {})[name] = method.streams, method.options
+            if method.is_from_sql and method.streams:
+                raise TypeError(f"{where} has from_sql=True, but it streams its reply, which nobody would read")
+            _declared.setdefault(cls, {})[name] = method.streams, method.options, method.is_from_sql
             if name in HOOKS:
                 _check_hook(where, name, method.function)
 
@@ -288,7 +290,16 @@ def _read(cls: type[Actor]) -> ActorType:
                 is_shared = cls.__shares_commit__ if handles.shares_commit is None else handles.shares_commit
                 is_shared &= is_saved and not (handles.read_only or handles.resumable)
                 messages[attribute] = Message(
-                    name, attribute, method.function, method.streams, handles, is_exposed, is_saved, value, is_shared
+                    name,
+                    attribute,
+                    method.function,
+                    method.streams,
+                    handles,
+                    is_exposed,
+                    is_saved,
+                    value,
+                    is_shared,
+                    method.is_from_sql,
                 )
     required: tuple[str, ...] = ()
     if cls.__init__ is not object.__init__:
@@ -308,7 +319,8 @@ def _handler_of(cls: type, name: str, value: Any) -> Method | None:
     """Return the handler that a class attribute provides. A mock keeps the options of the handler that it replaces."""
     method, declared = method_of(name, value), _declared.get(cls, {}).get(name)
     if declared is not None and callable(value) and (method is None or hasattr(value, "mock_calls")):
-        return Method(stand_in(value, streams=declared[0]), *declared, is_static=False)
+        streams, options, is_from_sql = declared
+        return Method(stand_in(value, streams=streams), streams, options, is_static=False, is_from_sql=is_from_sql)
     return method
 
 

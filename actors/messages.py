@@ -100,6 +100,7 @@ class Message:
         is_transaction: Whether the actor is durable, so that each turn is committed or rolled back.
         attribute: The class attribute from which `function` was made; None for hooks and the runtime's own messages.
         is_shared: Whether its turn may share a commit with others.
+        is_from_sql: Whether ``ringcast_send`` may reach it.
         number: A process-local id, sent on links instead of the class and method names.
         is_side: Whether the handler runs as a side turn, beside others: it is `read_only` or `background`.
         has_company: Whether it is a side turn, or may share a commit. Other turns then need only one test.
@@ -118,6 +119,7 @@ class Message:
     is_transaction: bool = False
     attribute: Any = None
     is_shared: bool = False
+    is_from_sql: bool = False
     number: int = field(default_factory=lambda: next(_numbers))
     is_side: bool = field(init=False)
     has_company: bool = field(init=False)
@@ -143,6 +145,7 @@ def handler(
     timeout: float | None = None,
     background: bool = False,
     expose: bool | None = None,
+    from_sql: bool = False,
     overlap: Overlap = "allow",
     keep: float | timedelta | None = None,
 ) -> Callable[[C], C]: ...
@@ -157,6 +160,7 @@ def handler(
     reentrant: bool = False,
     cancellable: bool = False,
     expose: bool | None = None,
+    from_sql: bool = False,
 ) -> Callable[[F], F]: ...
 def handler(
     function: Any = None,
@@ -170,6 +174,7 @@ def handler(
     reentrant: bool = False,
     cancellable: bool = False,
     expose: bool | None = None,
+    from_sql: bool = False,
     overlap: Overlap = "allow",
     keep: float | timedelta | None = None,
 ) -> Any:
@@ -198,6 +203,8 @@ def handler(
         cancellable: Cancel the running handler when the call is cancelled.
         expose: Whether clients may call the handler. Defaults to the ``expose`` keyword of the defining class, which is
             False unless set.
+        from_sql: Whether the PostgreSQL function ``ringcast_send`` may reach the handler. Its JSON is validated against
+            the handler's type hints, which needs ``ringcast[gateway]``.
         overlap: For a call of a workflow while the actor has a run of it. With ``"allow"`` they go side by
             side, and with ``"queue"`` one at a time, in order. ``"replace"`` cancels that run, and begins when it has
             ended. ``"skip"`` joins it, and begins none.
@@ -211,6 +218,8 @@ def handler(
         raise TypeError(f"@handler(timeout={timeout!r}): give a positive number of seconds, or None")
     if expose not in (None, True, False):
         raise TypeError(f"@handler(expose={expose!r}): give True or False, or leave it to the class")
+    if not isinstance(from_sql, bool):
+        raise TypeError(f"@handler(from_sql={from_sql!r}): give True or False")
     if background and (read_only or reentrant):
         raise TypeError("@handler(background=True) holds no turn, so read_only and reentrant do not apply: remove them")
     if resumable and (read_only or reentrant or cancellable):
@@ -233,6 +242,8 @@ def handler(
         if not (callable(function) or hasattr(function, "__get__")) or isinstance(function, (type, property)):
             raise TypeError(f"@handler goes on an `async def` method of an actor class, not on {function!r}")
         function.__handler_options__ = options  # type: ignore[attr-defined]
+        if from_sql:  # not among the options, whose pickles earlier releases load
+            function.__handler_from_sql__ = True  # type: ignore[attr-defined]
         return function
 
     return mark if function is None else mark(function)

@@ -36,12 +36,14 @@ class Method:
         streams: Whether `function` is an async generator.
         options: The options of the outermost `handler` decorator.
         is_static: Whether the attribute does not receive the actor, like a static or class method.
+        is_from_sql: Whether a `handler` decorator has ``from_sql=True``.
     """
 
     function: Callable[..., Any]
     streams: bool
     options: HandlerOptions
     is_static: bool
+    is_from_sql: bool = False
 
 
 def method_of(name: str, value: Any) -> Method | None:
@@ -54,7 +56,8 @@ def method_of(name: str, value: Any) -> Method | None:
     marks = (layer.__handler_options__ for layer in layers if hasattr(layer, "__handler_options__"))
     is_static = _is_static(layers)
     function = inner if inner is value else _adapter(value, inner, streams=streams, is_static=is_static)
-    return Method(function, streams, next(marks, HandlerOptions()), is_static)
+    is_from_sql = any(getattr(layer, "__handler_from_sql__", False) is True for layer in layers)
+    return Method(function, streams, next(marks, HandlerOptions()), is_static, is_from_sql)
 
 
 def refusal(name: str, value: object) -> str | None:

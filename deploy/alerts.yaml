@@ -113,6 +113,13 @@ groups:
         annotations:
           summary: Sent messages on node {{ $labels.node }} do not reach their target. `ringcast state unsent` says why.
 
+      - alert: RingcastMessagesOverdue
+        expr: ringcast_enqueued_oldest_seconds > 300
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A message from the application's transaction has waited for five minutes. `ringcast status` says why.
+
       - alert: RingcastGatewayErrors
         expr: >-
           sum by (job) (rate(ringcast_gateway_responses_total{status=~"5.."}[5m]))

@@ -183,6 +183,10 @@ class ClusterNode(IndexAccess):
         forwarder = self._forwarder()
         return forwarder.wrap_refs(await self.run(lambda node: node.supervise(cls, name)))
 
+    async def send(self, session: object, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> str:
+        """Send a message when a fake session commits, and return its id; see `Node.send`."""
+        return await self.run(lambda node: node.send(session, method, *args, **kwargs))
+
     async def stop(self, ref: object) -> None:
         """Stop an actor permanently; see `Node.stop`."""
         await self.run(lambda node: node.stop(ref))
@@ -336,6 +340,10 @@ class Cluster(IndexAccess):
         The ref is bound to that node. Get a new ref after killing the node.
         """
         return self._any().ref(cls, key)
+
+    async def send(self, session: object, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> str:
+        """Send a message when a fake session commits, through the first running node; see `Node.send`."""
+        return await self._any().send(session, method, *args, **kwargs)
 
     async def erase(self, ref: object) -> bool:
         """Remove all that is stored of an actor, through the first running node; see `Node.erase`."""

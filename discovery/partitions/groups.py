@@ -11,7 +11,7 @@ matches its labels. Classes sent by value appear in no record. Each belongs to a
 
 While the hosts of a class run different code for it, only some of them own its partitions; see `versions`.
 
-Ringcast's own classes appear in no record either. They form two groups, of the members with the feature `SHARED`.
+Ringcast's own classes appear in no record either. They form groups of the members with the feature `SHARED`.
 
 With ``split_brain="static:q"``, partitions have no owner in a view of fewer than `q` members.
 
@@ -38,6 +38,12 @@ BUILT_IN = "ringcast:"
 
 BUILT_IN_DURABLE = "ringcast:durable"
 """The group of the durable ones."""
+
+ENQUEUE_GROUP = "ringcast:Enqueuer"
+"""The name and the group of the class that delivers what applications enqueue. Releases up to 0.4 lack that class."""
+
+ENQUEUE = "enqueue"
+"""The feature of members that have it."""
 
 SHARED, WITH_STORE = "shared", "store"
 """The feature of members that host built-in classes, and its value if a store was configured for the member."""
@@ -126,7 +132,8 @@ def _built_in_hosts(members: list[Member]) -> dict[str, tuple[str, ...]]:
     able = [member for member in members if SHARED in member.features]
     able = [member for member in able if member.has_secret] or able  # any other may be a limited node that lies
     storing = [member for member in able if member.features[SHARED] == WITH_STORE] or able
-    groups = {BUILT_IN: able, BUILT_IN_DURABLE: storing}
+    polling = [member for member in storing if ENQUEUE in member.features and member.store]
+    groups = {BUILT_IN: able, BUILT_IN_DURABLE: storing, ENQUEUE_GROUP: polling}
     return {name: tuple(member.id for member in hosts) for name, hosts in groups.items() if hosts}
 
 

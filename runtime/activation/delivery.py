@@ -51,6 +51,7 @@ class Delivery:
         sender: Names the sender's line. Empty for a turn of the runtime itself, whose argument is its work.
         number: Greater than the numbers of the sender's earlier messages.
         is_giving_up: Whether the message will not take effect, and the turn only records that.
+        run_id: The id for a run that the message begins, if its sender may look that run up.
         has_receipt: Whether the target has stored that it handled the message.
         follows: The sender's message before it, if that was begun at the same time.
         is_staged: Whether its turn has ended well, and waits for a shared commit.
@@ -71,6 +72,7 @@ class Delivery:
         "message_id",
         "number",
         "peer",
+        "run_id",
         "sender",
     )
 
@@ -86,6 +88,7 @@ class Delivery:
         """Describe the attempt. `judge` is called at the moment when it fails, and `on_end` when it ends."""
         self.peer, self.message_id, self.sender, self.number = node_id, message_id, sender, number
         self.is_giving_up = self.has_receipt = self.is_staged = self.is_over = False
+        self.run_id: str | None = None
         self.follows: Delivery | None = None
         self.failure: Failure | None = None
         self._judge, self._on_end = judge, on_end

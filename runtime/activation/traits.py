@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ...actors.topics import TOPIC_ENDPOINT
-from ...discovery.partitions.groups import BUILT_IN, BUILT_IN_DURABLE
+from ...discovery.partitions.groups import BUILT_IN, BUILT_IN_DURABLE, ENQUEUE_GROUP
 
 
 class Traits(NamedTuple):
@@ -57,4 +57,6 @@ def traits_of(class_name: str, *, is_durable: bool = True) -> Traits:
         return _OF_APPLICATIONS
     if class_name == TOPIC_ENDPOINT:
         return _OF_STORED_OBJECTS._replace(group=None)
+    if class_name == ENQUEUE_GROUP:
+        return _OF_STORED_OBJECTS._replace(group=ENQUEUE_GROUP)
     return _OF_STORED_OBJECTS if is_durable else _OF_OBJECTS_IN_MEMORY

@@ -127,6 +127,14 @@ class BlockingClient(TopicAccess, QueueWriterAccess):
 
         self._current().run(send)
 
+    def send(self, connection: object, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> str:
+        """Send a message in your own database transaction: ``shop.send(connection, order.place, 950)``.
+
+        `connection` is that of Django or psycopg, or a session or connection of SQLAlchemy. The message is inserted on
+        the calling thread, and no node is called. Returns the message's id; see `Client.send`.
+        """
+        return self._model._sender.send_blocking(connection, method, args, kwargs)
+
     def stream(
         self, method: Callable[P, AsyncIterator[R]], /, *args: P.args, **kwargs: P.kwargs
     ) -> Generator[R, None, None]:

@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
 from functools import cached_property, partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, ParamSpec, Self, TypeVar, cast, overload
 
 from ringcast.clock import real_time
 from ringcast.errors import NOT_SENT, ConfigError, HandshakeRefused, NodeStopped, NotAllowed, Unreachable
@@ -59,8 +59,10 @@ if TYPE_CHECKING:
     from ...security.secret import Where
     from ..durable.indexes.finder import Finder
     from ..links.route import Route
+    from .enqueue import ClientSender
 
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 WINDOW_BYTES = 512 * 1024
@@ -244,6 +246,23 @@ class Client(TopicAccess, QueueWriterAccess, IndexAccess, TaskMethods):
     async def put(self, value: T) -> Kept[T]:
         """Raise `NotAllowed`, because only members keep values. Pass the value to the task as an argument."""
         return await super().put(value)
+
+    async def send(self, connection: object, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> str:
+        """Send a message to an actor in your own database transaction, and return its id; see `Node.send`.
+
+        It calls no node, so the client need not be connected. The database role decides whether it is allowed, and
+        neither the credential nor ``expose`` does.
+
+        Raises:
+            ConfigError: If the connection's database has no store.
+        """
+        return await self._sender.send(connection, method, args, kwargs)
+
+    @cached_property
+    def _sender(self) -> ClientSender:
+        from .enqueue import ClientSender  # imported on first use
+
+        return ClientSender(partial(self._make_codec, is_for_store=True))
 
     def _task_dispatcher(self) -> Relay:
         if self._router.stopped is not None:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from ..transport import verbs
 from .collections.stored_collections import Collections
 from .durable_cell import CellServices, DurableCell
+from .enqueue.feature import Enqueuing
 from .indexes.indexing import Indexing
 from .inspection.orphans import Orphans
 from .inspection.unsent import Unsent
@@ -35,12 +36,14 @@ class DurableLayer:
         self.runs = NodeWorkflows(host, store, self.alarms, self.relay)
         self.indexing = Indexing(host, store, system.timeout)
         self.retention = Retention(host, store, self.runs, self.indexing)
-        self.unsent = Unsent(host, store, self.relay, self.runs)
+        self.enqueuing = Enqueuing(host, store, self.relay, system)
+        self.unsent = Unsent(host, store, self.relay, self.runs, self.enqueuing)
         self._orphans = Orphans(host, store)
-        self._poll = Poll(host, store, self.runs, self.retention, self._orphans)
+        self._poll = Poll(host, store, self.runs, self.retention, self._orphans, self.enqueuing.poll_if_used)
         # A row is loaded in this order. Indexes come first, because they may need the row claimed again.
         self._features: list[Feature] = [
             self.indexing,
+            self.enqueuing,
             self.relay,
             self.runs,
             self.retention,
@@ -58,6 +61,7 @@ class DurableLayer:
     def _begin(self, store: Store) -> None:
         self.store.on_no_state = partial(self._orphans.search_once, store)
         self.retention.begin(store)
+        self.enqueuing.begin(store)
         self._host.background(self._poll.run(store))
         self._follow()
 

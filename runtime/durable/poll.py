@@ -55,8 +55,15 @@ class Poll:
     """The polling of one node."""
 
     def __init__(
-        self, host: Host, store: NodeStore, runs: NodeWorkflows, retention: Retention, orphans: Orphans
+        self,
+        host: Host,
+        store: NodeStore,
+        runs: NodeWorkflows,
+        retention: Retention,
+        orphans: Orphans,
+        on_poll: Callable[[], None],
     ) -> None:
+        self._on_poll = on_poll
         self._host, self._store, self._runs, self._retention, self._orphans = host, store, runs, retention, orphans
         self._suspect_until = 0.0
         """Until the next poll has ended: the due time up to which rows may have been planned at a wrong date."""
@@ -85,6 +92,7 @@ class Poll:
         prune_at = monotonic() + random.Random(self._host.node_id).uniform(*FIRST_PRUNE)
         while True:
             self._look_again.clear()
+            self._on_poll()
             await self._store.look_for_return()
             try:
                 await self._date_mark.update(store)

@@ -47,6 +47,8 @@ METRICS = {
     "findings": "What `ringcast status` reports about this node and its actors, by rule.",
     "sent_messages": "Messages that durable actors have sent with their state, and that wait or are put aside.",
     "sent_messages_delivered_total": "Messages that durable actors have sent with their state, and that have arrived.",
+    "enqueued_messages": "Messages that applications have sent in their own transactions, and that wait.",
+    "enqueued_oldest_seconds": "For how long the oldest of those has waited.",
     "queue_items": "Items of the work queues that this node owns, by queue and state.",
     "tasks": "Tasks that wait or run, by function and state.",
     "topic_subscribers": "Subscribers of topics.",

@@ -55,6 +55,8 @@ def node_series(report: Report) -> Iterator[Series]:
         yield series("sent_messages", report["outbox"]["waiting"], state="waiting")
         yield series("sent_messages", report["outbox"]["put_aside"], state="put_aside")
         yield series("sent_messages_delivered_total", report["outbox"]["delivered"])
+        yield series("enqueued_messages", report["outbox"].get("enqueued", 0))
+        yield series("enqueued_oldest_seconds", report["outbox"].get("enqueued_seconds", 0.0))
     for state, count in report["members"].items():
         yield series("members", count, state=state)
     for reason, count in report["restarts"].items():

@@ -15,7 +15,7 @@ from ...actors.ref import ActorRef
 from ...discovery.cluster_row import is_decided_by_store
 from ...discovery.lease_gate import Gate
 from ...discovery.member import CALLER, ENDS, HOST, INDEXES, PARENTS, ROLE, WITH_CALLERS, provider_feature
-from ...discovery.partitions.groups import SHARED, WITH_STORE, Groups
+from ...discovery.partitions.groups import ENQUEUE, SHARED, WITH_STORE, Groups
 from ...security.variables import variable
 from ..activation.carry import Carry
 from ..activation.host import Host
@@ -49,6 +49,7 @@ from ..transport.verbs import BATCHES, TRACED_SENDS, TREES
 from .options import Options
 from .row_use import decider_feature
 from .services import services
+from .sql_arguments import SQLArguments
 
 if TYPE_CHECKING:
     from ..tracing.tracer import Tracer
@@ -136,6 +137,7 @@ class Parts:
         )
         locate, is_limited = lifecycle.spawner.locate, self.trust.is_limited
         self.durable = DurableLayer(host, self.store, system, locate, is_limited=is_limited)
+        self.durable.relay.read_json = SQLArguments(config.client_max_values)
         host.forward = routes.forward
         self.peers.on_up, self.peers.on_expired = registry.linked, registry.shut_out
         self.shared = shared
@@ -164,6 +166,7 @@ class Parts:
         features = decider_feature(options, self.profile)
         if not is_limited:
             features[SHARED] = WITH_STORE if options.has_store else "yes"
+            features[ENQUEUE] = ""
         features |= self.tasks.features | ({} if is_limited else {BATCHES: "", PARENTS: "", TREES: ""})
         features[ROLE] = CALLER if options.hosts == () and self.config.task_slots == 0 else HOST
         features[INDEXES], features[ENDS] = WITH_CALLERS, ""

@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from types import ModuleType, TracebackType
-from typing import TYPE_CHECKING, Any, Never, NoReturn, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Never, NoReturn, ParamSpec, Self, TypeVar, cast
 
 from ringcast.errors import NOT_SENT, ConfigError, NodeStopped
 from ringcast.system.forks import notify_after_fork
@@ -66,6 +66,7 @@ if TYPE_CHECKING:
     from ..activation.kinds import Kinds
 
 A = TypeVar("A")
+P = ParamSpec("P")
 
 
 class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAccess, TaskMethods):
@@ -330,6 +331,31 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         """
         ref: ActorT = self._run.parts.host.kinds.ref(cls, key)
         return ref
+
+    async def send(self, connection: object, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> str:
+        """Send a message in your own database transaction: ``await node.send(session, order.place, 950)``.
+
+        This runs one ``INSERT`` on `connection`. If the transaction commits, the message is delivered like one of
+        `Context.send`: exactly once to a durable actor. If it rolls back, nothing is sent. The node need not be
+        running. See docs/guides/tables.md.
+
+        Args:
+            connection: A session or connection of SQLAlchemy, asyncpg, psycopg or Django, to the store's database.
+            method: A message of a ref, a queue's ``put``, or a topic's ``publish``.
+            args: Its arguments, which are stored like state.
+            kwargs: Its keyword arguments.
+
+        Returns:
+            The message's `Context.message_id`. A run that it begins has this id too, for `RunHandle`.
+
+        Raises:
+            ConfigError: If the store is neither PostgreSQL nor in memory, or the connection leads to another database.
+            TypeError: If `connection` is no such thing, or the arguments do not match the handler's parameters.
+            CodecError: If an argument cannot be stored.
+            StoreError: If the arguments take more than `NodeConfig.max_state_bytes`.
+        """
+        refuse_between_steps("send()", "send inside a step")
+        return await self._parts.durable.enqueuing.send(connection, method, args, kwargs)
 
     async def spawn(
         self,

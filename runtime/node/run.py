@@ -201,6 +201,7 @@ class Run:
         await self.providers.open()
         await self.parts.store.start(classes)
         await self.parts.durable.indexing.views_were_tried()
+        await self.parts.durable.enqueuing.was_prepared()
         row = await open_row(self.options, self.parts.profile, self.parts.store)
         await self.membership.start(row)
         await first_view

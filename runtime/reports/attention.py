@@ -16,10 +16,12 @@ SHOWN = 5
 LONG_QUEUE, LONG_WAIT = 50, 2.0
 LONG_STALL = 1.0
 RECENT = 60.0
+OVERDUE = 60.0
+"""Seconds after which a message that an application has enqueued counts as late."""
 
 OWN_RULES = (
     *("blocked", "not_ready", "store", "stall", "dead_letters", "failed_items", "put_aside", "undelivered"),
-    *("failing", "no_node", "queue", "slow_turn"),
+    *("failing", "no_node", "queue", "slow_turn", "overdue"),
 )
 """The rules that a node can apply to itself."""
 
@@ -133,6 +135,10 @@ def _of_outbox(node: str, outbox: OutboxReport) -> Iterator[Attention]:
         what = f"{row['actor']} cannot deliver {row['method']} to {row['target']}: {row['error']}"
         detail = f"It is retried, and {messages_wait(row['waiting'])} in that line. `ringcast state unsent` lists all."
         yield finding("undelivered", what, detail, node, row["actor"])
+    if (seconds := outbox.get("enqueued_seconds", 0.0)) >= OVERDUE:
+        what = f"A message that the application sent {duration(seconds)} ago is not delivered yet"
+        detail = f"{messages_wait(outbox.get('enqueued', 0))} in all. `ringcast state unsent` shows what holds them up."
+        yield finding("overdue", what, detail + " If nothing does, their handlers are too slow.", node)
 
 
 def of_actor(row: ActorRow, node: str, load: Load) -> Iterator[Attention]:

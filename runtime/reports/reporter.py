@@ -164,7 +164,10 @@ class Reporter:
     def _outbox(self, stats: Mapping[str, float]) -> OutboxReport:
         waiting, put_aside = int(stats.get("messages_unsent", 0)), int(stats.get("messages_put_aside", 0))
         rows = self._parts.durable.unsent.troubles(LETTERS_LISTED) if waiting or put_aside else []
+        enqueued, enqueued_seconds = self._parts.durable.enqueuing.waiting()
         return {
+            "enqueued": enqueued,
+            "enqueued_seconds": enqueued_seconds,
             "delivered": int(stats.get("messages_sent", 0)),
             "waiting": waiting,
             "put_aside": put_aside,

@@ -192,6 +192,10 @@ class OutboxReport(TypedDict):
     put_aside: int
     runs_put_aside: NotRequired[int]
     """How many of `put_aside` are runs."""
+    enqueued: NotRequired[int]
+    """How many of `waiting` an application has sent in a transaction of its own."""
+    enqueued_seconds: NotRequired[float]
+    """For how long the oldest of those has waited."""
     undelivered: list[UndeliveredRow]
 
 

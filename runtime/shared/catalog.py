@@ -12,6 +12,7 @@ from typing import Any
 ACTORS: dict[str, str] = {
     "ringcast:Cache": "dicts.cache_parts:CachePart",
     "ringcast:Dict": "dicts.parts:DictPart",
+    "ringcast:Enqueuer": ".durable.enqueue.actor:Enqueuer",
     "ringcast:Fences": "locks.locks:Fences",
     "ringcast:Limiters": "locks.limiters:LimiterOwner",
     "ringcast:Locks": "locks.locks:LockOwner",
@@ -58,7 +59,7 @@ HANDLES: dict[str, str] = {
 
 @functools.cache
 def load(place: str) -> Any:
-    """Import and return the object at ``module:name`` in this package."""
+    """Import and return the object at ``module:name`` in this package, or after a leading dot in its parent."""
     module, _, name = place.partition(":")
     return getattr(importlib.import_module(f".{module}", __package__), name)
 

@@ -9,7 +9,9 @@ import uuid
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 
+from .enqueued_items import ROW
 from .interfaces import COMMITTED, FENCED, FLOOR, RECEIPT, Claim, Claimed, Entry, Head, Row, Write, Written
+from .memory_enqueued import MemoryEnqueued
 from .sorted_items import SortedItems
 
 __all__ = ["MemoryStore"]
@@ -49,6 +51,10 @@ class MemoryStore:
         self._items: dict[str, SortedItems] = {}
         self._removed: dict[str, _Row] = {}
         """The removed rows that still have replies."""
+        self.enqueued = MemoryEnqueued(self, self._add_enqueued)
+
+    def _add_enqueued(self, items: Sequence[tuple[str, bytes]]) -> None:
+        self._items.setdefault(ROW, SortedItems()).change(items)
 
     @property
     def is_new(self) -> bool:

@@ -36,6 +36,7 @@ from ringcast.logger import get_logger
 
 from . import postgresql_statements as sql
 from .connections import ConnectionPool
+from .enqueued_items import ANY_WAITING
 from .group_commit import Batcher
 from .interfaces import (
     COMMITTED,
@@ -54,6 +55,7 @@ from .interfaces import (
     rolled_back_error,
 )
 from .postgresql_address import PostgreSQLAddress
+from .postgresql_enqueued import VERSIONS_AND_WAITING, PostgreSQLEnqueued
 from .postgresql_floor import guard_floor, renew_guard
 from .postgresql_register import PostgreSQLRegister
 from .postgresql_server import FAILURES, TIMEOUT, PostgreSQLServer, Verdict, verdict
@@ -319,7 +321,13 @@ class PostgreSQLStore:
             raise error
 
     async def _read_versions(self, ids: list[str]) -> dict[str, int]:
-        return {row["id"]: row["ver"] or 0 for row in await self._fetch(sql.VERSIONS, ids)}
+        query = VERSIONS_AND_WAITING if ANY_WAITING in ids and self._has_items else sql.VERSIONS
+        return {row["id"]: row["ver"] or 0 for row in await self._fetch(query, ids)}
+
+    @property
+    def enqueued(self) -> PostgreSQLEnqueued:
+        """The messages that applications have inserted in transactions of their own."""
+        return PostgreSQLEnqueued(self.name, self._server.address.schema, self._repeatable, self._require_items)
 
     async def reply(self, id: str, key: str, now: float) -> bytes | None:
         """See `Store`."""

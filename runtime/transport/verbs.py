@@ -171,6 +171,8 @@ DELIVER_FROM: Verb[[str, Key, bytes | None, str, list[Parts], int, dict[str, str
 )
 """`DELIVER_TRACED` with the sender's row, and the prefix of the messages' items in it."""
 SENDERS: Verb[[list[str]], list[str]] = Verb("senders")
+EXPECT_ENQUEUED: Verb[[], None] = Verb("expect_enqueued", feature=groups.ENQUEUE)
+"""Tells the owner of the enqueued messages that a transaction has sent one, and will probably commit soon."""
 
 # ---- to an actor's owner: `durable.ends.erasure` -------------------------------------------------------------------
 

@@ -205,6 +205,11 @@ class NodeStore:
         return [] if self.store_id is None else _durable(self._hosted)
 
     @property
+    def hosted_names(self) -> frozenset[str]:
+        """The names of all classes that this node hosts."""
+        return self._hosted
+
+    @property
     def durable_names(self) -> list[str]:
         """The names of the application's durable classes that this node hosts."""
         return [actor.name for actor in _durable(self._hosted)]
@@ -220,12 +225,17 @@ class NodeStore:
         except (StoreError, ConfigError) as error:
             self._log.warning("durable actors cannot run here", error=str(error))
 
+    def unopened(self) -> Store:
+        """Return the store, which may not be open. Raise `ConfigError` if the node has none."""
+        if self._made is None:
+            assert self._make is not None
+            self._made = fitted(self._make())
+        return self._made
+
     async def opened(self) -> Store:
         """Return the store, opening it if necessary."""
         async with self._opening:
-            if self._made is None:
-                assert self._make is not None
-                self._made = fitted(self._make())
+            self._made = self.unopened()
             if self.store_id is None:
                 store_id = await self._made.open()
                 await self._begin_uses(self._made)

@@ -17,6 +17,7 @@ from .orphaned_messages import OrphanedMessages
 if TYPE_CHECKING:
     from ...activation.host import Host
     from ..access.node_store import NodeStore
+    from ..enqueue.feature import Enqueuing
     from ..outbox.outbox import Outbox
     from ..outbox.relay import Relay
     from ..workflows.lifecycle.failed_runs import FailedRuns
@@ -32,7 +33,8 @@ LISTED = 1000
 class Unsent:
     """The answers to `ringcast state unsent`, `retry` and `drop` on one node."""
 
-    def __init__(self, host: Host, store: NodeStore, relay: Relay, runs: NodeWorkflows) -> None:
+    def __init__(self, host: Host, store: NodeStore, relay: Relay, runs: NodeWorkflows, enqueuing: Enqueuing) -> None:
+        self._enqueuing = enqueuing
         self._host, self._store, self._relay, self._runs = host, store, relay, runs
 
     @property
@@ -41,15 +43,17 @@ class Unsent:
 
     def stats(self) -> dict[str, int]:
         """Return counts, by name."""
+        stored = self._enqueuing.survey
         return {
             "messages_sent": self._relay.delivered,
-            "messages_unsent": sum(outbox.waiting for outbox in self._relay.outboxes),
-            "messages_put_aside": sum(len(holder.aside) for holder in self._holders),
+            "messages_unsent": sum(outbox.waiting for outbox in self._relay.outboxes) + stored.waiting,
+            "messages_put_aside": sum(len(holder.aside) for holder in self._holders) + stored.put_aside,
         }
 
     def troubles(self, limit: int) -> list[dict[str, Any]]:
         """Describe up to `limit` messages that are put aside, or that hold up their line."""
-        return list(islice(chain.from_iterable(holder.troubles() for holder in self._holders), limit))
+        in_memory = chain.from_iterable(holder.troubles() for holder in self._holders)
+        return list(islice(chain(in_memory, self._enqueuing.survey.troubles), limit))
 
     async def answer(self, what: str, ids: list[str] | None) -> dict[str, Any]:
         """Answer ``unsent``, or ``retry sent`` or ``drop sent`` for these ids, or for all that are put aside."""
@@ -57,6 +61,7 @@ class Unsent:
         if min((id for id, member in members.items() if member.store), default=None) == self._host.node_id:
             await orphaned.search()
         if what == "unsent":
+            orphaned.errors += await self._enqueuing.refresh()
             stats, listed = self.stats(), orphaned.described()
             for message in listed:
                 stats["messages_put_aside" if message["is_put_aside"] else "messages_unsent"] += 1
@@ -66,6 +71,9 @@ class Unsent:
         outboxes = [holder for holder in self._holders if holder.holds(wanted)]
         is_retry, run_ids = what == "retry sent", {id for runs in self._runs.failed.values() for id in runs.aside}
         results = await asyncio.gather(*(outbox.resolve(wanted, is_retry=is_retry) for outbox in outboxes))
+        resolved = {id for found, _ in results for id in found}
+        if wanted is None or wanted - resolved:
+            results.append(await self._enqueuing.resolve(wanted and wanted - resolved, is_retry=is_retry))
         done = [id for found, _ in results for id in found] + await orphaned.resolve(wanted, is_retry=is_retry)
         errors = [why for _, why in results if why] + orphaned.errors
         return {"ids": done, "runs": len(run_ids.intersection(done)), "errors": errors}

@@ -9,6 +9,12 @@ from typing import Any, NamedTuple
 Target = tuple[str, Any, "str | None"]
 """The parts of a ref: the class's name, the plain key, and for a spawned actor the node where it started."""
 
+FROM_SQL = "sql:"
+"""Precedes the handler's name in a message of ``ringcast_send``, whose arguments are JSON.
+
+Releases up to 0.4 would not check such a message. They know no handler of that name, so it waits.
+"""
+
 RECENT = 10_000
 """The ids of delivered messages that a node remembers, which spares actors without receipts most repetitions."""
 

@@ -284,24 +284,18 @@ class Outbox(Participant):
         """Add a message to the next write; see `Context.send`."""
         cell = self._cell
         owner: Any = getattr(method, "__self__", None)
-        if hasattr(owner.__class__, "_as_message"):  # a queue or a topic
-            (method, args), kwargs = owner._as_message(method.__name__, *args, **kwargs), {}
-        elif owner is cell.actor and (own := own_message(cell.kind.actor, cell.actor, method)) is not None:
+        if owner is cell.actor and (own := own_message(cell.kind.actor, cell.actor, method)) is not None:
             method = getattr(cell.me, own.name)
-        ref, message = message_parts(method, "context.send")
+        ref, message, args, kwargs = resolve_call(method, args, kwargs, "context.send")
+        cannot_send = f"{cell.name} cannot send {display(ref._type_name, ref._key)}.{message.name}"
 
         def refusal(why: object) -> str:
-            return f"{cell.name} cannot send {display(ref._type_name, ref._key)}.{message.name}: {why}"
+            return f"{cannot_send}: {why}"
 
-        if (why := _why_unfit(ref, message, args, kwargs)) is not None:
-            raise TypeError(refusal(why))
         if not (self._stored or self._staged or cell.store.is_readable(cell.row.name)):  # no node could wake the sender
             raise TypeError(refusal("the sender's key is too long for that; use a digest of it"))
-        codec, limit = cell.store.codec, cell.store.max_state_bytes
-        try:
-            packed = codec.pack([list(args), kwargs, ref._key])
-        except CodecError:
-            raise CodecError(refusal(codec.explain_arguments(args, kwargs))) from None
+        packed = pack_call(ref, message, args, kwargs, cell.store.codec, cannot_send)
+        limit = cell.store.max_state_bytes
         if len(packed) > limit:
             size = f"its arguments take {len(packed)} bytes, and NodeConfig(max_state_bytes={limit}) is the most"
             raise cell.failure(refusal(f"{size}; send their location instead, or raise it"))
@@ -597,7 +591,7 @@ class Outbox(Participant):
 
         async def stage() -> None:
             if sent.number in self._stored:  # unless it was dropped meanwhile
-                self._staged[sent.number] = sent._replace(error=error)
+                self._stage_put_aside(sent._replace(error=error))
 
         if await self._run(stage) is not None:
             return False
@@ -605,9 +599,35 @@ class Outbox(Participant):
         self._cell.host.log.error("a sent message is put aside", **self._fields(sent, error), advice=advice)
         return True
 
+    def _stage_put_aside(self, sent: Sent) -> None:
+        self._staged[sent.number] = sent
+
     def _fields(self, sent: Sent, error: str) -> dict[str, str]:
         target = display(*sent.target[:2])
         return {"actor": self._cell.name, "target": target, "method": sent.method, "id": sent.id, "error": error}
+
+
+def resolve_call(
+    method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any], verb: str
+) -> tuple[ActorRef, Message, tuple[Any, ...], dict[str, Any]]:
+    """Return the target, message and arguments that a call to send stands for. `verb` names the caller in errors."""
+    owner: Any = getattr(method, "__self__", None)
+    if hasattr(owner.__class__, "_as_message"):  # a queue or a topic, which has an actor behind it
+        method, args = owner._as_message(method.__name__, *args, **kwargs)
+        kwargs = {}
+    return *message_parts(method, verb), args, kwargs
+
+
+def pack_call(
+    ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any], codec: Codec, refusal: str
+) -> bytes:
+    """Return `Sent.packed` for a call. Raise `TypeError` or `CodecError`, whose text begins with `refusal`."""
+    if (why := _why_unfit(ref, message, args, kwargs)) is not None:
+        raise TypeError(f"{refusal}: {why}")
+    try:
+        return codec.pack([list(args), kwargs, ref._key])
+    except CodecError:
+        raise CodecError(f"{refusal}: {codec.explain_arguments(args, kwargs)}") from None
 
 
 def _why_unfit(ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str | None:

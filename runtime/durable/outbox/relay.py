@@ -23,11 +23,15 @@ from ringcast.errors import NOT_SENT, CallError, MailboxFull, NotAllowed, Ringca
 from ....actors.ref import ActorRef, display, is_spawned
 from ...activation.delivery import Delivery, Failure
 from ...activation.envelope import Envelope
+from ...stores import enqueued_items
+from ...stores.interfaces import RECEIPT
 from ...transport import verbs
 from ..rows.class_names import by_value_class, stored_name
-from ..rows.row_items import OUTBOX
+from ..rows.row_items import OUTBOX, decode
+from ..rows.row_names import row_id
 from ..turn.participant import Feature
-from .batches import RECENT, Origin, Outcome, Report, Try
+from .batches import FROM_SQL, RECENT, Origin, Outcome, Report, Try
+from .from_sql import JsonReader, RejectedError, checked_call, takes_sql
 from .intake import Intake
 from .outbox import Outbox, Sent
 
@@ -58,14 +62,18 @@ class Mail(Delivery):
 
     Attributes:
         origin: Where the message is stored; None if its sender's node is of an earlier release.
+        is_rejected: Whether it comes from SQL and does not fit its target, so that it gets no further try.
     """
 
-    __slots__ = ("origin",)
+    __slots__ = ("is_rejected", "origin")
 
     def __init__(self, origin: Origin | None, *parts: Any) -> None:
         """See `Delivery` for the other arguments."""
         super().__init__(*parts)
         self.origin = origin
+        self.is_rejected = False
+        if origin is not None and origin[0] == enqueued_items.ROW:  # `send` has given this id to the application
+            self.run_id = self.message_id
 
 
 class NodeCalls(Protocol):
@@ -98,7 +106,10 @@ class Relay(Feature):
         senders: Reads the outboxes in the store, if receipts are ever removed from it.
         delivered: The number of messages that this node's senders have delivered.
         survived: The lost tries of messages and runs, by id, whose actors have ended here while the process lived on.
+        read_json: Validates the arguments of a message from SQL; set by the node.
     """
+
+    read_json: JsonReader
 
     def __init__(self, host: Host, store: NodeStore) -> None:
         """Start without messages. `connect` must be called before use."""
@@ -115,6 +126,9 @@ class Relay(Feature):
         self._timer: asyncio.TimerHandle | None = None
         self._wire_names: dict[str, str] = {}
         """The wire names of target classes that are sent by value, by their stored names."""
+        self._missing: set[str] = set()
+        """The stored names that were searched for in vain since `_searched_at`. A search looks at every class."""
+        self._searched_at = 0.0
 
     def connect(self, system: NodeCalls, locate: Locate, *, is_limited: bool) -> None:
         """Use the node's calls, and answer those of others."""
@@ -147,6 +161,23 @@ class Relay(Feature):
             return ref._type_name
         self._wire_names[name := stored_name(actor)] = actor.name
         return name
+
+    def is_hosted(self, stored: str) -> bool:
+        """Return whether a class with this stored name can run in the cluster. An unknown name is not recorded."""
+        kinds = self._host.kinds
+        if any(stored in member.hosts for member in kinds.members.values()):
+            return True
+        if stored in self._wire_names or kinds.built_in_class(stored) is not None:
+            return True
+        known = kinds.by_name.get(stored)
+        if known is not None and known.is_here:
+            return known.actor.by_value
+        if monotonic() > self._searched_at + LOOK:
+            self._searched_at = monotonic()
+            self._missing.clear()
+        if stored not in self._missing and by_value_class(stored) is None:
+            self._missing.add(stored)
+        return stored not in self._missing
 
     def _wire_name(self, stored: str) -> str:
         kinds = self._host.kinds
@@ -248,6 +279,10 @@ class Relay(Feature):
                     kind, key, origin, id, sender, number, method, packed, (traces or {}).get(id)
                 )
                 outcome, why = await self._outcome(delivery, end)
+                if isinstance(delivery, Mail) and delivery.is_rejected:
+                    if done:  # only the first message of a batch can be given up
+                        return [done, Outcome.GOES_ON.value, ""]
+                    outcome = await self._reject(kind, key, delivery, end)
             if outcome is Outcome.FAILED and how and not done:
                 outcome = await self._give_up(kind, key, origin, id, sender, number, end)
             if outcome is not None:
@@ -267,7 +302,11 @@ class Relay(Feature):
         begun: dict[str, Delivery] = {}
         before = None
         for number, id, method, packed in messages:
-            if (message := kind.message(method)) is None or not message.is_shared or id in self._recent:
+            if (
+                (message := kind.message(method.removeprefix(FROM_SQL))) is None
+                or not message.is_shared
+                or id in self._recent
+            ):
                 break
             if (delivery := self._running.get(id)) is None:
                 delivery = self._begin(kind, key, origin, id, sender, number, method, packed, traces.get(id))
@@ -325,14 +364,22 @@ class Relay(Feature):
         delivery = Mail(origin, host.node_id, id, sender, number, judge, self._ended)
         self._running[id] = delivery
         try:
-            if message is None or message.streams:
+            if method.startswith(FROM_SQL) and kind.is_here and host.kinds.owner(kind, key, None) == host.node_id:
+                message, (args, kwargs) = checked_call(kind, method.removeprefix(FROM_SQL), packed, self.read_json)
+                as_written = key
+            elif message is None or message.streams:
                 why = f"has no message {method!r} there; is its code older?" if kind.is_here else kind.why_not_here
                 raise CallError(f"{display(kind.name, key)}: node {host.node_id} {why}")
-            codec = self._store.codec
-            args, kwargs, as_written = codec.unpack_stored(packed, spare=lambda parts: parts)
-            # A class may have been renamed. So may a field, whose value would be lost with the delivered message.
-            args, kwargs = codec.decoded_for(message.function, (args, kwargs), is_strict=True)
+            else:
+                codec = self._store.codec
+                args, kwargs, as_written = codec.unpack_stored(packed, spare=lambda parts: parts)
+                # A class may have been renamed. So may a field, whose value would be lost with the delivered message.
+                args, kwargs = codec.decoded_for(message.function, (args, kwargs), is_strict=True)
             cell = self.cell_of(kind, as_written if as_written == key else key)  # an enum member, or a named tuple
+        except RejectedError as error:
+            delivery.is_rejected = True
+            delivery.end_with((_text(error).removeprefix(f"{RejectedError.__name__}: "), True))
+            return delivery
         except Exception as error:
             delivery.end_with((_text(error), not isinstance(error, CallError)))
             return delivery
@@ -346,6 +393,20 @@ class Relay(Feature):
             self._recent[delivery.message_id] = None
             if len(self._recent) > RECENT:
                 self._recent.popitem(last=False)
+
+    async def _reject(self, kind: Kind, key: Any, mail: Mail, end: float) -> Outcome | None:
+        """Give up a message from SQL that does not fit, unless it took effect under code that it did fit."""
+        if takes_sql(kind) or not kind.is_durable:
+            return await self._give_up(kind, key, mail.origin, mail.message_id, mail.sender, mail.number, end)
+        # SQL must not even activate an actor of this class, so its receipt is only read.
+        item = RECEIPT + mail.sender
+        try:
+            await self._store.opened()
+            found = await self._store.find_items(row_id(stored_name(kind.actor), key), [item])
+        except StoreError:
+            return Outcome.WAITS
+        number, was_given_up = decode(found[item]) if found else (0, False)
+        return None if (number, was_given_up) == (mail.number, False) or number > mail.number else Outcome.GIVEN_UP
 
     async def _give_up(
         self, kind: Kind, key: Any, origin: Origin | None, id: str, sender: str, number: int, end: float

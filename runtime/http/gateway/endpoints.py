@@ -34,12 +34,57 @@ _ERRORS_READ = 10_000
 """Pydantic can only list all errors at once, at about 1 KiB each."""
 
 
-class Endpoint:
+class Parameters:
+    """The parameters of one handler, which a JSON object fills by name.
+
+    Attributes:
+        arguments: The type of that object.
+        defaults: The handler's own defaults, by the parameter's name in a request.
+    """
+
+    def __init__(self, message: Message, title: str) -> None:
+        """Read the handler's signature. Raise whatever `typing` or pydantic raise for unusable hints."""
+        assert message.function is not None
+        self.parameters = list(signature(message.function).parameters.values())[1:]
+        self.hints = get_type_hints(message.function, include_extras=True)
+        fields: dict[str, Any] = {}
+        self.defaults: dict[str, Any] = {}
+        for parameter in self.parameters:
+            if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
+                raise TypeError(f"arguments are passed by name, so {parameter} cannot be filled")
+            hint = self.hints.get(parameter.name, Any)
+            if isinstance(parameter.default, FieldInfo):  # pydantic then fills in the default
+                hint = cast(Any, Annotated)[hint, parameter.default]
+            elif parameter.default is not parameter.empty:
+                alias = FieldInfo.from_annotation(hint).validation_alias
+                self.defaults[alias if isinstance(alias, str) else parameter.name] = parameter.default
+                hint = cast(Any, NotRequired)[hint]
+            fields[parameter.name] = hint
+        body = cast(Any, typing_extensions).TypedDict(title, fields)
+        body.__pydantic_config__ = {**CONFIG, "extra": "forbid"}
+        self.arguments = JsonType(body)
+
+    def arguments_from(self, body: bytes, max_values: int) -> Arguments:
+        """Return the arguments in a JSON object, or raise a 413 or 422 `Problem`. The handler applies its defaults."""
+        check_values(body, max_values)
+        try:
+            kwargs: dict[str, Any] = self.arguments.read(body or b"{}")
+        except ValidationError as error:
+            raise _invalid(error, "body") from None
+        args: list[Any] = []
+        for parameter in self.parameters:  # a call without keywords takes the faster path
+            is_given = parameter.kind is parameter.POSITIONAL_OR_KEYWORD and parameter.name in kwargs
+            if not is_given and parameter.kind is not parameter.POSITIONAL_ONLY:
+                break
+            args.append(kwargs.pop(parameter.name, parameter.default))
+        return tuple(args), kwargs
+
+
+class Endpoint(Parameters):
     """One exposed handler.
 
     Attributes:
-        key, arguments, result: Their types. For a stream, `result` describes one item.
-        defaults: The handler's own defaults, by the parameter's name in a request.
+        key, result: Their types. For a stream, `result` describes one item.
         methods: The HTTP methods that call the handler.
         json_parameters: The parameters whose value in a query is JSON text, because it has a structure.
     """
@@ -51,26 +96,10 @@ class Endpoint:
         self.methods = ("GET", "POST") if message.options.read_only else ("POST",)
         self.has_runs = message.options.resumable
         self.description = inspect.getdoc(message.function) or ""
-        self.parameters = list(signature(message.function).parameters.values())[1:]
-        hints = get_type_hints(message.function, include_extras=True)
-        fields: dict[str, Any] = {}
-        self.defaults: dict[str, Any] = {}
-        for parameter in self.parameters:
-            if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
-                raise TypeError(f"arguments are passed by name, so {parameter} cannot be filled")
-            hint = hints.get(parameter.name, Any)
-            if isinstance(parameter.default, FieldInfo):  # pydantic then fills in the default
-                hint = cast(Any, Annotated)[hint, parameter.default]
-            elif parameter.default is not parameter.empty:
-                alias = FieldInfo.from_annotation(hint).validation_alias
-                self.defaults[alias if isinstance(alias, str) else parameter.name] = parameter.default
-                hint = cast(Any, NotRequired)[hint]
-            fields[parameter.name] = hint
-        body = cast(Any, typing_extensions).TypedDict(f"{self.class_name}_{message.name}", fields)
-        body.__pydantic_config__ = {**CONFIG, "extra": "forbid"}
-        returned = hints.get("return", Any)
+        super().__init__(message, f"{self.class_name}_{message.name}")
+        returned = self.hints.get("return", Any)
         self.result = JsonType(next(iter(get_args(returned)), Any) if message.streams else returned)
-        self.key, self.arguments = JsonType(key_type), JsonType(body)
+        self.key = JsonType(key_type)
         result, key = self.result.schema("serialization"), self.key.schema()
         self.result_types = {one.get("type") for one in _alternatives(result, result)}
         self.has_json_key = _is_structured(key, key)
@@ -112,21 +141,6 @@ class Endpoint:
             values = [_parsed(text) for text in texts] if name in self.json_parameters | self._numbers else texts
             given[name] = values if name in self._repeated or len(values) > 1 else values[0]
         return json.dumps(given).encode()
-
-    def arguments_from(self, body: bytes, max_values: int) -> Arguments:
-        """Return the arguments in a JSON object, or raise a 413 or 422 `Problem`. The handler applies its defaults."""
-        check_values(body, max_values)
-        try:
-            kwargs: dict[str, Any] = self.arguments.read(body or b"{}")
-        except ValidationError as error:
-            raise _invalid(error, "body") from None
-        args: list[Any] = []
-        for parameter in self.parameters:  # a call without keywords takes the faster path
-            is_given = parameter.kind is parameter.POSITIONAL_OR_KEYWORD and parameter.name in kwargs
-            if not is_given and parameter.kind is not parameter.POSITIONAL_ONLY:
-                break
-            args.append(kwargs.pop(parameter.name, parameter.default))
-        return tuple(args), kwargs
 
 
 def read_endpoints(classes: Iterable[type[Actor]], keys: Mapping[type[Actor], Any]) -> dict[tuple[str, str], Endpoint]:

@@ -152,6 +152,8 @@ class RunStarter:
         )
         call, overlap = self._packed_call(envelope), queues.overlap(message.name)
         key, arguments = (sink.key, sink.arguments) if isinstance(sink, Remembered) else (None, None)
+        # `send` has returned this id to the application, which may look the run up as if it had called `start`.
+        sent_id = sink.run_id if isinstance(sink, Delivery) else None
         is_cancelled = (
             isinstance(sink, Delivery)
             and (outbox := cell.participant(Outbox)) is not None
@@ -162,16 +164,20 @@ class RunStarter:
                 joined = dict(table.metadata(other).joined)
                 if key is not None and len(joined) < JOINED_MAX:
                     table.stage_metadata(other, joined=tuple(({key: arguments} | joined).items()))
+                elif sent_id is not None and len(joined) < JOINED_MAX:
+                    table.stage_metadata(other, joined=(*joined.items(), (sent_id, None)), is_started=True)
                 return other
             if (
                 overlap == "replace" and (header := table.header(other)) and not header.is_cancelled
             ):  # it may compensate
                 table.stage_cancellation(other)
         run = WorkflowRun(
-            os.urandom(16).hex(), RunHeader(message.name, table.next_began(cell.host.dates.now()), key, arguments), call
+            sent_id or os.urandom(16).hex(),
+            RunHeader(message.name, table.next_began(cell.host.dates.now()), key, arguments),
+            call,
         )
         run.cause = envelope.cause
-        table.stage_new(run, is_queued=queues.must_wait(message.name), is_started=is_started)
+        table.stage_new(run, is_queued=queues.must_wait(message.name), is_started=is_started or sent_id is not None)
         if (step := StepAsk.of(envelope)) is not None:
             table.stage_record(run, parent_record(step))
         if is_cancelled:

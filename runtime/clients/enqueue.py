@@ -1,0 +1,56 @@
+"""`send` on a client. It needs no node: the application's connection leads to the store."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from ...actors.queues import QueueWriter
+from ...actors.ref import ActorRef
+from ...actors.topics import Topic
+from ..config import NodeConfig
+from ..durable.enqueue.sender import Inserter, encode, find_in_catalog, require_connection, run_blocking
+from ..durable.rows.class_names import stored_name
+
+if TYPE_CHECKING:
+    from ..codec.codec import Codec
+
+
+class ClientSender:
+    """Enqueues the messages of one client, from any thread."""
+
+    def __init__(self, make_codec: Callable[[], Codec]) -> None:
+        """Take a function that returns a new codec for stored values."""
+        self._make_codec = make_codec
+        self._of_thread = threading.local()
+        self._inserter = Inserter(find_in_catalog)
+        self._max_bytes = NodeConfig().max_state_bytes  # the default, as a client is not told the nodes' setting
+
+    async def send(
+        self, connection: object, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> str:
+        """See `Client.send`."""
+        adapted = require_connection(connection)
+        if isinstance(getattr(method, "__self__", None), QueueWriter | Topic):
+            raise TypeError("a client can send only to an actor: let that actor pass it on with context.send")
+        if not hasattr(self._of_thread, "codec"):  # a codec serves one thread
+            self._of_thread.codec = self._make_codec()
+        item = encode(method, args, kwargs, codec=self._of_thread.codec, max_bytes=self._max_bytes, class_name=_name)
+        await self._inserter.insert(adapted, item)
+        return item.id
+
+    def send_blocking(
+        self, connection: object, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> str:
+        """See `BlockingClient.send`."""
+        if require_connection(connection).is_async:
+            raise TypeError(
+                f"a {type(connection).__qualname__} must be awaited, and this client blocks: use "
+                "`await client.send(…)` with a Node or a Client"
+            )
+        return run_blocking(self.send(connection, method, args, kwargs))
+
+
+def _name(ref: ActorRef) -> str:
+    return ref._type_name if ref._actor_type is None else stored_name(ref._actor_type)

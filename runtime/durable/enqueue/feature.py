@@ -1,0 +1,261 @@
+"""`Enqueuing`: one node's part in transactional enqueue, as a sender and as the owner of the messages."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Collection
+from typing import TYPE_CHECKING, Any, cast
+
+from ringcast.delays import delays
+from ringcast.errors import CallError, ConfigError, StoreError
+
+from ....actors.actor import imported_type
+from ....actors.naming import NAME_MAX
+from ....discovery.partitions.groups import ENQUEUE_GROUP
+from ....discovery.partitions.ring import KEY_BYTES_MAX
+from ...stores import MemoryStore
+from ...stores.enqueue_statements import Limits, Location
+from ...stores.memory_enqueued import MemoryEnqueued
+from ...stores.opting_in import not_own, unfitted
+from ...stores.versions import versions_of
+from ...transport import verbs
+from ..turn.participant import Feature
+from .backlog import Backlog, Survey
+from .commit_hooks import on_commit
+from .outbox import EnqueuedOutbox
+from .poller import FIRST_PAUSE, Poller
+from .row import EnqueuedRow
+from .sender import Inserter, Item, encode, find_in_catalog, require_connection
+
+if TYPE_CHECKING:
+    from ...activation.host import Host
+    from ...stores import Claimed, Store
+    from ...stores.postgresql_enqueued import PostgreSQLEnqueued
+    from ..access.node_store import NodeStore
+    from ..outbox.relay import NodeCalls, Relay
+    from ..turn.cell import TransactionalCell
+    from .connections import Connection
+
+_KEY_OVERHEAD = 16
+"""Bytes that are left for the encoding of a key, beyond its text."""
+
+
+def enqueued_in(store: Store) -> PostgreSQLEnqueued | MemoryEnqueued | None:
+    """Return a store's enqueued messages, or None if it can have none. A wrapper might change what is written."""
+    store = cast("Store", unfitted(store))
+    if isinstance(store, MemoryStore):
+        return store.enqueued
+    if hasattr(type(store), "enqueued") and not not_own(store, ["enqueued"]):
+        return cast("PostgreSQLEnqueued", cast("Any", store).enqueued)
+    return None
+
+
+class Enqueuing(Feature):
+    """Transactional enqueue on one node."""
+
+    def __init__(self, host: Host, store: NodeStore, relay: Relay, system: NodeCalls) -> None:
+        self._host = host
+        self._store = store
+        self._relay = relay
+        self._system = system
+        self._row: EnqueuedRow | None = None
+        self._backlog: Backlog | None = None
+        self._poller: Poller | None = None
+        self._inserter = Inserter(self._locate)
+        self._first_tries: list[asyncio.Event] = []
+        self._is_creating_function = False
+        self._is_hinting = False
+        self._owes_hint = False
+        system.serve(verbs.EXPECT_ENQUEUED, self._answer_hint)
+
+    # ---- starting --------------------------------------------------------------------------------
+
+    def begin(self, store: Store) -> None:
+        """Start to work on the store that was opened, if applications can enqueue in it."""
+        items = enqueued_in(store)
+        if items is None:
+            return
+        self._row = EnqueuedRow(self._host, self._store, self._relay, items)
+        if isinstance(items, MemoryEnqueued):
+            self.poll_if_used()
+        else:
+            self._host.background(self._prepare_table(items, store, self._new_first_try()))
+
+    def poll_if_used(self) -> None:
+        """Start polling a memory store once something was enqueued in it."""
+        items = None if self._row is None else self._row.items
+        if isinstance(items, MemoryEnqueued) and items.was_used and self._poller is None:
+            self._start_polling(None)
+
+    def follow(self) -> None:
+        """Have ``ringcast_send`` created, once this node hosts a handler that it can reach."""
+        if self._row is None or isinstance(self._row.items, MemoryEnqueued) or self._is_creating_function:
+            return
+        actors = filter(None, map(imported_type, self._store.hosted_names))
+        if any(message.is_from_sql for actor in actors for message in actor.messages.values()):
+            self._is_creating_function = True
+            self._host.background(self._create_function(self._row.items, self._new_first_try()))
+
+    async def was_prepared(self) -> None:
+        """Wait until the table and the function exist, or the first attempt to create them has failed."""
+        for first_try in self._first_tries:
+            await first_try.wait()
+
+    def _new_first_try(self) -> asyncio.Event:
+        self._first_tries.append(asyncio.Event())
+        return self._first_tries[-1]
+
+    async def _prepare_table(self, items: PostgreSQLEnqueued, store: Store, first_try: asyncio.Event) -> None:
+        """Create the table of items, into which clients insert while no node runs, and then start polling."""
+        for pause in delays(1.0, 60.0):
+            try:
+                self._inserter = Inserter(self._locate, await items.locate())
+                break
+            except StoreError as error:  # no warning: an application that never sends needs no right to that table
+                self._host.log.debug("messages cannot be enqueued in this store yet", error=str(error))
+            finally:
+                first_try.set()
+            await asyncio.sleep(pause)
+        self._start_polling(store)
+
+    async def _create_function(self, items: PostgreSQLEnqueued, first_try: asyncio.Event) -> None:
+        """Try until the function is there, since an administrator may create it or grant the right."""
+        limits = Limits(NAME_MAX, KEY_BYTES_MAX - _KEY_OVERHEAD, self._store.max_state_bytes)
+        last_error = ""
+        for pause in delays(1.0, 300.0):
+            try:
+                await items.create_function(limits)
+                return
+            except StoreError as error:
+                if str(error) != last_error:
+                    self._host.log.error("the SQL function ringcast_send is not created", error=str(error))
+                last_error = str(error)
+            finally:
+                first_try.set()
+            await asyncio.sleep(pause)
+
+    def _start_polling(self, store: Store | None) -> None:
+        assert self._row is not None
+        self._backlog = Backlog(self._row)
+        self._poller = Poller(self._row, self._backlog, versions_of(store))
+        self._host.background(self._poller.run())
+
+    def view_changed(self) -> None:
+        """Poll at once, in case this node has become the owner."""
+        self._hurry()
+
+    def _hurry(self) -> None:
+        self.poll_if_used()
+        if self._poller is not None:
+            self._poller.hurry()
+
+    async def load(self, cell: TransactionalCell, claimed: Claimed) -> Claimed:
+        """Give the built-in actor its own kind of outbox. This must happen before the relay loads the row."""
+        if cell.kind.name == ENQUEUE_GROUP:
+            cell.join(EnqueuedOutbox(cell, cell.open_items(), self._relay))
+        return claimed
+
+    # ---- sending ---------------------------------------------------------------------------------
+
+    async def send(self, given: object, method: Callable[..., Any], args: tuple[Any, ...], kwargs: Any) -> str:
+        """See `Node.send`."""
+        store = self._store.unopened()
+        items = enqueued_in(store)
+        if items is None:
+            raise ConfigError(
+                f"node {self._host.node_id} cannot send in your transaction, because its store is {store.name}, a "
+                f"{type(unfitted(store)).__qualname__}. Give it the PostgreSQL database that has your tables, without "
+                "a wrapper: Node(store='postgresql://…')"
+            )
+        item = encode(
+            method,
+            args,
+            kwargs,
+            codec=self._store.codec,
+            max_bytes=self._store.max_state_bytes,
+            class_name=self._relay.stored_name,
+        )
+        if self._is_running and self._store.store_id is None:
+            await self._store.opened()
+        if isinstance(items, MemoryEnqueued):
+            on_commit(given, lambda: self._add_in_memory(items, item))
+        else:
+            await self._inserter.insert(require_connection(given), item)
+            self._hint()
+        return item.id
+
+    @property
+    def _is_running(self) -> bool:
+        return self._host.router.stopped is None and self._host.kinds.view is not None
+
+    async def _locate(self, connection: Connection) -> Location:
+        """Ask the store where it is. A node that does not run can only search the catalog, as a client does."""
+        items = cast("PostgreSQLEnqueued", enqueued_in(self._store.unopened()))
+        return await items.locate() if self._is_running else await find_in_catalog(connection, items.schema)
+
+    def _add_in_memory(self, items: MemoryEnqueued, item: Item) -> None:
+        items.add(*item)
+        self._hint()
+
+    def _hint(self) -> None:
+        """Tell the owner to poll at short pauses. A hint that is lost only delays the message until the next poll."""
+        if self._row is None or not self._is_running:
+            return
+        if asyncio._get_running_loop() is not self._host.loop:
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                self._host.loop.call_soon_threadsafe(self._hint)
+        elif self._row.is_mine:
+            self._hurry()
+        else:
+            self._owes_hint = True
+            if not self._is_hinting:
+                self._is_hinting = True
+                self._host.background(self._send_hints(self._row))
+
+    async def _send_hints(self, row: EnqueuedRow) -> None:
+        """Send hints one at a time, so that many sends share one."""
+        try:
+            while self._owes_hint and (owner := row.owner) is not None:
+                self._owes_hint = False
+                with contextlib.suppress(CallError):
+                    await self._system.call(owner, verbs.EXPECT_ENQUEUED())
+                await asyncio.sleep(FIRST_PAUSE)
+        finally:
+            self._is_hinting = False
+
+    async def _answer_hint(self) -> None:
+        self._hurry()
+
+    # ---- for operators ---------------------------------------------------------------------------
+
+    @property
+    def survey(self) -> Survey:
+        """The messages outside the outbox, if this node owns them."""
+        return Survey() if self._backlog is None else self._backlog.survey
+
+    def waiting(self) -> tuple[int, float]:
+        """Return how many enqueued messages wait on this node, and the seconds for which the oldest has."""
+        if self._row is None or self._backlog is None:
+            return 0, 0.0
+        outbox = self._row.outbox
+        return self.survey.waiting + (0 if outbox is None else outbox.waiting), self._backlog.oldest_seconds()
+
+    async def refresh(self) -> list[str]:
+        """Bring `survey` up to date, and return the error if that fails."""
+        self.poll_if_used()
+        try:
+            if self._row is not None and self._backlog is not None and self._row.is_mine:
+                await self._backlog.refresh()
+        except StoreError as error:
+            return [f"the list of enqueued messages may be out of date: {error}"]
+        return []
+
+    async def resolve(self, ids: Collection[str] | None, *, is_retry: bool) -> tuple[list[str], str | None]:
+        """See `Backlog.resolve`."""
+        if self._row is None or self._backlog is None or not self._row.is_mine:
+            return [], None
+        try:
+            return await self._backlog.resolve(ids, is_retry=is_retry)
+        finally:
+            self._hurry()

@@ -1,0 +1,136 @@
+"""`Poller`: moves enqueued messages from the store into the outbox, on the node that owns their actor.
+
+PostgreSQL's NOTIFY would serialize the application's commits, and poolers lose it. So the owner polls once a second,
+within the request of `Versions`. After a node has sent something, and after a poll has found something, the pause
+starts at 2 ms and doubles.
+
+Transactions commit out of order, so no position among the messages is ever final. A *sweep* visits the targets in the
+order of their keys, and the next sweep starts over. Each page begins at the first message of a target and is one
+snapshot. That is why a message cannot overtake one for the same target that committed no later.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING
+
+from ringcast.clock import monotonic
+from ringcast.errors import NOT_SENT, StoreError
+
+from ...flow.wakeup import Signal
+from ...stores.enqueued_items import ANY_WAITING, WAITING, after_class, after_target
+from ...stores.versions import INTERVAL, Versions
+from .outbox import Window
+
+if TYPE_CHECKING:
+    from ..outbox.outbox import Sent
+    from .backlog import Backlog
+    from .row import EnqueuedRow
+
+FIRST_PAUSE = 0.002
+"""Seconds before the first poll after a hint or a find."""
+
+PAGE, PROBE = 256, 16
+"""The items in a page, and in one that follows a page of which nothing could be taken."""
+
+
+class Poller:
+    """One node's polling. It makes no request while another node owns the actor."""
+
+    def __init__(self, row: EnqueuedRow, backlog: Backlog, versions: Versions | None) -> None:
+        self._row = row
+        self._backlog = backlog
+        self._versions = versions
+        self._woken = Signal()
+        self._pause = FIRST_PAUSE
+        self._next_poll = 0.0
+        self._cursor = WAITING
+        """Where the sweep goes on. It stops early while the outbox is full, so that every target gets its turn."""
+        self._page_size = PAGE
+        self._last_error = ""
+
+    def hurry(self) -> None:
+        """Poll at short pauses for a while, because a transaction is about to commit, or the view has changed."""
+        self._pause = FIRST_PAUSE
+        if self._next_poll > monotonic() + FIRST_PAUSE:
+            self._next_poll = monotonic() + FIRST_PAUSE
+            self._woken()
+
+    async def run(self) -> None:
+        """Poll until cancelled."""
+        while True:
+            while monotonic() < self._next_poll:
+                await self._woken.wait(self._next_poll)
+            self._next_poll = math.inf  # `hurry` may lower it during the poll
+            if self._row.is_mine:
+                pause = await self._poll()
+                self._next_poll = min(self._next_poll, monotonic() + pause)
+            else:
+                self._backlog.forget()
+
+    async def _poll(self) -> float:
+        """Take what has arrived, and return the seconds until the next poll."""
+        is_idle = self._pause >= INTERVAL
+        self._pause = min(2 * self._pause, INTERVAL)
+        try:
+            if not is_idle or self._versions is None or await self._versions.of(ANY_WAITING) != 0:
+                await self._sweep()
+            await self._backlog.refresh_if_due()
+        except StoreError as error:
+            if str(error) != self._last_error:
+                self._row.host.log.warning("enqueued messages cannot be taken from the store now", error=str(error))
+            self._last_error = str(error)
+        else:
+            self._last_error = ""
+        if self._pause >= INTERVAL and self._versions is not None:
+            return self._versions.fresh_for or INTERVAL  # wake with the others who use that request
+        return self._pause
+
+    async def _sweep(self) -> None:
+        """Go through the waiting messages from the cursor on, until their end or until the outbox is full."""
+        while self._row.is_mine:
+            async with self._row.changing:
+                has_more = await self._take_page()
+            if not has_more:
+                return
+            await self._backlog.refresh_if_due()
+
+    async def _take_page(self) -> bool:
+        """Move the messages of one page that have room into the outbox. Return whether the sweep goes on."""
+        row = self._row
+        outbox = row.outbox
+        if outbox is not None and outbox.window().is_full:
+            self._backlog.note_leftovers()
+            return False
+        page = await row.page(WAITING, self._cursor, self._page_size)
+        messages = row.messages_in(page)
+        is_last_page = len(messages) == len(page.keys) < self._page_size
+
+        window = Window() if outbox is None or not messages else outbox.window()
+        taken: dict[str, Sent] = {}
+        cursor = self._cursor
+        for key, message in messages:
+            if window.is_full:
+                is_last_page = False
+                break
+            if row.is_hosted(message):
+                cursor = after_target(key)
+                if window.admit(message):
+                    taken[key] = message
+            else:
+                cursor = after_class(key) if message.error is None else key
+
+        if taken:
+            if outbox is None:
+                # Another activation may have taken these messages before the claim, so they must be read again.
+                await row.activate()
+                return True
+            why = await outbox.write(tuple((key, None) for key in taken), list(taken.values()))
+            if why is not None:
+                raise StoreError(why, certainty=NOT_SENT)
+            self._pause = FIRST_PAUSE
+        if len(taken) < len(page.keys) or not is_last_page:
+            self._backlog.note_leftovers()
+        self._page_size = PROBE if messages and not taken else PAGE
+        self._cursor = WAITING if is_last_page else cursor
+        return not is_last_page

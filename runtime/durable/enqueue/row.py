@@ -1,0 +1,97 @@
+"""`EnqueuedRow`: a node's access to the row of the `Enqueuer`, and to that actor's activation."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, cast
+
+from ringcast.errors import NOT_SENT, CallError, StoreError
+
+from ....actors.actor import actor_type
+from ....actors.ref import is_spawned
+from ...stores.enqueued_items import AFTER_ALL, Page
+from ..outbox.outbox import Sent
+from .actor import Enqueuer
+from .messages import decode, is_readable
+from .outbox import EnqueuedOutbox
+
+if TYPE_CHECKING:
+    from ...activation.host import Host
+    from ...activation.kinds import Kind
+    from ...stores.memory_enqueued import MemoryEnqueued
+    from ...stores.postgresql_enqueued import PostgreSQLEnqueued
+    from ..access.node_store import NodeStore
+    from ..outbox.relay import Relay
+    from ..turn.cell import TransactionalCell
+
+KEY = 0
+"""The key of the one `Enqueuer`."""
+
+PAGE_BYTES = 4 << 20
+"""The bytes of values after which a page of messages ends."""
+
+
+class EnqueuedRow:
+    """Reads the enqueued messages in an open store, and activates their actor if this node owns it.
+
+    Attributes:
+        changing: Held from reading items until they are deleted, so that a message is not both taken and dropped.
+    """
+
+    def __init__(self, host: Host, store: NodeStore, relay: Relay, items: PostgreSQLEnqueued | MemoryEnqueued) -> None:
+        self.host = host
+        self.store = store
+        self.items = items
+        self.changing = asyncio.Lock()
+        self._relay = relay
+
+    @property
+    def _kind(self) -> Kind:
+        return self.host.kinds.of(actor_type(Enqueuer))
+
+    @property
+    def owner(self) -> str | None:
+        """The id of the node that owns the actor, if any does."""
+        return self.host.kinds.owner_or_none(self._kind, KEY)
+
+    @property
+    def is_mine(self) -> bool:
+        """Whether this node owns the actor, and is not leaving."""
+        return self.owner == self.host.node_id and not self.host.is_leaving
+
+    @property
+    def outbox(self) -> EnqueuedOutbox | None:
+        """The actor's outbox, if it is active here."""
+        cell = cast("TransactionalCell | None", self._kind.cells.get(KEY))
+        outbox = None if cell is None else cell.participant(EnqueuedOutbox)
+        return outbox if outbox is not None and outbox.is_usable else None
+
+    async def activate(self) -> EnqueuedOutbox:
+        """Return the actor's outbox, after activating it if necessary. Raise `StoreError` if that is impossible now."""
+
+        async def nothing() -> None:
+            pass
+
+        why: str | None = None
+        if self.outbox is None:
+            try:
+                cell = cast("TransactionalCell", self._relay.cell_of(self._kind, KEY))
+                why = await cell.maintenance.run(nothing)
+            except CallError as error:
+                why = str(error)
+        if (outbox := self.outbox) is None:
+            raise StoreError(why or "the actor of enqueued messages is moving", certainty=NOT_SENT)
+        return outbox
+
+    async def page(self, prefix: str, after: str, limit: int, max_bytes: int = PAGE_BYTES) -> Page:
+        """Return the items whose keys begin with `prefix` and follow `after`."""
+        return await self.items.page(after, prefix + AFTER_ALL, limit, max_bytes)
+
+    def messages_in(self, page: Page) -> list[tuple[str, Sent]]:
+        """Return the keys and messages of those items of a page that have come with their values."""
+        return [(key, decode(key, value, self.store.codec)) for key, value in zip(page.keys, page.values, strict=False)]
+
+    def is_hosted(self, message: Sent) -> bool:
+        """Return whether a message's class runs in this cluster. Otherwise the message stays in the store."""
+        class_name, key, _ = message.target
+        return is_readable(message) and (is_spawned(key) or self._relay.is_hosted(class_name))

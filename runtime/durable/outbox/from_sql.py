@@ -1,0 +1,40 @@
+"""Checks a message of the SQL function ``ringcast_send`` on its target's node, before each try."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from ....actors.messages import Message
+
+if TYPE_CHECKING:
+    from ...activation.kinds import Kind
+
+Arguments: TypeAlias = tuple[tuple[Any, ...], dict[str, Any]]
+
+JsonReader: TypeAlias = Callable[[Message, bytes], Arguments]
+"""Validates a JSON object against a handler's parameters, and raises if it does not fit."""
+
+
+class RejectedError(Exception):
+    """A message from SQL does not fit its target. Trying again is useless, so it is put aside at once."""
+
+
+def takes_sql(kind: Kind) -> bool:
+    """Return whether a class has any handler that SQL may reach."""
+    return kind.is_here and any(message.is_from_sql for message in kind.actor.messages.values())
+
+
+def checked_call(kind: Kind, handler: str, body: bytes, read_json: JsonReader) -> tuple[Message, Arguments]:
+    """Return the message and the arguments of a call from SQL to a class that is here, or raise `RejectedError`."""
+    message = kind.actor.messages.get(handler)
+    if message is None:
+        raise RejectedError(f"{kind.name} has no handler {handler!r}")
+    if not message.is_from_sql or message.streams:
+        raise RejectedError(f"ringcast_send may not reach {kind.name}.{handler}: that takes @handler(from_sql=True)")
+    if kind.actor.required:
+        raise RejectedError(f"{kind.name} cannot be reached by a key, because its constructor needs arguments")
+    try:
+        return message, read_json(message, body)
+    except Exception as error:  # a model's own validator may raise anything
+        raise RejectedError(f"its arguments do not fit {kind.name}.{handler}: {error}") from error

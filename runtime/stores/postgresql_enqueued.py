@@ -1,0 +1,111 @@
+"""Reads the enqueued messages in a PostgreSQL store, and creates the function ``ringcast_send``."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, cast
+
+import asyncpg
+
+from ringcast.errors import NOT_SENT, StoreError
+
+from .enqueue_statements import DATABASE, Limits, Location, function_definitions, function_signatures
+from .enqueued_items import AFTER_ALL, ANY_WAITING, ROW, WAITING, Page
+from .postgresql_access import VISITORS
+from .postgresql_statements import VERSIONS
+
+_asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
+
+# ORDER BY and LIMIT make it one step in the index. EXISTS could scan the table behind a pooler, which drops settings.
+VERSIONS_AND_WAITING = f"""{VERSIONS} WHERE a.id <> '{ANY_WAITING}'
+    UNION ALL SELECT NULL, '{ANY_WAITING}', count(*) FROM (SELECT FROM ringcast_item
+        WHERE id = '{ROW}' AND key > '{WAITING}' AND key < '{WAITING}{AFTER_ALL}' ORDER BY key LIMIT 1) AS first"""
+"""Like `VERSIONS`, for ids among which is `ANY_WAITING`."""
+
+# octet_length does not fetch a large value, so those beyond the budget cost nothing.
+_PAGE = f"""SELECT key, CASE WHEN sum(octet_length(value)) OVER (ORDER BY key) - octet_length(value) < $4::bigint
+        THEN value END
+    FROM (SELECT key, value FROM ringcast_item WHERE id = '{ROW}' AND key > $1 AND key < $2 ORDER BY key LIMIT $3)
+    AS page ORDER BY key"""
+
+_SCHEMA = "SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = 'ringcast_state'::regclass"
+_LOCATION = f"SELECT ({_SCHEMA}), {DATABASE}"
+_MICROSECONDS = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint"
+_SOURCE = "SELECT prosrc FROM pg_proc WHERE oid = to_regprocedure($1)"
+_STRANGERS = f"""SELECT concat_ws(', ', 'PUBLIC', string_agg(quote_ident(rolname), ', '))
+    FROM pg_roles WHERE rolname IN ({VISITORS})"""
+
+
+class PostgreSQLEnqueued:
+    """The enqueued messages of one `PostgreSQLStore`. Each method raises `StoreError` if the store is unavailable."""
+
+    def __init__(
+        self,
+        store_name: str,
+        schema: str,
+        run: Callable[[Callable[[Any], Awaitable[Any]]], Awaitable[Any]],
+        require_items: Callable[[], Awaitable[None]],
+    ) -> None:
+        """Use a store's connections.
+
+        Args:
+            store_name: The store's name, for errors.
+            schema: The schema in the store's address, or an empty string.
+            run: Calls a function, which must be safe to repeat, with a connection.
+            require_items: Creates the table of items if it is missing.
+        """
+        self.schema = schema
+        self._store_name = store_name
+        self._run = run
+        self._require_items = require_items
+
+    async def locate(self) -> Location:
+        """Return where applications must insert their messages, and create that table if it is missing."""
+        await self._require_items()
+        return Location(*await self._run(lambda connection: connection.fetchrow(_LOCATION)))
+
+    async def page(self, after: str, before: str, limit: int, max_bytes: int) -> Page:
+        """Return up to `limit` items between two keys, as of one moment. Values end once they exceed `max_bytes`."""
+        await self._require_items()
+        rows = await self._run(lambda connection: connection.fetch(_PAGE, after, before, limit, max_bytes))
+        return Page([key for key, _ in rows], [value for _, value in rows if value is not None])
+
+    async def microseconds(self) -> int:
+        """Return the Unix time by the server's clock, which orders the messages."""
+        return cast("int", await self._run(lambda connection: connection.fetchval(_MICROSECONDS)))
+
+    async def create_function(self, limits: Limits) -> None:
+        """Create or update ``ringcast_send``. If the role may not, the error tells an administrator what to run."""
+        await self._require_items()
+        await self._run(partial(self._create_function, limits))
+
+    async def _create_function(self, limits: Limits, connection: Any) -> None:
+        schema = await connection.fetchval(_SCHEMA)
+        statements = ""
+        try:
+            async with connection.transaction(isolation="read_committed"):
+                await connection.execute("SELECT pg_advisory_xact_lock(7214063)")  # concurrent CREATEs would conflict
+                statements = await _missing_statements(connection, schema, limits)
+                if statements:
+                    await connection.execute(statements)
+        except _asyncpg.InsufficientPrivilegeError:
+            raise StoreError(
+                f"{self._store_name}: this node's role may not create or update the function. Let the owner of the "
+                f"tables run, in one transaction:\n{statements}",
+                certainty=NOT_SENT,
+            ) from None
+
+
+async def _missing_statements(connection: Any, schema: str, limits: Limits) -> str:
+    """Return the statements that bring the functions up to date. Replacing a function keeps its grants."""
+    statements = ""
+    for signature, definition in zip(function_signatures(schema), function_definitions(schema, limits), strict=True):
+        source = await connection.fetchval(_SOURCE, signature)
+        if source is None:  # a new function is open to PUBLIC, and some hosts also grant it to their visitors
+            statements += (
+                f"{definition}REVOKE ALL ON FUNCTION {signature} FROM {await connection.fetchval(_STRANGERS)};\n"
+            )
+        elif source not in definition:
+            statements += definition
+    return statements
