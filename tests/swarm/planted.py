@@ -30,6 +30,7 @@ from ringcast import (
     StoreError,
     Unreachable,
 )
+from ringcast.runtime.durable.enqueue.outbox import EnqueuedOutbox
 from ringcast.runtime.durable.outbox.receipts import Senders
 from ringcast.runtime.durable.turn.shared_commit import SharedCommit
 from ringcast.runtime.durable.workflows.lifecycle.runner import WorkflowRunner
@@ -592,6 +593,22 @@ async def submitted_twice(real: Method, *args: Any) -> Any:
 async def result_is_lost(real: Method, *args: Any) -> None:
     await real(*args)
     raise Unreachable("planted")
+
+
+# ---- the application's transactions --------------------------------------------------------------------------
+
+
+@bug("enqueued-count", "enqueue", around(Node, "send"))
+async def send_does_not_wait_for_the_commit(real: Method, node: Node, session: object, *args: Any) -> Any:
+    own = record.orders()
+    id = await real(node, own, *args)
+    await own.commit()
+    return id
+
+
+@bug("enqueued-order", "enqueue", around(EnqueuedOutbox, "write"))
+async def a_page_is_taken_backwards(real: Method, outbox: object, changes: Any, messages: Any = ()) -> Any:
+    return await real(outbox, changes, messages[::-1])
 
 
 # ---- the cluster ---------------------------------------------------------------------------------------------

@@ -16,6 +16,7 @@ from typing import Any, Literal, NamedTuple
 from ringcast import NOT_SENT, DeadLetter, Inbox
 from ringcast.testing import Cluster, ClusterClient, ClusterNode
 
+from ..fake_tables import FakeTables
 from .switches import DATE, HARSH
 
 How = Literal["ask", "tell", "read", "stream"]
@@ -257,6 +258,22 @@ class Transfer(Operation):
     """The span of each deposit."""
 
 
+@dataclass(eq=False, kw_only=True)
+class Enqueued(Operation):
+    """A message that the application sends in a transaction, which also adds its id to a table."""
+
+    key: int
+    begins_run: bool
+    refusals: int
+    """How often its handler is still to raise."""
+    message_id: str | None = None
+    """What `send` has returned."""
+    seen_ids: list[str | None] = field(default_factory=list[str | None])
+    """The id of the message or run, each time that the handler has begun."""
+    transaction: tuple[int, int] | None = None
+    """The steps at which its transaction began and committed."""
+
+
 class Statement(NamedTuple):
     cents: int
     sent: list[int]
@@ -368,6 +385,7 @@ class Survey:
     waiting: int = 0
     lists: dict[int, list[int]] = field(default_factory=dict[int, list[int]])
     statements: dict[int, Statement] = field(default_factory=dict[int, Statement])
+    registers: dict[int, list[int]] = field(default_factory=dict[int, list[int]])
     copies: defaultdict[str, list[int]] = field(default_factory=lambda: defaultdict(list))
     """The ids of the transfers in the queue and in the topic."""
     has_marks: bool = False
@@ -437,6 +455,8 @@ class Record:
         self.computations: dict[int, Computation] = {}
 
         self.transfers: dict[int, Transfer] = {}
+        self.enqueued: dict[int, Enqueued] = {}
+        self.orders: FakeTables[int] = FakeTables()
         self.answers: dict[int, Answer] = {}
         self.edits: list[Edit] = []
         self.long_work: dict[int, LongWork] = {}

@@ -23,6 +23,7 @@ from .workload import (
     calls,
     chats,
     ends,
+    enqueued,
     long_work,
     runs,
     supervision,
@@ -41,7 +42,8 @@ LIMIT = 600.0
 LETTERS = 100_000
 """Dead letters that each process keeps: all of them, for the checks count them."""
 HOSTS = [
-    module.__name__ for module in (accounts, actors, ballast, beacons, calls, chats, ends, long_work, runs, tallies)
+    module.__name__
+    for module in (accounts, actors, ballast, beacons, calls, chats, ends, enqueued, long_work, runs, tallies)
 ]
 
 Verdict = dict[str, list[str]]
@@ -144,7 +146,9 @@ async def _wake_targets(node: Node) -> None:
 
 async def _rest(c: Cluster) -> None:
     """Wait until every call has timed out, the backlog is worked off, and the last reminder is due."""
-    has_due_rows = {"reminders", "durable"} <= record.on or bool({"transfers", "kept", "runs", "ends"} & record.on)
+    has_due_rows = {"reminders", "durable"} <= record.on or bool(
+        {"transfers", "enqueue", "kept", "runs", "ends"} & record.on
+    )
     end, quiet = c.now + REST_MAX, 11.0 if has_due_rows else 5.0
 
     def is_busy() -> bool:

@@ -46,6 +46,7 @@ FEATURES = {
     "limiters": 0.3,
     "tasks": 0.3,
     "transfers": 0.35,  # context.send
+    "enqueue": 0.3,  # the application's transactions send
     "collections": 0.3,  # stored_list and stored_dict
     "runs": 0.35,  # resumable handlers
     "shares_commit": 0.4,  # for the durable actors

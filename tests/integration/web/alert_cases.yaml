@@ -215,3 +215,15 @@ tests:
             exp_annotations:
               summary: Sent messages on node a do not reach their target. `ringcast state unsent` says why.
       - {alertname: RingcastMessagesUndelivered, eval_time: 20m, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - {series: 'ringcast_enqueued_oldest_seconds{node="a"}', values: 0+60x9 0x10}
+    alert_rule_test:
+      - {alertname: RingcastMessagesOverdue, eval_time: 5m, exp_alerts: []}
+      - alertname: RingcastMessagesOverdue
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: a}
+            exp_annotations:
+              summary: A message from the application's transaction has waited for five minutes. `ringcast status` says why.
+      - {alertname: RingcastMessagesOverdue, eval_time: 12m, exp_alerts: []}

@@ -4,13 +4,40 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from . import accounts, activations, beacons, calls, cluster, ends, runs, shared, supervision, tallies, tasks, traces
+from . import (
+    accounts,
+    activations,
+    beacons,
+    calls,
+    cluster,
+    ends,
+    enqueued,
+    runs,
+    shared,
+    supervision,
+    tallies,
+    tasks,
+    traces,
+)
 from .promises import Violation
 
 
 def at_rest() -> Iterator[Violation]:
     """Check the record after the survey, while the nodes still run."""
-    for part in (calls, accounts, activations, beacons, runs, tallies, ends, supervision, shared, tasks, traces):
+    for part in (
+        calls,
+        accounts,
+        activations,
+        beacons,
+        runs,
+        tallies,
+        ends,
+        enqueued,
+        supervision,
+        shared,
+        tasks,
+        traces,
+    ):
         for check in part.CHECKS:
             yield from check()
     yield from cluster.rest()
