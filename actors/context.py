@@ -41,6 +41,7 @@ from .step_policy import RetryIf, StepKeywords, checked_policy
 from .supervision import PERMANENT, Backoff, Restart
 from .supervisor import SupervisorT, supervisor_of
 from .topics import Topic, TopicAccess, WhenFull
+from .transaction_sources import AsyncpgPool, PsycopgPool, SessionT
 from .turn import BetweenSteps, running_turn
 
 if TYPE_CHECKING:
@@ -122,6 +123,7 @@ class Activation(Protocol):
     async def keep_running(self, is_wanted: bool) -> None: ...
     async def reopen(self, name: str, failed: object) -> object: ...
     async def save(self) -> None: ...
+    async def transaction(self, source: object) -> Any: ...
     async def delete_state(self) -> None: ...
     async def remind(self, name: str, when: Schedule, method: Callable[..., Any], args: tuple[Any, ...]) -> None: ...
     async def forget(self, name: str) -> bool: ...
@@ -545,6 +547,35 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
             TypeError: If the actor is not durable.
         """
         await self._activation.save()
+
+    @overload
+    async def transaction(self, source: PsycopgPool[A], /) -> A: ...
+    @overload
+    async def transaction(self, source: AsyncpgPool[A], /) -> A: ...
+    @overload
+    async def transaction(self, source: Callable[[], SessionT], /) -> SessionT: ...
+    @awaited
+    async def transaction(self, source: object, /) -> object:
+        """Return a session for the application's own tables, whose rows commit with this turn or not at all.
+
+        When the handler has ended, the actor's state, its reply, a step's record and the sent messages are written on
+        the same connection, and one ``COMMIT`` stores everything. A second call in the turn returns the same session.
+        Do not commit it, and do not keep it. Make asks and slow calls first: from here on the turn holds a connection.
+
+        Args:
+            source: An ``async_sessionmaker`` of SQLAlchemy, or a pool of asyncpg or psycopg, for the PostgreSQL
+                database of the node's store. With the memory store, also any callable whose result has the async
+                methods ``commit`` and ``close``.
+
+        Raises:
+            StoreError: If no connection could be had. A deadlock, a serialization failure or a lost connection later
+                in the turn ends it with the same error. A step or a sent message is then repeated without using a try.
+            ConfigError: If the store or the source cannot commit together.
+            RuntimeError: If called outside a turn, in a `read_only` or `shares_commit` handler, or with a second
+                source.
+            TypeError: If the actor is not durable.
+        """
+        return await self._activation.transaction(source)
 
     @awaited
     async def delete_state(self) -> None:

@@ -55,3 +55,15 @@ async def wait_for_cancelled(tasks: Sequence[asyncio.Task[T]], patience: float) 
         return await asyncio.gather(*tasks, return_exceptions=True)
     finally:
         timer.cancel()
+
+
+async def finish_despite_cancellation(task: asyncio.Task[None]) -> None:
+    """Wait for a clean-up that ends by itself. A cancellation of the waiting task is raised only afterwards."""
+    cancelled: asyncio.CancelledError | None = None
+    while not task.done():
+        try:
+            await asyncio.wait([task])
+        except asyncio.CancelledError as error:
+            cancelled = error
+    if cancelled is not None:
+        raise cancelled

@@ -21,6 +21,7 @@ from .actors.step_policy import RetryIf, StepKeywords
 from .actors.stored import Migrate, Stored
 from .actors.supervision import Strategy
 from .actors.topics import WhenFull
+from .actors.transaction_sources import AsyncpgPool, PsycopgPool, Session
 from .discovery.profile import Profile
 from .discovery.sources.source import Announcement, Source
 from .runtime.activation.middleware import Middleware
@@ -41,6 +42,7 @@ __all__ = [
     "ActorKey",
     "ActorRef",
     "Announcement",
+    "AsyncpgPool",
     "CacheOptions",
     "ClassKeywords",
     "CurrentRun",
@@ -57,6 +59,7 @@ __all__ = [
     "Overlap",
     "Placement",
     "Profile",
+    "PsycopgPool",
     "QueueOptions",
     "Refs",
     "RetryIf",
@@ -67,6 +70,7 @@ __all__ = [
     "RunVerb",
     "Schedule",
     "SchemaOptions",
+    "Session",
     "Source",
     "Stateful",
     "StepKeywords",

@@ -243,6 +243,10 @@ class ActivationContext:
         """Raise `TypeError`: the actor is not durable."""
         raise self._stateless("save()")
 
+    async def transaction(self, source: object) -> Any:
+        """Raise `TypeError`: the actor is not durable."""
+        raise self._stateless("transaction()")
+
     async def delete_state(self) -> None:
         """Raise `TypeError`: the actor is not durable."""
         raise self._stateless("delete_state()")

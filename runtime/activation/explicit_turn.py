@@ -130,9 +130,17 @@ class ExplicitTurn:
             if error is None:
                 await self._commit()
             elif not isinstance(error, GeneratorExit):
-                await self._ended
+                await self._roll_back(error)
         finally:
             self._leave()
+
+    async def _roll_back(self, error: BaseException) -> None:
+        """Wait for the rollback. The turn never sees the block's error, so its explanation is raised here."""
+        transaction = self._cell.transaction
+        explained = error if transaction is None else transaction.explain(error)
+        await self._ended
+        if explained is not error:
+            raise explained from error
 
     async def _commit(self) -> None:
         """Wait for the save, which nothing can stop now. A cancellation is raised only if the block was undone."""

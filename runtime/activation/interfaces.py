@@ -78,6 +78,10 @@ class Transaction(Protocol):
         """Start a timer with the save."""
         ...
 
+    def explain(self, error: BaseException) -> BaseException:
+        """Return what to raise in place of an error of the turn's code. That is usually the error itself."""
+        ...
+
     def save_inline(self, runner: Runner) -> Any:
         """Save a turn whose handler has returned inline. Return the same as `Cell.run_now`."""
         ...

@@ -62,6 +62,12 @@ class DurableContext(ActivationContext):
         """Save the state now."""
         await self._durable.require_transaction("context.save()").save_early()
 
+    async def transaction(self, source: object) -> Any:
+        """Return the application's session, whose rows commit with the turn's save."""
+        from .transactions.application_transaction import session_for_turn  # most nodes never need it
+
+        return await session_for_turn(self._durable, source)
+
     async def delete_state(self) -> None:
         """Delete the state with the turn's save."""
         cell = self._durable

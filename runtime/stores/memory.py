@@ -6,18 +6,22 @@ import asyncio
 import heapq
 import os
 import uuid
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass, field
 
 from .enqueued_items import ROW
 from .interfaces import COMMITTED, FENCED, FLOOR, RECEIPT, Claim, Claimed, Entry, Head, Row, Write, Written
 from .memory_enqueued import MemoryEnqueued
 from .sorted_items import SortedItems
+from .transactions import OpenTransaction, RowVersion
 
 __all__ = ["MemoryStore"]
 
 _PRUNE_SLICE = 5000
 """Rows and replies that `prune` looks at before it yields to the loop."""
+
+_HELD_PAUSE = 0.001
+"""Seconds between two looks at a row that a transaction holds. Its users may be on different loops."""
 
 _HEADS = 5000
 _NO_ITEMS = SortedItems()
@@ -41,6 +45,7 @@ class MemoryStore:
     """A `Store` in memory. Nodes in one process can share an instance."""
 
     guards_floor = True
+    writes_by_sql = False
 
     def __init__(self, store_id: str | None = None) -> None:
         """Create an empty store. Its id is random unless a simulation supplies one."""
@@ -51,6 +56,8 @@ class MemoryStore:
         self._items: dict[str, SortedItems] = {}
         self._removed: dict[str, _Row] = {}
         """The removed rows that still have replies."""
+        self._held: dict[str, Callable[[], bool]] = {}
+        """The rows whose write waits for an application's commit, each with a test of whether it still does."""
         self.enqueued = MemoryEnqueued(self, self._add_enqueued)
 
     def _add_enqueued(self, items: Sequence[tuple[str, bytes]]) -> None:
@@ -73,6 +80,8 @@ class MemoryStore:
     async def claim(self, claim: Claim) -> Claimed | None:
         """See `Store`."""
         await asyncio.sleep(0)  # yield to the loop, as the other stores do
+        if self._held:
+            await self._wait_until_free(claim.id)
         row = self._rows.get(claim.id) or self._new_row()
         if row.lineage == claim.lineage and row.view > claim.view:
             return None
@@ -90,9 +99,15 @@ class MemoryStore:
     async def write(self, write: Write) -> Written:
         """See `Store`."""
         await asyncio.sleep(0)
+        if self._held:
+            await self._wait_until_free(write.id)
         row = self._rows.get(write.id)
         if row is None or row.ver != write.ver:
             return COMMITTED if row is not None and row.op_id == write.op_id else FENCED
+        self._apply(row, write)
+        return COMMITTED
+
+    def _apply(self, row: _Row, write: Write) -> None:
         row.ver += 1
         row.op_id, row.schema, row.payload, row.due = write.op_id, write.schema, write.payload, write.due
         if write.items:
@@ -106,7 +121,42 @@ class MemoryStore:
         if write.keep is not None:
             for key in list(row.replies)[: max(len(row.replies) - write.keep, 0)]:
                 del row.replies[key]
-        return COMMITTED
+
+    async def prepare_transactions(self) -> None:
+        """See `TransactionStore`."""
+
+    async def write_and_commit(self, write: Write, transaction: OpenTransaction) -> bool:
+        """See `TransactionStore`. The row is held from the check of its version until the write, like a locked one."""
+        await asyncio.sleep(0)
+        await self._wait_until_free(write.id)
+        row = self._rows.get(write.id)
+        if row is None or row.ver != write.ver:
+            return False
+        self._held[write.id] = self._test_of_holder()
+        try:
+            await transaction.commit_transaction()
+        finally:
+            self._held.pop(write.id, None)
+        self._apply(row, write)
+        return True
+
+    async def read_settled(self, id: str) -> RowVersion | None:
+        """See `TransactionStore`."""
+        await asyncio.sleep(0)
+        await self._wait_until_free(id)
+        row = self._rows.get(id)
+        return None if row is None else RowVersion(row.ver, row.op_id)
+
+    def _test_of_holder(self) -> Callable[[], bool]:
+        """Return a function that tells whether the calling code is still alive. Only a simulated one can be killed."""
+        return lambda: True
+
+    def _is_held(self, id: str) -> bool:
+        return id in self._held and self._held[id]()
+
+    async def _wait_until_free(self, id: str) -> None:
+        while self._is_held(id):  # noqa: ASYNC110
+            await asyncio.sleep(_HELD_PAUSE)
 
     async def reply(self, id: str, key: str, now: float) -> bytes | None:
         """See `Store`."""
@@ -172,7 +222,7 @@ class MemoryStore:
         await asyncio.sleep(0)
         removed: list[str] = []
         for id, ver in rows:
-            row = self._rows.get(id)
+            row = None if self._is_held(id) else self._rows.get(id)  # a held row is about to change
             if row and row.ver == ver and row.payload is None and not self._items.get(id, _NO_ITEMS).page(None, 1):
                 floor = self._rows.setdefault(FLOOR, _Row())
                 floor.view = max(floor.view, row.view) if floor.lineage == row.lineage else row.view

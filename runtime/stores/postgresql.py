@@ -23,6 +23,7 @@ References:
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import random
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -58,9 +59,10 @@ from .postgresql_address import PostgreSQLAddress
 from .postgresql_enqueued import VERSIONS_AND_WAITING, PostgreSQLEnqueued
 from .postgresql_floor import guard_floor, renew_guard
 from .postgresql_register import PostgreSQLRegister
-from .postgresql_server import FAILURES, TIMEOUT, PostgreSQLServer, Verdict, verdict
+from .postgresql_server import FAILURES, TIMEOUT, PostgreSQLServer, Verdict, qualified_in, verdict
 from .postgresql_tables import prepare, prepare_items, require_visible, warnings
 from .postgresql_views import create_view
+from .transactions import OpenTransaction, RowVersion, idle_milliseconds
 from .versions import Versions
 
 __all__ = ["PostgreSQLStore"]
@@ -104,6 +106,7 @@ class PostgreSQLStore:
     """A `PromptStore` in PostgreSQL."""
 
     guards_floor = True
+    writes_by_sql = True
 
     def __init__(self, address: str, connections: int = CONNECTIONS) -> None:
         """Configure the store without connecting.
@@ -131,6 +134,8 @@ class PostgreSQLStore:
         self._has_items = False
         """Whether the table of items is known to be usable."""
         self._may_remove = False
+        self._schema = ""
+        """The quoted name of the tables' schema, once an application's transaction has needed it."""
         self._opening = asyncio.Lock()
         self._writes = Batcher(self._write_all, at_once=WRITERS, most=GROUP_MAX, size=_bytes_of, most_bytes=GROUP_BYTES)
         self._claims = Batcher(self._claim_all, at_once=2 * WRITERS, most=CLAIMS_MAX)
@@ -280,6 +285,40 @@ class PostgreSQLStore:
         if fenced := [write.id for write in writes if write.op_id not in there]:
             await self._require_same(fenced)
         return [COMMITTED if write.op_id in there else FENCED for write in writes]
+
+    async def prepare_transactions(self) -> None:
+        """See `TransactionStore`."""
+        if not self._schema:
+            with contextlib.suppress(StoreError):  # only a write with items needs their table, and it asks again
+                await self._require_items()
+            self._schema = (await self._fetch(sql.SCHEMA))[0][0]
+
+    async def write_and_commit(self, write: Write, transaction: OpenTransaction) -> bool:
+        """See `TransactionStore`. The schema is written out, because the application has its own ``search_path``."""
+        if write.items and not self._has_items:
+            await self._require_items()
+        statement, parts = sql.writing(write)
+        statement = qualified_in(self._text(statement), self._schema)
+        idle_limit = str(idle_milliseconds(transaction.idle_seconds))
+        await transaction.fetch_value(sql.BEFORE_WRITE_IN_TRANSACTION, [idle_limit, None, None, None])
+        ver = await transaction.fetch_value(statement, parts)
+        if ver is None:
+            return False
+        await transaction.commit_transaction()
+        self._acknowledged(write.id, ver)
+        return True
+
+    async def read_settled(self, id: str) -> RowVersion | None:
+        """See `TransactionStore`."""
+        known = self._versions.get(id, 0)
+        rows = await self._fetch(self._text(sql.READ_SETTLED), id)
+        if not rows:
+            await self._require_same([id])
+            return None
+        found = RowVersion(rows[0]["ver"], rows[0]["op_id"])
+        self._require_version(id, found.ver, known)
+        self._acknowledged(id, found.ver)
+        return found
 
     def _text(self, statement: str) -> str:
         """Return a statement with the store's id filled in.
@@ -473,6 +512,7 @@ class PostgreSQLStore:
         connections, self._connections = self._connections, None
         self._rollback = ""
         self._has_items = self._may_remove = False
+        self._schema = ""
         self._versions.clear()
         self.versions = Versions(self._read_versions)  # the store may be opened again on another loop
         if connections is not None:

@@ -35,7 +35,7 @@ from ringcast.errors import ConfigError
 
 from .postgresql_address import PostgreSQLAddress
 
-__all__ = ["FAILURES", "TIMEOUT", "PostgreSQLServer", "Verdict", "verdict"]
+__all__ = ["FAILURES", "TIMEOUT", "PostgreSQLServer", "Verdict", "qualified_in", "verdict"]
 
 _asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
 ServerError: type[Exception] = _asyncpg.PostgresError
@@ -141,7 +141,7 @@ class _Connection(asyncpg.Connection):  # type: ignore[misc]
 
     def qualified(self, text: str) -> str:
         """Return a statement or a name, with `schema` before the name of each of the store's tables."""
-        return _qualified(text, self.schema) if self.schema else text
+        return qualified_in(text, self.schema) if self.schema else text
 
     @contextlib.asynccontextmanager
     async def read_committed(self, silence: float) -> AsyncGenerator[None]:
@@ -174,7 +174,8 @@ class _SchemaConnection(_Connection):
 
 
 @functools.lru_cache(_KEPT)
-def _qualified(text: str, schema: str) -> str:
+def qualified_in(text: str, schema: str) -> str:
+    """Return a statement with a quoted schema before the name of each of the store's tables."""
     return _TABLE.sub(lambda found: f"{schema}.{found[0]}", text)
 
 

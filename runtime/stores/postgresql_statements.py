@@ -55,6 +55,16 @@ _REMEMBER_ALL = """,
         ON CONFLICT (id, key) DO UPDATE SET ver = excluded.ver, reply = excluded.reply, expires = excluded.expires)"""
 FOUND_WRITES = f"""UPDATE ringcast_state SET op_id = op_id WHERE id = ANY ($1::text[]) AND op_id = ANY ($2::bytea[])
     RETURNING op_id, {DURABLY}"""
+# Rewriting the row waits for a transaction that holds it, and then for any synchronous standby to have that one.
+READ_SETTLED = f"""UPDATE ringcast_state SET op_id = op_id WHERE id = $1 AND {_IS_OURS}
+    RETURNING ver, op_id, {DURABLY}"""
+SCHEMA = "SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = 'ringcast_state'::regclass"
+# Run on an application's connection, which lacks `postgresql_server.SESSION`. Under SERIALIZABLE a sequential scan
+# locks the whole table, so unrelated turns would conflict; and without scans the write looks worth compiling.
+# The arrays are NULL, and make asyncpg look up the write's types before this statement runs. It turns JIT off for such
+# a look-up, and then sets the value that it has found for the whole session, so a later one would make ours permanent.
+BEFORE_WRITE_IN_TRANSACTION = """SELECT set_config('idle_in_transaction_session_timeout', $1::text, true),
+    set_config('enable_seqscan', 'off', true), set_config('jit', 'off', true), $2::text[], $3::bytea[], $4::float8[]"""
 VERSIONS = f"""SELECT (SELECT id FROM ringcast_store) AS store, a.id, coalesce(s.ver, {_FLOOR}) AS ver
     FROM unnest($1::text[]) AS a (id) LEFT JOIN ringcast_state AS s ON s.id = a.id"""
 ALL_REPLIES = """SELECT r.id, r.key, r.expires FROM unnest($1::text[], $2::text[]) AS a (id, key),

@@ -43,6 +43,7 @@ from ...stores import (
 )
 from ...stores.opting_in import not_own
 from ...stores.plain_writes import fitted
+from ...stores.transactions import TransactionStore, with_transactions
 from ..rows.class_names import by_value_class, stored_name
 from ..rows.former_rows import AS_MEMBER, AS_TEXT, FormerKeys, RowMarks, as_released
 from ..rows.row_format import RowFormat
@@ -138,7 +139,8 @@ class NodeStore:
         self._make = store if callable(store) else None
         self._read_replies: Callable[[str, Sequence[str], float], Awaitable[Sequence[bytes | None]]] | None = None
         self._is_named = not callable(store)
-        self._patience = patience
+        self.patience = patience
+        """Seconds allowed for determining the outcome of a write."""
         self._start_patience = start_patience
         self._opening = asyncio.Lock()
         self._user = user
@@ -408,16 +410,25 @@ class NodeStore:
         assert self._made is not None, "a claim has opened the store"
         try:
             try:
-                await commit(self._made, write, self._patience, first)
+                await commit(self._made, write, self.patience, first)
             except StoreError as error:
                 if not await self._outwaits(error):
                     raise
-                await self.across_gaps(functools.partial(commit, self._made, write, self._patience))
+                await self.across_gaps(functools.partial(commit, self._made, write, self.patience))
         except StoreError as error:
-            self.failures.add(error)
-            self._counts["state_fenced"] += 1
+            self.write_failed(error)
             raise
         self._counts["state_saves"] += 1
+
+    def write_failed(self, error: StoreError) -> None:
+        """Count a write that was fenced, or that the store has not taken."""
+        self.failures.add(error)
+        self._counts["state_fenced"] += 1
+
+    def transaction_store(self) -> TransactionStore:
+        """Return the open store; see `with_transactions`."""
+        assert self._made is not None, "a claim has opened the store"
+        return with_transactions(self._made)
 
     async def across_gaps(self, request: Callable[[], Awaitable[T]]) -> T:
         """Make a request, and repeat it after each gap in the lease in which it has failed without effect."""
@@ -433,7 +444,7 @@ class NodeStore:
         return had_no_effect and await self._host.lease_watch.outwaits()
 
     def saved(self) -> None:
-        """Count a committed write that was started with `begin`."""
+        """Count a committed write that did not go through `write`."""
         self._counts["state_saves"] += 1
 
     async def reply(self, row: str, key: str) -> bytes | None:

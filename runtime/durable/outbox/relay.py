@@ -30,6 +30,7 @@ from ..rows.class_names import by_value_class, stored_name
 from ..rows.row_items import OUTBOX, decode
 from ..rows.row_names import row_id
 from ..turn.participant import Feature
+from ..turn.write_carrier import is_interruption
 from .batches import FROM_SQL, RECENT, Origin, Outcome, Report, Try
 from .from_sql import JsonReader, RejectedError, checked_call, takes_sql
 from .intake import Intake
@@ -358,6 +359,7 @@ class Relay(Feature):
             is_ending = cell is not None and (cell.actor is None or cell.life.is_ending)
             is_outage = isinstance(error, StoreError) and self._store.failures.count != failures
             is_outage |= isinstance(error, CallError | StoreError) and kind.traits.fails_by_outage
+            is_outage |= is_interruption(error)
             is_blameless = is_outage or (is_ending and isinstance(error, CallError | StoreError))
             return _text(error), not (is_blameless or isinstance(error, MailboxFull))
 

@@ -101,6 +101,10 @@ class TransactionalCell(Cell):
             self.participants = tuple(sorted((*self.participants, participant), key=attrgetter("stage")))
         return participant
 
+    def leave(self, participant: Participant) -> None:
+        """Have a participant take no further part."""
+        self.participants = tuple(one for one in self.participants if one is not participant)
+
     def participant(self, cls: type[P]) -> P | None:
         """Return the participant of a class, if one has joined."""
         for one in self.participants:

@@ -23,8 +23,10 @@ from ...stores import Claimed, Reply, Write, Written
 from ..rows.row_format import is_only_head, split_head
 from ..rows.row_items import AT_ONCE, RESERVED, RowItems
 from .recent_replies import KEEP_ROUND, RecentReplies
+from .write_carrier import NotCommitted, WriteCarrier
 
 if TYPE_CHECKING:
+    from ..access.node_store import NodeStore
     from .cell import TransactionalCell
 
 ItemChanges = tuple[tuple[str, bytes | None], ...]
@@ -49,6 +51,7 @@ class RowClaim:
         is_stored: Whether the row has a state. An initial state is not stored.
         is_new: Whether the row had never been written when it was claimed.
         last_write: The last write that was committed, if it left the row due at once and with items.
+        writer: What carries out the writes: the node's store, or for one turn a `WriteCarrier`.
     """
 
     __slots__ = (
@@ -64,6 +67,7 @@ class RowClaim:
         "name",
         "operation",
         "version",
+        "writer",
     )
 
     def __init__(self, cell: TransactionalCell) -> None:
@@ -76,6 +80,7 @@ class RowClaim:
         """Replies stored since old ones were last pruned. An activation's first reply triggers a pruning."""
         self._recent: RecentReplies | None = None
         self.last_write: Write | None = None
+        self.writer: NodeStore | WriteCarrier = cell.store
 
     async def take(self) -> Claimed | None:
         """Claim the row, and have the features load what it holds. Return it with its bare state.
@@ -217,6 +222,7 @@ class RowClaim:
 
         Raises:
             StoreError: If the write failed. If it was fenced or its outcome is unknown, the claim becomes stale.
+            NotCommitted: If a `WriteCarrier` has rolled back.
         """
         cell, instrument = self._cell, self._cell.host.instrument
         cell.is_saving = True
@@ -227,9 +233,11 @@ class RowClaim:
         try:
             is_traced = first is None and cell.host.tracer is not None  # an inline save has its own span
             with cell.host.span("save", cell) if is_traced else NO_SPAN:
-                await cell.store.write(write, first)
+                await self.writer.write(write, first)
         except StoreError as error:
             self.is_stale |= isinstance(error, StaleActivation) or error.certainty is not NOT_SENT
+            raise
+        except NotCommitted:
             raise
         except BaseException:
             self.is_stale = True

@@ -31,6 +31,7 @@ from .awaited_calls import AwaitedCalls
 from .inline_save import InlineSave
 from .kept_state import SLICED_STATE
 from .row_claim import ItemChanges
+from .write_carrier import WriteCarrier
 
 if TYPE_CHECKING:
     from ...activation.runner import Runner
@@ -51,6 +52,16 @@ async def transact(
         cell.read_guard.before_transaction()
     transaction = Transaction(cell, envelope) if cell.shared is None else cell.shared.open(envelope)
     return await transaction.finish(running, reply_of)
+
+
+async def _abort(carrier: WriteCarrier, error: BaseException) -> None:
+    """Roll back a turn's carrier. Raise what the turn ends with, unless that is `error` itself."""
+    if isinstance(error, GeneratorExit):  # the coroutine is being closed, and must not wait
+        return
+    explained = carrier.explain(error)
+    await carrier.abort()
+    if explained is not error:
+        raise explained from explained.__cause__
 
 
 class Transaction:
@@ -151,6 +162,8 @@ class Transaction:
         except BaseException as error:
             cell.transaction = None
             self.roll_back()
+            if isinstance(carrier := cell.row.writer, WriteCarrier):
+                await _abort(carrier, error)
             if not (isinstance(error, StoreError) and error.actor in (None, cell.name)):
                 raise
             if self.is_partly_saved and error.certainty is NOT_SENT:
@@ -327,6 +340,11 @@ class Transaction:
             participant.roll_back()
         has_failed_save = (self.is_over or self.has_failed_save) and not self.is_maintenance
         cell.state.roll_back(self.before, has_company=self.has_company, has_failed_save=has_failed_save)
+
+    def explain(self, error: BaseException) -> BaseException:
+        """Return what a `Context.turn` block raises whose code has raised `error`; see `WriteCarrier.explain`."""
+        writer = self.cell.row.writer
+        return writer.explain(error) if isinstance(writer, WriteCarrier) else error
 
     @property
     def method(self) -> str:

@@ -16,6 +16,7 @@ from ringcast.errors import NOT_SENT, StoreError
 from ...durable.indexes.stamps import is_repair
 from ...stores import Claim, Claimed, Entry, Head, MemoryStore, Outcome, Row, Told, Write, Written
 from ...stores.registers import RowRegister
+from ...stores.transactions import OpenTransaction, RowVersion
 from ..world import World
 from .checkers import Checker
 
@@ -84,6 +85,28 @@ class SimulatedStore(MemoryStore):
         elif draw < 0.75:
             self._in_flight.append((self._world.now + self._rng.uniform(0, self.weather.late), write))
         return Written(Outcome.UNKNOWN, "simulated loss of the store's reply")
+
+    async def write_and_commit(self, write: Write, transaction: OpenTransaction) -> bool:
+        """See `TransactionStore`. If the answer is lost, the transaction has committed in half of the cases."""
+        await self._reach()
+        is_unanswered = self._rng.random() < self.weather.unanswered
+        if is_unanswered and self._rng.random() < 0.5:
+            raise ConnectionResetError("simulated loss of the connection before the commit")
+        if not await super().write_and_commit(write, transaction):
+            return False
+        self.rows.wrote(self._world.now, write, self._version_of(write.id))
+        if is_unanswered:
+            raise ConnectionResetError("simulated loss of the answer to the commit")
+        return True
+
+    async def read_settled(self, id: str) -> RowVersion | None:
+        """See `TransactionStore`."""
+        await self._reach()
+        return await super().read_settled(id)
+
+    def _test_of_holder(self) -> Callable[[], bool]:
+        loop = self._world.current
+        return lambda: loop is None or not loop.process.has_ended
 
     def begin(self, write: Write, told: Told[Written], /) -> None:
         """See `PromptStore`; the write is abandoned if the calling process ends."""

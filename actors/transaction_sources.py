@@ -1,0 +1,30 @@
+"""The types that `Context.transaction` takes. They describe the libraries' classes, so that none need be installed."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from typing import Protocol, TypeVar
+
+Connection = TypeVar("Connection", covariant=True)
+
+
+class Session(Protocol):
+    """An ``AsyncSession`` of SQLAlchemy, or a test's fake of one."""
+
+    def commit(self) -> Awaitable[object]: ...
+    def close(self) -> Awaitable[object]: ...
+
+
+SessionT = TypeVar("SessionT", bound=Session)
+
+
+class AsyncpgPool(Protocol[Connection]):
+    """An ``asyncpg.Pool``."""
+
+    def acquire(self) -> Awaitable[Connection]: ...
+
+
+class PsycopgPool(Protocol[Connection]):
+    """An ``AsyncConnectionPool`` of psycopg."""
+
+    def getconn(self) -> Awaitable[Connection]: ...

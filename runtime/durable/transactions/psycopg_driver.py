@@ -1,0 +1,120 @@
+"""The driver for an ``AsyncConnectionPool`` of psycopg. The handler gets one of its connections."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import re
+import socket
+from collections.abc import Sequence
+from typing import Any, cast
+
+import psycopg
+from psycopg.pq import TransactionStatus
+from psycopg.rows import tuple_row
+
+from .drivers import Driver, early_commit_error, idle_limit
+
+
+def in_psycopg_style(statement: str, parameters: Sequence[Any]) -> tuple[str, dict[str, Any]]:
+    """Return a statement that has the placeholders ``$1``, ``$2``, …, and its parameters, as psycopg takes them."""
+    # psycopg sends a list as an array, but a tuple as a record.
+    values = (list[Any](cast("Any", value)) if isinstance(value, tuple) else value for value in parameters)
+    return _with_names(statement), {f"p{number}": value for number, value in enumerate(values, 1)}
+
+
+@functools.lru_cache(100)
+def _with_names(statement: str) -> str:
+    return re.sub(r"\$(\d+)", r"%(p\1)s", statement.replace("%", "%%"))
+
+
+class PsycopgLink:
+    """The `Link` of a connection of psycopg, also one that SQLAlchemy uses."""
+
+    def __init__(self, connection: Any) -> None:
+        self._connection = connection
+        self._is_cut = False
+
+    @property
+    def is_closed(self) -> bool:
+        return self._is_cut or bool(self._connection.closed)
+
+    @property
+    def has_left_transaction(self) -> bool:
+        return not self.is_closed and self._connection.pgconn.transaction_status == TransactionStatus.IDLE
+
+    def disconnect(self) -> None:
+        if self.is_closed:
+            return
+        self._is_cut = True
+        # The socket is shut down and not closed: the event loop may be waiting on it, and libpq owns it.
+        with contextlib.suppress(OSError):
+            borrowed = socket.socket(fileno=self._connection.fileno())
+            try:
+                borrowed.shutdown(socket.SHUT_RDWR)
+            finally:
+                borrowed.detach()
+
+
+class PsycopgDriver(Driver):
+    """A transaction on a connection of psycopg's pool.
+
+    The handler gets the real connection, so that libraries which check its class accept it. For the turn, two
+    attributes of that object hide its methods ``commit`` and ``rollback``.
+    """
+
+    def __init__(self, pool: Any) -> None:
+        self._pool = pool
+
+    async def connect(self) -> None:
+        self.session = await self._pool.getconn()
+        self.link = PsycopgLink(self.session)
+
+    async def begin(self, idle_seconds: float) -> None:
+        connection = self.session
+
+        async def start() -> None:
+            if connection.autocommit:  # otherwise psycopg begins by itself
+                await connection.execute("BEGIN", prepare=False)
+            await connection.execute(idle_limit(idle_seconds), prepare=False)
+
+        async def refuse_commit() -> None:
+            raise early_commit_error()
+
+        async def roll_back_and_start_again() -> None:
+            await type(connection).rollback(connection)
+            await start()
+
+        await start()
+        connection.commit = refuse_commit
+        connection.rollback = roll_back_and_start_again
+
+    async def fetch_value(self, statement: str, parameters: Sequence[Any]) -> Any:
+        # The pool may have other classes of rows and cursors. One with a ClientCursor wants nothing prepared.
+        prepare = None if self.session.cursor_factory is psycopg.AsyncCursor else False
+        text, named = in_psycopg_style(statement, parameters)
+        async with psycopg.AsyncCursor(self.session, row_factory=tuple_row) as cursor:
+            await cursor.execute(cast("Any", text), named, prepare=prepare)
+            row = await cursor.fetchone()
+        return None if row is None else row[0]
+
+    async def commit(self) -> None:
+        await type(self.session).commit(self.session)
+
+    async def close(self) -> None:
+        connection = self.session
+        if connection is None:
+            return
+        vars(connection).pop("commit", None)
+        vars(connection).pop("rollback", None)
+        try:
+            if self.is_disconnected:
+                await connection.close()
+            else:
+                await connection.rollback()  # sends nothing after a commit
+        except BaseException:
+            await connection.close()
+            raise
+        finally:
+            self.link = None  # from here on it may be somebody else's, and must not be cut
+            await self._pool.putconn(connection)

@@ -1,0 +1,129 @@
+"""The driver for an ``async_sessionmaker`` of SQLAlchemy. The handler gets one of its sessions."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any
+
+from sqlalchemy import Connection, event
+from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, async_sessionmaker
+from sqlalchemy.orm import Session, SessionTransaction
+
+from ringcast.errors import ConfigError
+
+from .drivers import CallableDriver, Driver, Link, early_commit_error, idle_limit
+
+_SESSION_OPTIONS = {
+    "autobegin": True,
+    "close_resets_only": False,  # a task that has kept the session must not begin a second transaction with it
+    "expire_on_commit": False,  # an expired object could not be read again, because its session is closed
+}
+
+
+def driver_for_sessionmaker(sessions: async_sessionmaker[Any], *, needs_sql: bool) -> Driver:
+    """Return the driver for a session factory, or raise `ConfigError`; see `sources.driver_for`."""
+    for option in ("binds", "twophase"):
+        if sessions.kw.get(option):
+            raise ConfigError(
+                f"context.transaction() takes no async_sessionmaker with {option}=, because one commit on one "
+                f"connection must hold everything. Make one for the actors: async_sessionmaker(engine)"
+            )
+    engine = sessions.kw.get("bind")
+    if isinstance(engine, AsyncEngine) and engine.name == "postgresql" and engine.driver in ("asyncpg", "psycopg"):
+        return SQLAlchemyDriver(sessions, engine)
+    if not needs_sql:  # a test with SQLite, or with sessions that are bound to a connection
+        return CallableDriver(partial(sessions, **_SESSION_OPTIONS))
+    found = f"an engine for {engine.url.drivername}" if isinstance(engine, AsyncEngine) else type(engine).__qualname__
+    raise ConfigError(
+        f"context.transaction() needs an async_sessionmaker that is bound to an engine for postgresql+asyncpg or "
+        f"postgresql+psycopg, in the store's database. This one is bound to {found}"
+    )
+
+
+class SQLAlchemyDriver(Driver):
+    """A transaction of an ``AsyncSession``.
+
+    The session is bound to one connection for the whole turn. Bound to the engine, it would return its connection at
+    each ``rollback()``, and `disconnect` might then cut somebody else's.
+    """
+
+    def __init__(self, sessions: async_sessionmaker[Any], engine: AsyncEngine) -> None:
+        self._sessions = sessions
+        self._engine = engine
+        self._connection: AsyncConnection | None = None
+        self._may_commit = False
+
+    async def connect(self) -> None:
+        self._connection = await self._engine.connect()
+
+    async def begin(self, idle_seconds: float) -> None:
+        self.session = self._sessions(bind=self._connection, **_SESSION_OPTIONS)
+        event.listen(self.session.sync_session, "after_begin", partial(self._after_begin, idle_seconds))
+        event.listen(self.session.sync_session, "before_commit", self._before_commit)
+        await self.session.connection()
+        # There are several ways to turn autocommit on, so look at its effect.
+        if self.has_left_transaction:
+            raise ConfigError(
+                "context.transaction() takes no engine with isolation_level='AUTOCOMMIT', whose rows could not be "
+                "rolled back with a turn. Give the actors an engine of their own"
+            )
+
+    def _after_begin(
+        self, idle_seconds: float, session: Session, transaction: SessionTransaction, connection: Connection
+    ) -> None:
+        """Limit each transaction of the session: the first, and those that follow a ``rollback()``."""
+        assert self._connection is not None
+        if connection is not self._connection.sync_connection:
+            raise ConfigError(
+                "the session of context.transaction() has chosen a second connection, by get_bind() or bind=, whose "
+                "rows would not commit with the actor's state. Use another session for that database"
+            )
+        if not transaction.nested:
+            self.link = self._link_to(connection.connection.driver_connection)
+            connection.exec_driver_sql(idle_limit(idle_seconds))
+
+    def _before_commit(self, session: Session) -> None:
+        is_savepoint = session.in_nested_transaction()
+        if not (self._may_commit or is_savepoint):
+            raise early_commit_error()
+
+    def _link_to(self, connection: Any) -> Link:
+        if self._engine.driver == "asyncpg":
+            from .asyncpg_driver import AsyncpgLink
+
+            return AsyncpgLink(connection)
+        from .psycopg_driver import PsycopgLink
+
+        return PsycopgLink(connection)
+
+    async def flush(self) -> None:
+        await self.session.flush()
+        await self.session.connection()  # begins again if the handler has ended with a rollback
+
+    async def fetch_value(self, statement: str, parameters: Sequence[Any]) -> Any:
+        # The statement goes through SQLAlchemy, so that the engine's settings for a pooler hold for it too.
+        assert self._connection is not None
+        if self._engine.driver == "asyncpg":
+            result = await self._connection.exec_driver_sql(statement, tuple(parameters))
+        else:
+            from .psycopg_driver import in_psycopg_style
+
+            result = await self._connection.exec_driver_sql(*in_psycopg_style(statement, parameters))
+        return result.scalar()
+
+    async def commit(self) -> None:
+        self._may_commit = True
+        await self.session.commit()
+
+    async def close(self) -> None:
+        connection = self._connection
+        if connection is None:
+            return
+        try:
+            if self.is_disconnected:
+                await connection.invalidate()  # or SQLAlchemy would try to roll back on it
+            if self.session is not None:
+                await self.session.close()
+        finally:
+            await connection.close()
