@@ -27,6 +27,7 @@ from .interfaces import (
     with_removal,
 )
 from .memory import MemoryStore
+from .transactions import OpenTransaction, RowVersion
 
 __all__ = [
     "Claim",
@@ -37,11 +38,13 @@ __all__ = [
     "ItemStore",
     "ListingStore",
     "MemoryStore",
+    "OpenTransaction",
     "Outcome",
     "PromptStore",
     "RemovingStore",
     "Reply",
     "Row",
+    "RowVersion",
     "Store",
     "Told",
     "Write",
