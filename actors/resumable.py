@@ -52,11 +52,11 @@ class CurrentRun:
         While the block lasts, such a wait keeps no run in memory. Use it around a library's loop of several tasks.
         """
         tasks = _workflow("self_contained()").scheduler.tasks
-        tasks.containments += 1
+        tasks.self_contained_blocks += 1
         try:
             yield
         finally:
-            tasks.containments -= 1
+            tasks.self_contained_blocks -= 1
 
     def numbered(self, name: str) -> str:
         """Between steps, return `name` the first time, and then ``name #2`` and so on, for steps whose names repeat."""

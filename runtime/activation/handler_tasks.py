@@ -205,7 +205,7 @@ def _tracking(inner: Any) -> Callable[..., Any]:
             return asyncio.Task(coro, loop=loop, context=context)
         branch: Any = None
         if turn is not None and type(coro) is CoroutineType:
-            branch = turn.steps.branch(coro) if type(turn) is BetweenSteps else None
+            branch = turn.steps.add_task(coro) if type(turn) is BetweenSteps else None
             own = cast("Any", branch or coro)
             coro = GuardedCoroutine(own, turn.cell, is_writing=not turn.envelope.message.options.read_only)
         if context is not None:

@@ -29,8 +29,8 @@ from .reminders.reminders import KEEP_RUNNING, Reminders
 from .rows.row_format import with_reminders
 from .turn.cell import RETRY, TransactionalCell
 from .turn.keyed_calls import look_for_replies, run_keyed
+from .workflows.actor_workflows import ActorWorkflows
 from .workflows.lifecycle.hung_up_requests import keep_without_caller
-from .workflows.lifecycle.runner import WorkflowRunner
 from .workflows.lifecycle.waiting_callers import withdraw_early
 
 if TYPE_CHECKING:
@@ -71,9 +71,9 @@ class DurableCell(TransactionalCell):
         return self.participant(Outbox)
 
     @property
-    def runs(self) -> WorkflowRunner | None:
+    def runs(self) -> ActorWorkflows | None:
         """Its runs, once it has had any."""
-        return self.participant(WorkflowRunner)
+        return self.participant(ActorWorkflows)
 
     # ---- beginning -------------------------------------------------------------------------------
 
@@ -209,7 +209,7 @@ class DurableCell(TransactionalCell):
         self.state.note_collection_use()
         return self.services.collections.open(self, declared)
 
-    def open_runs(self) -> WorkflowRunner:
+    def open_runs(self) -> ActorWorkflows:
         """Return the runs; see `open_items` for errors."""
         return self.services.runs.open(self)
 
@@ -257,7 +257,7 @@ class DurableCell(TransactionalCell):
             await self._save_end_of_keeping()
             await self.maintenance.finish()
             if self.runs is not None:
-                await self.runs.finish()
+                await self.runs.save_before_deactivation()
         finally:
             self._leave_work()  # `on_stop` may have added some
 
@@ -312,7 +312,7 @@ class DurableCell(TransactionalCell):
             due = time.time() + RETRY
         if self.runs is not None:
             other = math.inf if due is None else due
-            due = min(other, max(self.runs.leave(other), time.time() + RETRY))
+            due = min(other, max(self.runs.next_activation(other), time.time() + RETRY))
         if due is not None and self.spawn_state is None and not self.host.is_leaving:
             self.services.alarms.expect(self.kind, self.key, due)
         for feature in self.features:

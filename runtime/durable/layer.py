@@ -56,7 +56,7 @@ class DurableLayer:
         system.serve(verbs.INDEXES, lambda name: self.indexing.indexes.standing(name))
         system.serve(verbs.ERASE, self.retention.answer_erase)
         system.serve(verbs.DATE, self.retention.answer_date)
-        system.serve(verbs.WAKE_PARENT, self.runs.parents.answer)
+        system.serve(verbs.WAKE_PARENT, self.runs.wake_parent)
 
     def _begin(self, store: Store) -> None:
         self.store.on_no_state = partial(self._orphans.search_once, store)

@@ -182,7 +182,7 @@ ERASE: Verb[[str, Key, bytes | None], tuple[bool, str]] = Verb("erase", feature=
 
 DATE: Verb[[], float] = Verb("date")
 
-# ---- to the owner of a run that waits for a child: `durable.workflows.steps.children` --------------------------------
+# ---- to the owner of a run that waits for a child: `durable.workflows.lifecycle.parent_wakeups` --------------------
 
 WAKE_PARENT: Verb[[str, str], None] = Verb("wake_parent", feature=PARENTS)
 

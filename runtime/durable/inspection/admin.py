@@ -15,7 +15,7 @@ from ..rows.reminder_table import Reminder
 from ..rows.row_format import split_head
 from ..rows.row_items import OUTBOX, RESERVED, Extent, Item, RowItems
 from ..workflows.handles.description import describe
-from ..workflows.history.run_table import stored_runs
+from ..workflows.history.reader import stored_runs
 
 SHOWN, SHOWN_BYTES = 10, 4096
 """The items that are shown of each collection and of the outbox, and the size above which only that is shown."""

@@ -20,7 +20,7 @@ from ..reminders.reminder_pages import ReminderPages
 from ..rows.class_names import stored_name
 from ..rows.row_format import pages_of, split_head
 from ..rows.row_items import AT_ONCE, RUNS, RowItems
-from ..workflows.history.run_table import stored_runs
+from ..workflows.history.reader import stored_runs
 
 if TYPE_CHECKING:
     from ....discovery.member import View

@@ -1,16 +1,20 @@
-"""Resumable handlers: calls that are saved, and that go on exactly where they were after a crash, a move or a restart.
+"""The workflow engine: handlers with ``resumable=True``, which continue after a crash, a move or a deployment.
 
-* **What is stored.** `records` is the stored form, `status` the rules of a run's status, `table` has the runs with
-  their unsaved changes, `writer` writes those with the actor's row, and `wakeups` keeps that row's due time.
-* **One actor's runs.** `starter` begins them, `overlap` has them take turns, `runner` resumes them and `finisher` ends
-  them. `callers` has the asks that wait for them, and `aside` shows operators those that do not go on.
-* **Handles.** `finding` finds the run of an id, and `verbs` and `streams` answer for it. `events` and `feed` have what
-  it emits. `archive` keeps ended runs, `listing` lists all, and `names` has the keys of both.
-  `operators` shows, cancels and retries a run for commands.
-* **One run.** `steps` takes it through its handler. `calls`, `waits` and `locks` are the kinds of steps.
-  `replay` tries that it would go on alike after a crash.
-* **The order of outcomes.** `order` has the rule and `scheduler` applies it. `ready_queue` tells when the
-run's tasks have
-  gone as far as they can, `tasks` follows those tasks, and `task_order` fixes their order in sets.
-* **Steps at other actors.** `step_asks` makes them take effect once, and `parents` wakes a run whose child ends.
+A *workflow* is such a handler, and a *run* is one call of it. Each step of a run leaves a record, and those records are
+the run's *history*. An *execution* takes a run through its handler from the first line. It *replays* the history, so
+that recorded steps return their recorded outcomes, and then starts the steps that follow. An execution is *evicted*
+when its actor leaves memory.
+
+Each layer imports only those below it, and a contract in pyproject.toml keeps it so:
+
+* `operator_requests` answers ``ringcast runs`` and the dashboard.
+* `node_workflows` has what the workflows of one node share, and `actor_workflows` has those of one actor.
+* `handles` serves callers: start, status, result, follow, cancel and listing.
+* `lifecycle` connects runs to the actor's activation and transactions: it resumes, saves and finishes them.
+* `steps` has the kinds of steps: calls, waits and locks.
+* `replay` executes a handler, and delivers its outcomes in the recorded order.
+* `history` has the records, their stored format, and the archive of runs that have ended.
+* `actor_host` is all that the last three know of the actor.
+
+docs/internals/workflows.md follows one run through all of them.
 """

@@ -1,15 +1,20 @@
-"""`NodeWorkflows`: what the runs of all actors on one node share."""
+"""`NodeWorkflows`: what the workflows of all actors on one node share, and their entry point for the durable layer."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Collection
+from typing import TYPE_CHECKING, Any, cast
 
+from ringcast.errors import NOT_SENT, CallError
+
+from ....actors.ref import display
 from ..rows.row_items import RUNS
+from ..rows.row_names import actor_of_row
 from ..turn.participant import Feature
+from .actor_workflows import ActorWorkflows
 from .handles.listing import RunIndex
-from .lifecycle.runner import WorkflowRunner
-from .replay.unsaved_steps import UnsavedSteps
-from .steps.children import ParentWakeups
+from .history.unsaved_steps import UnsavedSteps
+from .lifecycle.parent_wakeups import ParentWakeups
 
 if TYPE_CHECKING:
     from ...activation.host import Host
@@ -20,46 +25,108 @@ if TYPE_CHECKING:
     from ..reminders.alarms import Alarms
     from ..turn.cell import TransactionalCell
     from .lifecycle.failed_runs import FailedRuns
+    from .lifecycle.run import WorkflowRun
 
 
 class NodeWorkflows(Feature):
-    """The runs of one node.
+    """The workflows of one node.
 
     Attributes:
-        failed: The failed and the blocked runs, by their actors.
-        replays: Whether each run is put away after each step, as a test may ask; see `replay`.
+        alarms: Calls functions at wall-clock times.
+        relay: Activates actors.
+        parents: Wakes the workflows that wait for a child.
+        index: Lists the runs of a class across its actors.
+        unsaved_steps: The results that steps could not save.
+        failed: The failed and the blocked runs of each actor that has any, by its class and key.
+        warned: The class and the topic of each warning that is logged only once, and has been.
+        replays: Whether a test has asked for each run to be evicted and replayed after each step.
     """
 
     def __init__(self, host: Host, store: NodeStore, alarms: Alarms, relay: Relay) -> None:
-        self.alarms, self.relay = alarms, relay
-        self.parents = ParentWakeups(host, store, relay)
-        self.index, self.replays = RunIndex(host, store), False
+        self._host = host
+        self.alarms = alarms
+        self.relay = relay
+        self.parents = ParentWakeups(host, store)
+        self.index = RunIndex(host, store)
         self.unsaved_steps = UnsavedSteps()
-        self.warned_methods: set[tuple[str, str]] = set()
-        """The methods, by class and name, of which the node has logged that they change a step's arguments."""
         self.failed: dict[tuple[Kind, Any], FailedRuns] = {}
+        self.warned: set[tuple[str, str]] = set()
+        self.replays = False
+
+    # ---- the workflows of one activation ----
 
     async def load(self, cell: TransactionalCell, claimed: Claimed) -> Claimed:
-        """Read a row's runs."""
+        """Read the runs of a row that an activation has just claimed, if it has any."""
         if cell.items is not None and RUNS in cell.items.committed:
             await self.open(cell).load()
         return claimed
 
-    def of(self, cell: TransactionalCell) -> WorkflowRunner | None:
-        """Return a cell's runs, if it has had any."""
-        return cell.participant(WorkflowRunner)
+    def of(self, cell: TransactionalCell) -> ActorWorkflows | None:
+        """Return the workflows of an activation, or None if it has not needed them so far."""
+        return cell.participant(ActorWorkflows)
 
-    def open(self, cell: TransactionalCell) -> WorkflowRunner:
-        """Return a cell's runs, or raise `ConfigError` if the store keeps no items."""
-        runner = cell.participant(WorkflowRunner)
-        return cell.join(WorkflowRunner(self, cell, cell.open_items())) if runner is None else runner
+    def open(self, cell: TransactionalCell) -> ActorWorkflows:
+        """Return the workflows of an activation, creating them if needed. Raise `ConfigError` if the store is unfit."""
+        workflows = self.of(cell)
+        if workflows is None:
+            workflows = cell.join(ActorWorkflows(self, cell, self.index.id_of(cell.kind.actor)))
+        return workflows
+
+    # ---- failed and blocked runs ----
 
     def forget(self, kind: Kind, key: Any) -> None:
         """Stop listing an actor's failed runs, because its row is read anew or deleted."""
         self.failed.pop((kind, key), None)
 
     def view_changed(self) -> None:
-        """Stop listing the runs of inactive actors, which another node may change. A poll finds their rows again."""
+        """Follow a change of the cluster's membership."""
         self.parents.view_changed()
-        for aside in [aside for aside in self.failed.values() if aside.due is not None]:
-            aside.close(None)
+        # Another node may now own an idle actor, and change its runs. If this one still does, a poll finds them again.
+        of_idle_actors = [runs for runs in self.failed.values() if runs.due is not None]
+        for runs in of_idle_actors:
+            runs.close(None)
+
+    async def resolve_failed(
+        self, kind: Kind, key: Any, ids: Collection[str] | None, *, is_retry: bool
+    ) -> tuple[list[str], str | None]:
+        """Retry or drop an actor's failed runs with these ids, or all. Return their ids, or why that was not saved."""
+        try:
+            cell = self._activate(kind, key)
+        except CallError as error:
+            return [], f"{error.args[0]}; try again"
+        chosen: list[WorkflowRun] = []
+
+        async def stage() -> None:
+            chosen[:] = self.open(cell).stage_retry_or_drop(ids, is_retry=is_retry)
+
+        why_not_saved = await cell.maintenance.run(stage)
+        if why_not_saved is not None:
+            return [], f"{cell.name}: {why_not_saved}"
+        return [run.id for run in chosen], None
+
+    # ---- wake-ups from child workflows ----
+
+    async def wake_parent(self, row: str, record_key: str) -> None:
+        """Have a parked step ask its child again, because the child is about to end. Raise `CallError` on failure.
+
+        The parent's `row` is saved as due before this returns, so the wake-up survives a crash of this node.
+        """
+        class_name, key = actor_of_row(row) or ("", "")
+        kind = self._host.kinds.named(class_name)
+        why_not_saved: str | None = "its class is not durable there"
+        if kind.is_durable:
+            cell = self._activate(kind, key)
+
+            async def stage() -> None:
+                self.parents.ring(record_key)
+                workflows = self.of(cell)
+                if workflows is not None:
+                    workflows.wakeups.stage_due_now()
+
+            why_not_saved = await cell.maintenance.run(stage)
+        if why_not_saved is not None:
+            raise CallError(f"{display(class_name, key)} could not be woken: {why_not_saved}", certainty=NOT_SENT)
+
+    def _activate(self, kind: Kind, key: Any) -> TransactionalCell:
+        """Return the activation of a durable actor, creating it if needed. Raise `CallError` if it cannot be here."""
+        return cast("TransactionalCell", self.relay.cell_of(kind, key))

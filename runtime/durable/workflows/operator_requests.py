@@ -22,9 +22,11 @@ from .handles.listing import PAGE, STATUSES, FoundRun
 from .handles.requests import stage_cancel, steps_of
 from .history.archive import ArchivedRun, find_ended, items_under, stored_records
 from .history.keys import CALL, OUTCOME, STEPS, IndexEntry, id_of, is_unique_id, kept_item
-from .history.records import CANCEL, PARENT, Cancellation, RunHeader, StepRecord, for_restart
-from .history.run_table import WorkflowRun, stored_runs
+from .history.reader import stored_runs
+from .history.records import CANCEL, PARENT, Cancellation, RunHeader, StepRecord
+from .history.rewind import for_restart
 from .history.status import status_of
+from .lifecycle.run import WorkflowRun
 
 if TYPE_CHECKING:
     from ...activation.host import Host
@@ -181,9 +183,9 @@ async def _revive(runner: WorkflowRunner, ended: ArchivedRun, step: str | None) 
     call = (await store.find_items(row, [kept_item(id, CALL)]))[kept_item(id, CALL)]
     is_cancelled = any(one.kind == CANCEL for one in records)
     header = RunHeader(*ended.header[:4], is_cancelled=is_cancelled)
-    run = WorkflowRun(id, header, call, order=int(max((one.order for one in records), default=0)))
+    run = WorkflowRun(id, header, call, last_order=int(max((one.order for one in records), default=0)))
     gone = [kept_item(id), kept_item(id, OUTCOME), kept_item(id, CALL), *pages, *ended.key_items]
-    table.stage_kept(dict.fromkeys(gone), dict.fromkeys(ended.entries, False))
+    table.stage_archive_changes(dict.fromkeys(gone), dict.fromkeys(ended.entries, False))
     table.stage_new(run, is_started=True, events=ended.metadata.events, joined=ended.metadata.joined)
     runner.queues.stage_return(run)
     for record in records:

@@ -14,12 +14,12 @@ from ringcast.runtime.durable.turn import keyed_calls
 from ringcast.runtime.durable.workflows.history import event_log
 from ringcast.runtime.durable.workflows.history.archive import ArchivedRun
 from ringcast.runtime.durable.workflows.lifecycle.overlap_queues import OverlapQueues
-from ringcast.runtime.durable.workflows.lifecycle.runner import WorkflowRunner
-from ringcast.runtime.durable.workflows.replay.execution import Execution
+from ringcast.runtime.durable.workflows.lifecycle.resumer import RunResumer
+from ringcast.runtime.durable.workflows.replay.idleness import Idleness, IdleTracker
 from ringcast.runtime.durable.workflows.replay.scheduler import ReplayScheduler
 from ringcast.runtime.durable.workflows.replay.tasks import WorkflowTasks
 from ringcast.runtime.durable.workflows.steps.argument_copies import ArgumentCopies
-from ringcast.runtime.durable.workflows.steps.waits import Idleness, Waits
+from ringcast.runtime.durable.workflows.steps.workflow_api import WorkflowApi
 from tests.simulation.workflows.trial import FAULTS, violations
 
 Patch = pytest.MonkeyPatch
@@ -37,18 +37,20 @@ def test_workflows_go_on_where_they_were(seed: int) -> None:
 
 
 def outcomes_come_as_they_are_reached(patch: Patch) -> None:
-    real = ReplayScheduler.may_end
+    real = ReplayScheduler.may_deliver
     patch.setattr(
-        ReplayScheduler, "may_end", lambda gate, step: step.record.order <= gate._replayed_at or real(gate, step)
+        ReplayScheduler,
+        "may_deliver",
+        lambda scheduler, step: step.record.order <= scheduler._history.last_outcome or real(scheduler, step),
     )
 
 
 def any_wait_lets_a_run_leave(patch: Patch) -> None:
-    patch.setattr(Waits, "rest", property(lambda waits: Idleness(True, True)))
+    patch.setattr(IdleTracker, "idleness", property(lambda tracker: Idleness(True, True)))
 
 
 def messages_overtake_the_resumption(patch: Patch) -> None:
-    patch.setattr(WorkflowRunner, "_is_catching_up", lambda runner, run: False)
+    patch.setattr(RunResumer, "_is_catching_up", lambda resumer, run: False)
 
 
 def a_method_shares_its_arguments(patch: Patch) -> None:
@@ -56,7 +58,7 @@ def a_method_shares_its_arguments(patch: Patch) -> None:
 
 
 def only_the_running_steps_are_cancelled(patch: Patch) -> None:
-    patch.setattr(WorkflowTasks, "cancel", lambda branches: None)
+    patch.setattr(WorkflowTasks, "cancel", lambda tasks: None)
 
 
 def a_call_is_found_by_its_arguments(patch: Patch) -> None:
@@ -65,13 +67,13 @@ def a_call_is_found_by_its_arguments(patch: Patch) -> None:
 
 
 def once_is_ignored_for_a_method(patch: Patch) -> None:
-    real = Execution.step
+    real = WorkflowApi.step
 
-    def step(of: Execution, name: str, call: Any, policy: StepPolicy) -> Any:
-        once = policy.once and getattr(call.func, "__self__", None) is not of.cell.actor
-        return real(of, name, call, policy._replace(once=once))
+    def step(api: WorkflowApi, name: str, call: Any, policy: StepPolicy) -> Any:
+        once = policy.once and getattr(call.func, "__self__", None) is not api._execution.actor.instance
+        return real(api, name, call, policy._replace(once=once))
 
-    patch.setattr(Execution, "step", step)
+    patch.setattr(WorkflowApi, "step", step)
 
 
 def no_run_waits_for_its_turn(patch: Patch) -> None:

@@ -6,7 +6,8 @@ from collections.abc import Iterable, Mapping
 from itertools import zip_longest
 from typing import Any
 
-from ..history.records import INTERNAL, NO_METADATA, RunHeader, RunMetadata, StepRecord, StepStatus, from_value
+from ..history.format import decode_record
+from ..history.records import INTERNAL, NO_METADATA, RunHeader, RunMetadata, StepRecord, StepStatus
 from ..history.status import status_of
 
 SHOWN = 20
@@ -49,9 +50,7 @@ def describe_steps(
 
     `calling` has the records of the steps that are making a try. Those that were open when the run ended are abandoned.
     """
-    known = {
-        record.name: record for record in (*records, *(from_value(StepRecord, value) for value in metadata.failed))
-    }
+    known = {record.name: record for record in (*records, *(decode_record(value) for value in metadata.failed))}
     running = {record.name: record.tried() for record in calling}
 
     def described(record: StepRecord) -> dict[str, Any]:
@@ -75,7 +74,7 @@ def describe_steps(
 def _step(record: StepRecord) -> dict[str, Any]:
     return {
         "name": record.name,
-        "kind": "child" if record.is_parked and record.is_open else "step" if " " in record.kind else record.kind,
+        "kind": "child" if record.is_parked and record.is_open else record.kind,
         "status": StepStatus(record.status).name.lower(),
         "tries": record.tries,
         "due": record.due if record.is_open else None,

@@ -28,8 +28,9 @@ from ...indexes.keys import END, brief, cursor_of, key_of_cursor
 from ...rows.class_names import stored_name
 from ...rows.row_names import actor_of_row
 from ..history.archive import ArchivedRun, remove_all, remove_ended
+from ..history.format import decode_header
 from ..history.keys import EXPIRIES, IndexEntry, digest, id_of, kept_item, listed_after, read_expiry
-from ..history.records import RunHeader, from_value
+from ..history.records import RunHeader
 from ..history.status import status_of
 
 if TYPE_CHECKING:
@@ -250,7 +251,7 @@ def _condition(listed: IndexEntry, items: dict[str, bytes], now: float) -> tuple
     id = listed.unique_id
     if (value := items.get(listed.extent + id)) is not None:
         try:
-            header = from_value(RunHeader, value)
+            header = decode_header(value)
         except ValueError:
             header = RunHeader("?", 0.0)
         return (

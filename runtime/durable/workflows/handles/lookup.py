@@ -21,7 +21,7 @@ from ...turn.stored_errors import mark_final, raised_again
 from ..history.archive import ArchivedRun, find_ended, stored_outcome
 from ..history.keys import FOR_HTTP_USER, bare_key, id_of, is_of_member, is_unique_id, kept_item, key_item
 from ..history.records import RunMetadata, keys_of
-from ..history.run_table import WorkflowRun
+from ..lifecycle.run import WorkflowRun
 
 if TYPE_CHECKING:
     from ...turn.cell import TransactionalCell

@@ -10,8 +10,9 @@ from .....actors.run_verbs import RunVerb
 from ....activation.envelope import Envelope
 from ...turn.transaction import transact
 from ..history.archive import ArchivedRun, stored_records
-from ..history.records import Cancellation, cancellations
-from ..history.run_table import WorkflowRun
+from ..history.format import cancellations
+from ..history.records import Cancellation
+from ..lifecycle.run import WorkflowRun
 from .description import describe_steps
 from .lookup import Found, find_run, unknown_run
 

@@ -24,8 +24,8 @@ from ...turn.transaction import transact
 from ..history.archive import ArchivedRun, find_ended
 from ..history.keys import bare_key, key_item
 from ..history.records import RunHeader, keys_of
-from ..history.run_table import WorkflowRun
-from ..steps.children import parent_in, parent_record
+from ..lifecycle.parent_wakeups import parent_in, parent_record
+from ..lifecycle.run import WorkflowRun
 from .lookup import id_for, names_of, outcome_of
 from .requests import answer
 
@@ -86,9 +86,9 @@ class RunStarter:
             runner.callers.add(run, envelope.copy())
             envelope.sink = None
             if run.header.failure is not None:
-                runner.finisher.returned(run, None, raised_again(run.header.failure, cell.store.codec))
+                runner.finisher.finish(run, None, raised_again(run.header.failure, cell.store.codec))
             elif step is not None:
-                runner.finisher.note_parent(run, is_new=is_new)
+                runner.finisher.parent_has_asked(run, is_new=is_new)
         return None
 
     async def _start(self, envelope: Envelope) -> tuple[str, str | None]:
@@ -116,7 +116,7 @@ class RunStarter:
     async def _kept(self, sink: Remembered, envelope: Envelope) -> ArchivedRun | None:
         """Return the ended run of a call's key, if that is kept."""
         cell = self._cell
-        if cell.row.is_new and not self._table.has_kept:
+        if cell.row.is_new and not self._table.has_archived:
             return None
         items = [key_item(method, sink.key) for method in names_of(cell, envelope.message)]
         for _, ended in await find_ended(cell.store, cell.row.name, items, cell.host.dates.earliest()):

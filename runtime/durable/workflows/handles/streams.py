@@ -23,10 +23,9 @@ from ....activation.envelope import ClientSink, Envelope, Sink
 from ....activation.streams import serve_stream
 from ...turn.stored_errors import mark_final, raised_again
 from ..history.archive import ArchivedRun, stored_events
-from ..history.event_feed import feed_of
 from ..history.event_log import Follower, FollowerEvent
 from ..history.keys import FOR_HTTP_USER
-from ..history.run_table import WorkflowRun
+from ..lifecycle.run import WorkflowRun
 from .lookup import Found, find_run, outcome_of, unknown_run
 from .requests import steps_of
 
@@ -118,7 +117,11 @@ class RunStreams:
     ) -> AsyncGenerator[list[FollowerEvent], None]:
         cell = self._cell
         if isinstance(found, WorkflowRun):
-            self._watched[envelope], feed, beats = found, feed_of(cell, found), -1  # the first item comes at once
+            self._watched[envelope], feed, beats = (
+                found,
+                found.open_feed(self._runner.actor),
+                -1,
+            )  # the first item comes at once
             log, sent = feed.log or await feed.loaded(), -math.inf
             while True:
                 if events := log.part(follower.index, BATCH_BYTES):
@@ -145,12 +148,12 @@ class RunStreams:
         if isinstance(found, WorkflowRun) and found not in runner.table:  # it has ended while others were looked for
             return
         if isinstance(found, WorkflowRun):
-            self._watched[envelope], feed, beats = found, feed_of(cell, found), self._beats
+            self._watched[envelope], feed, beats = found, found.open_feed(self._runner.actor), self._beats
             waiter = _Waiter(sink, feed.wake)
             runner.callers.add(found, asker := Envelope(handler, sink=waiter, deadline=math.inf))
             try:
                 if found.header.failure is not None:  # now a caller sees it
-                    runner.finisher.returned(found, None, raised_again(found.header.failure, cell.store.codec))
+                    runner.finisher.finish(found, None, raised_again(found.header.failure, cell.store.codec))
                 while waiter.outcome is None:
                     if found.header.error is not None and found.header.failure is None:
                         what = f"{cell.name}.{handler.name} is put aside, because {found.header.error}"

@@ -7,25 +7,22 @@ write of the row, as it does with receipts.
 
 from __future__ import annotations
 
-import math
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringcast.errors import ConfigError
 
 from ....stores import with_removal
 from ...rows.row_items import PAGE, RUNS, Item, RowItems
-from .event_log import PAGE_BYTES, EmittedEvent, read_page
-from .keys import CALL, EVENTS, KEPT, OUTCOME, STEPS, IndexEntry, expiry_entry, is_unique_id, kept_item, key_items
-from .records import RunHeader, RunMetadata, StepRecord, StoredRun, decode, encode, from_value, keys_of, to_value
-from .run_table import RunTable, WorkflowRun, stored_runs
+from .event_log import EmittedEvent, read_page
+from .format import decode, decode_header, decode_metadata, decode_record, encode, encode_header, encode_metadata
+from .keys import EVENTS, KEPT, OUTCOME, STEPS, IndexEntry, expiry_entry, is_unique_id, kept_item, key_items
+from .reader import stored_runs
+from .records import RunHeader, RunMetadata, StepRecord, keys_of
 
 if TYPE_CHECKING:
     from ....stores import RemovingStore
     from ...access.node_store import NodeStore
-
-WHOLE_BYTES_MAX = 32 << 20
-"""The most bytes of arguments and results that are kept of an ended run, so that it can be retried."""
 
 
 class ArchivedRun(NamedTuple):
@@ -49,12 +46,12 @@ class ArchivedRun(NamedTuple):
     def read(cls, id: str, value: bytes) -> ArchivedRun:
         """Return what the item of a run's summary holds."""
         header, metadata, status, ended, expires, is_whole, *_ = decode(value)
-        return cls(id, from_value(RunHeader, header), RunMetadata.read(metadata), status, ended, expires, is_whole)
+        return cls(id, decode_header(header), decode_metadata(metadata), status, ended, expires, is_whole)
 
     @property
     def value(self) -> bytes:
         """The value of its item."""
-        return encode([to_value(self.header), self.metadata.value, *self[3:]])
+        return encode([encode_header(self.header), encode_metadata(self.metadata), *self[3:]])
 
     @property
     def key_items(self) -> list[str]:
@@ -66,49 +63,6 @@ class ArchivedRun(NamedTuple):
         """Its entries in the index."""
         listed = IndexEntry.of(self.status, self.header.began, self.id, self.header.key, "")
         return listed.entry, expiry_entry(self.expires, listed)
-
-
-class RunOutcome(NamedTuple):
-    """The end of a run.
-
-    Attributes:
-        outcome: Its encoded result, or in the wire form its exception or `WorkflowRun.unstored`.
-        stored: What the store has of it, if that is to be kept whole.
-    """
-
-    status: str
-    outcome: bytes | list[Any]
-    error: str | None
-    stored: StoredRun | None
-
-
-def stage_kept(table: RunTable, run: WorkflowRun, ending: RunOutcome, now: float, seconds: float) -> None:
-    """Have the open transaction keep a run for some seconds. `RunTable.stage_end` must follow."""
-    header, records, stored = table.header(run), table.records(run), ending.stored
-    assert header is not None
-    results = {} if stored is None else {one.name: one.outcome for one in stored.records.values() if one.has_result}
-    size = sum(len(result or b"") for result in results.values()) + run.call_bytes
-    is_whole = stored is not None and size <= WHOLE_BYTES_MAX
-    records = [one.done(results.get(one.name) if is_whole else None) if one.has_result else one for one in records]
-    header, metadata = header._replace(error=ending.error, failure=None), table.metadata(run)._replace(entry="")
-    ended = ArchivedRun(run.id, header, metadata, ending.status, now, math.ceil(now + seconds), is_whole)
-    items = {kept_item(run.id): ended.value, kept_item(run.id, OUTCOME): encode(ending.outcome)}
-    items |= {kept_item(run.id, STEPS, number): page for number, page in enumerate(_pages(map(to_value, records)))}
-    if stored is not None and is_whole:
-        items[kept_item(run.id, CALL)] = stored.call
-    table.stage_kept(items | dict.fromkeys(ended.key_items, run.id.encode()), dict.fromkeys(ended.entries, True))
-
-
-def _pages(values: Iterable[bytes]) -> Iterator[bytes]:
-    page: list[bytes] = []
-    size = 0
-    for value in values:
-        page.append(value)
-        if (size := size + len(value)) >= PAGE_BYTES:
-            yield encode(page)
-            page, size = [], 0
-    if page:
-        yield encode(page)
 
 
 # ---- reading -----------------------------------------------------------------------------------------------------
@@ -125,7 +79,7 @@ async def find_ended(store: NodeStore, row: str, items: list[str], now: float) -
 
 
 async def stored_outcome(store: NodeStore, row: str, id: str) -> bytes | list[Any] | None:
-    """Return the `RunOutcome.outcome` of a run, unless that has just been removed."""
+    """Return the stored outcome of a run, unless that has just been removed."""
     found = await store.find_items(row, [item := kept_item(id, OUTCOME)])
     return decode(found[item]) if found else None
 
@@ -133,7 +87,7 @@ async def stored_outcome(store: NodeStore, row: str, id: str) -> bytes | list[An
 async def stored_records(store: NodeStore, row: str, id: str) -> list[StepRecord]:
     """Return the records of an ended run."""
     pages = [page async for _, page in items_under(store, row, kept_item(id, STEPS))]
-    return [from_value(StepRecord, value) for page in pages for value in decode(page)]
+    return [decode_record(value) for page in pages for value in decode(page)]
 
 
 async def stored_events(store: NodeStore, row: str, id: str) -> AsyncIterator[list[EmittedEvent]]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from ringcast.delays import delays
 from ringcast.errors import CodecError, StoreError
@@ -12,11 +12,19 @@ from .archive import stored_events
 from .event_log import OVERHEAD, EmittedEvent, EventLog
 
 if TYPE_CHECKING:
-    from ...turn.cell import TransactionalCell
-    from .run_table import WorkflowRun
+    from ..actor_host import ActorHost
+    from .records import RunHeader, RunMetadata
 
 STEPS_IN_A_RUN = 8
 """A run may emit as much as this many steps. One try of a step may emit ``max_state_bytes``."""
+
+
+class EmittingRun(Protocol):
+    """The run of a feed, as of its last write."""
+
+    id: str
+    header: RunHeader
+    metadata: RunMetadata
 
 
 class EventFeed:
@@ -26,10 +34,10 @@ class EventFeed:
         log: None until the stored events are read.
     """
 
-    def __init__(self, cell: TransactionalCell, run: WorkflowRun) -> None:
-        """Use `feed_of`."""
+    def __init__(self, actor: ActorHost, run: EmittingRun) -> None:
+        """Use `WorkflowRun.open_feed`."""
         self.log = None if run.metadata.events else EventLog()
-        self._cell, self._run = cell, run
+        self._actor, self._run = actor, run
         self._waiters: dict[asyncio.Future[None], None] = {}
         self._loading = asyncio.Lock()
 
@@ -37,7 +45,7 @@ class EventFeed:
         """Return the log, or raise `StoreError`."""
         async with self._loading:
             if self.log is None:
-                pages = [page async for page in stored_events(self._cell.store, self._cell.row.name, self._run.id)]
+                pages = [page async for page in stored_events(self._actor.store, self._actor.row_name, self._run.id)]
                 self.log = EventLog(event for page in pages for event in page)
             return self.log
 
@@ -54,7 +62,7 @@ class EventFeed:
 
     def emit(self, step: str, item: object) -> None:
         """See `Context.emit`."""
-        store, log = self._cell.store, self.log
+        store, log = self._actor.store, self.log
         assert log is not None, "a try begins with the log"
         try:
             packed, most = store.codec.pack([item]), store.max_state_bytes
@@ -67,12 +75,12 @@ class EventFeed:
         self.add(step, packed)
 
     def _refusal(self, step: str, what: str) -> CodecError:
-        return CodecError(f"{self._cell.name}.{self._run.header.method}: its step {step!r} emits {what}")
+        return CodecError(f"{self._actor.name}.{self._run.header.method}: its step {step!r} emits {what}")
 
     def add(self, step: str, packed: bytes | None) -> None:
         """Append an encoded item, or with None a restart."""
         assert self.log is not None, "a try begins with the log"
-        self.log.add(EmittedEvent(step, packed, self._cell.epoch, self._run.metadata.events))
+        self.log.add(EmittedEvent(step, packed, self._actor.epoch, self._run.metadata.events))
         if self._waiters:
             self.wake()
 
@@ -85,15 +93,8 @@ class EventFeed:
 
     async def changed(self) -> None:
         """Wait for the next `wake`."""
-        self._waiters[waiter := self._cell.host.loop.create_future()] = None
+        self._waiters[waiter := self._actor.loop.create_future()] = None
         try:
             await waiter
         finally:
             self._waiters.pop(waiter, None)
-
-
-def feed_of(cell: TransactionalCell, run: WorkflowRun) -> EventFeed:
-    """Return a run's feed, which is made when first needed."""
-    if run.feed is None:
-        run.feed = EventFeed(cell, run)
-    return run.feed

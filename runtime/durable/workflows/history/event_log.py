@@ -20,8 +20,8 @@ import zlib
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple, TypeAlias
 
+from .format import decode, encode
 from .keys import digest
-from .records import decode, encode
 
 OVERHEAD = 32
 """The bytes that each item counts against the limits, in addition to its encoding."""

@@ -8,7 +8,8 @@ from typing import Any
 
 from ....stores import ItemStore
 from ...rows.row_items import PAGE, decode
-from .records import StepRecord, StepStatus, from_value
+from .format import decode_record
+from .records import StepRecord, StepStatus
 
 Receipt = tuple[str, str, bytes]
 """The row, the key and the value of a receipt's item."""
@@ -25,7 +26,7 @@ async def waiting_steps(store: ItemStore, row: str, items: list[str]) -> dict[st
 
 def _record(value: bytes | None) -> StepRecord | None:
     try:
-        return None if value is None else from_value(StepRecord, value)
+        return None if value is None else decode_record(value)
     except ValueError:
         return None
 

@@ -3,13 +3,14 @@
     queued ──▶ running ◀──▶ waiting
                  │ ▲
                  ▼ │ retry
-               failed        done, cancelled: the run is deleted, or kept in the `archive`
+               failed        done, cancelled: the run is deleted, or moved to the archive
 
-A run of any of the first three is `blocked` while this node's code does not fit it. That is not stored, because another
-release may fit. Everything else follows from the run's `RunHeader`, and only `after` changes that.
+A queued, running or waiting run is `blocked` while this node's code does not fit its history. That is not stored in its
+header, because the next deployment may fit. Everything else follows from the header, and only `after` changes that.
 
-A run may end the process that runs it, which no memory survives. So a running run counts a crash before it is resumed,
-and takes that back when it shows that it has lived.
+A run may crash the process that executes it, and would then crash each node that resumes it. Nothing can be written
+during a crash. So a crash is counted in advance, before a running run is resumed, and is taken back once the run has
+shown that it is harmless.
 """
 
 from __future__ import annotations
@@ -20,50 +21,58 @@ from typing import Any
 from .records import RunHeader
 
 CRASHES_MAX = 5
-"""How often in a row a process may end during a run, without a record in between, before the run is put aside."""
+"""How often in a row a process may end during a run, without an outcome in between, before the run fails."""
 
 
 class RunStatus(enum.StrEnum):
-    """Where a run stands."""
+    """Where a run stands. Users see these words."""
 
     QUEUED = "queued"
-    """The run is saved, and has not begun."""
+    """The run is saved, and waits for an earlier run of its handler to end."""
     RUNNING = "running"
-    """Its own code may be running. Only here does a crash count against it."""
+    """Its own code may be running. Only in this status does a crash count against it."""
     WAITING = "waiting"
     """Each of its tasks waits for a time, a condition, a next try, a child, or another such task."""
     BLOCKED = "blocked"
-    """Today's code does not fit what is stored."""
+    """The deployed code does not fit what is stored."""
     DONE = "done"
     FAILED = "failed"
-    """Its handler has raised, or it keeps ending its process. It stays until a caller or an operator has seen that."""
+    """Its handler has raised, or it keeps crashing its process. It stays until a caller or an operator has seen it."""
     CANCELLED = "cancelled"
-    """Its handler has let a `RunCancelled` through."""
+    """It was cancelled, and its handler has let the `RunCancelled` through."""
 
 
 class RunEvent(enum.Enum):
-    """An event that can change the status of a stored run."""
+    """Something that happens to a stored run, and may change its header."""
 
     RESUMED = "resumed"
-    """An activation is about to run its code."""
+    """An activation is about to execute it. This counts a crash in advance."""
     SURVIVED = "survived"
-    """The activation that ran it has ended, and the process has not."""
-    LIVED = "lived"
-    """It has run for some minutes, or cannot run at all, so that earlier crashes say nothing about it."""
-    STIRRED = "stirred"
-    """It has recorded a step that has not ended."""
-    PROGRESSED = "progressed"
+    """The activation that executed it has ended, and the process has not. This takes that one crash back."""
+    CLEARED = "cleared"
+    """It has run for some minutes, or cannot run at all, so earlier crashes say nothing about it."""
+    STEP_OPENED = "step_opened"
+    """It has recorded a step that has no outcome yet."""
+    STEP_ENDED = "step_ended"
     """It has recorded an outcome."""
-    RESTED = "rested"
-    """It has only waited for a while."""
+    SUSPENDED = "suspended"
+    """It has done nothing but wait for a while."""
     CANCELLED = "cancelled"
+    """Somebody has asked it to cancel."""
     RAISED = "raised"
-    """Its handler has raised, and no caller is known to learn of that."""
+    """Its handler has raised, and no caller is there to learn of that."""
     RETRIED = "retried"
+    """An operator has asked for the failed run to be resumed."""
 
 
 def status_of(header: RunHeader, *, has_begun: bool = True, fits: bool = True) -> RunStatus:
-    """Return the status of a stored run."""
+    """Return the status of a run that has not ended.
+
+    Args:
+        header: The run's header.
+        has_begun: False while the run is queued behind another.
+        fits: False if the deployed code does not fit the run.
+    """
     if header.error is not None:
         return RunStatus.FAILED
     if not fits:
@@ -74,18 +83,20 @@ def status_of(header: RunHeader, *, has_begun: bool = True, fits: bool = True) -
 
 
 def end_of(header: RunHeader, *, has_raised: bool, is_cancellation: bool) -> RunStatus:
-    """Return the status of a run whose handler has ended. `is_cancellation` says that it has raised `RunCancelled`."""
+    """Return the final status of a run whose handler has ended. `is_cancellation`: it has raised `RunCancelled`."""
     if not has_raised:
         return RunStatus.DONE
+    # A `RunCancelled` in a run that nobody has cancelled comes from a child, and is a failure like any other.
     return RunStatus.CANCELLED if header.is_cancelled and is_cancellation else RunStatus.FAILED
 
 
 def after(header: RunHeader, event: RunEvent, error: str = "", failure: list[Any] | None = None) -> RunHeader:
-    """Return a run's head after an event. `error` and `failure` describe the exception of `RunEvent.RAISED`."""
+    """Return a run's header after an event. `error` and `failure` describe the exception of `RunEvent.RAISED`."""
     status = status_of(header)
     if event is RunEvent.CANCELLED:
         return header._replace(is_cancelled=True, is_suspended=False)
     if status is RunStatus.FAILED:
+        # A failed run does not execute, so only a retry changes it.
         return header._replace(error=None, failure=None, is_suspended=False) if event is RunEvent.RETRIED else header
     match event:
         case RunEvent.RESUMED if status is RunStatus.RUNNING and header.crashes >= CRASHES_MAX:
@@ -95,12 +106,14 @@ def after(header: RunHeader, event: RunEvent, error: str = "", failure: list[Any
             return header._replace(crashes=header.crashes + 1)
         case RunEvent.SURVIVED:
             return header._replace(crashes=max(header.crashes - 1, 0))
-        case RunEvent.LIVED:
+        case RunEvent.CLEARED:
             return header._replace(crashes=0)
-        case RunEvent.STIRRED:
+        case RunEvent.STEP_OPENED:
             return header._replace(is_suspended=False)
-        case RunEvent.PROGRESSED | RunEvent.RESTED:
-            return header._replace(is_suspended=event is RunEvent.RESTED, crashes=0)
+        case RunEvent.STEP_ENDED:
+            return header._replace(is_suspended=False, crashes=0)
+        case RunEvent.SUSPENDED:
+            return header._replace(is_suspended=True, crashes=0)
         case RunEvent.RAISED:
             return header._replace(error=error, failure=failure, crashes=0)
         case _:

@@ -1,81 +1,87 @@
-"""`FailedRuns`: the failed and the blocked runs of one actor, which wait for an operator or a release.
+"""`FailedRuns`: shows operators the failed and the blocked runs of one actor, in ``ringcast state unsent``.
 
-Their row stays due, so each new owner activates the actor and learns of them. When that activation goes idle, the node
-goes on listing them, and its polls skip the row for as long as the view stays the same.
+Such runs wait for a retry or a deployment. Their row stays due, so each new owner activates the actor and learns of
+them. When that activation goes idle, the node keeps this list, and its polls skip the row until the membership changes.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from typing import TYPE_CHECKING, Any, cast
-
-from ringcast.errors import CallError
-
-from ..history.run_table import WorkflowRun
+from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     from ....activation.kinds import Kind
-    from ...turn.cell import TransactionalCell
-    from ..node_workflows import NodeWorkflows
+    from .run import WorkflowRun
+
+
+class FailedRunsOfNode(Protocol):
+    """The node's side of these lists.
+
+    Attributes:
+        failed: The list of each actor that has any such run, by the actor's class and key.
+    """
+
+    failed: dict[tuple[Kind, Any], FailedRuns]
+
+    async def resolve_failed(
+        self, kind: Kind, key: Any, ids: Collection[str] | None, *, is_retry: bool
+    ) -> tuple[list[str], str | None]:
+        """Retry or drop runs of an actor, activating it if necessary. Return their ids, or why that was not saved."""
+        ...
 
 
 class FailedRuns:
-    """The runs of one activation that are put aside. `NodeWorkflows.failed` has it while there is any.
+    """The failed and the blocked runs of one actor. Operators' commands treat it like an outbox with stuck messages.
 
     Attributes:
-        aside: What operators see of each, by its id.
-        due: Once the activation has gone idle, the Unix time at which its actor has other work.
+        aside: What operators see of each run, by its id.
+        due: Once the activation has gone idle, the Unix time at which the actor has other work. None before that.
     """
 
-    def __init__(self, node: NodeWorkflows, kind: Kind, key: Any) -> None:
-        """Start with no run."""
+    def __init__(self, node: FailedRunsOfNode, kind: Kind, key: Any) -> None:
         self.aside: dict[str, dict[str, Any]] = {}
         self.due: float | None = None
-        self._node, self._actor = node, (kind, key)
+        self._node = node
+        self._actor = (kind, key)
 
-    def note(self, run: WorkflowRun, actor: str, *, is_stored: bool) -> None:
-        """List a run if it has trouble, and otherwise no longer."""
-        if run.stop_reason is not None and is_stored:
-            fields = {
-                "actor": actor,
+    def update(self, run: WorkflowRun, actor_name: str, *, is_stored: bool) -> None:
+        """List a run if it is stored and is failed or blocked, and otherwise take it off the list."""
+        if is_stored and run.stop_reason is not None:
+            self.aside[run.id] = {
+                "actor": actor_name,
                 "method": run.header.method,
                 "id": run.id,
                 "error": run.stop_reason,
-                "target": actor,
+                "target": actor_name,
+                "is_put_aside": True,
+                "is_run": True,
+                "tries": 1,
+                "waiting": 0,
             }
-            self.aside[run.id] = fields | {"is_put_aside": True, "is_run": True, "tries": 1, "waiting": 0}
             self._node.failed[self._actor] = self
-        elif self.aside.pop(run.id, None) is not None and not self.aside:
-            self.close(None)
+        elif run.id in self.aside:
+            del self.aside[run.id]
+            if not self.aside:
+                self.close(None)
 
     def close(self, due: float | None) -> None:
-        """End with the activation. With the `due` of the actor's other work, go on listing the runs."""
-        self.due, listed = due, self._node.failed
+        """Take this list off the node, or keep it there for an idle actor whose other work is `due` at a Unix time."""
+        self.due = due
+        lists = self._node.failed
         if due is not None and self.aside:
-            listed[self._actor] = self
-        elif listed.get(self._actor) is self:
-            del listed[self._actor]
+            lists[self._actor] = self
+        elif lists.get(self._actor) is self:  # a later activation may have put its own there
+            del lists[self._actor]
 
     def troubles(self) -> Iterator[dict[str, Any]]:
-        """Describe the runs as `Outbox.troubles` describes messages."""
+        """Describe the runs, with the same fields as an outbox describes its stuck messages."""
         return iter(self.aside.values())
 
     def holds(self, ids: Collection[str] | None) -> bool:
-        """Return whether `resolve` may find anything."""
-        return any(ids is None or id in ids for id in self.aside)
+        """Return whether any run with one of these ids is listed. None stands for all ids."""
+        return any(ids is None or run_id in ids for run_id in self.aside)
 
     async def resolve(self, ids: Collection[str] | None, *, is_retry: bool) -> tuple[list[str], str | None]:
-        """Resume or remove the runs, by default all. Return their ids, or why that was not saved."""
+        """Retry or drop the runs with these ids, or all. Return their ids, or else why that could not be saved."""
         kind, key = self._actor
-        try:
-            cell = cast("TransactionalCell", self._node.relay.cell_of(kind, key))
-        except CallError as error:
-            return [], f"{error.args[0]}; try again"
-        chosen: list[WorkflowRun] = []
-
-        async def stage() -> None:
-            chosen[:] = self._node.open(cell).stage_verdict(ids, is_retry=is_retry)
-
-        if (why := await cell.maintenance.run(stage)) is not None:
-            return [], f"{cell.name}: {why}"
-        return [run.id for run in chosen], None
+        return await self._node.resolve_failed(kind, key, ids, is_retry=is_retry)

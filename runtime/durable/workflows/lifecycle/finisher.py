@@ -1,19 +1,18 @@
-"""`RunFinisher`: what becomes of a run whose handler has returned or raised, and of those who wait for it.
+"""`RunFinisher`: ends a run whose handler has returned or raised, and tells those who wait for it.
 
-Its outcome goes to the asks that wait, and is stored under its idempotency key, in the write that deletes the run. A
-failure that no caller is there for is *put aside* instead: the run stays for an ask with its key, or an operator.
-Each failure is logged, because an answer can still be lost. The same write moves a run into the `archive` if its
-handler has ``keep``, or if it was started for a handle or has emitted.
+One write deletes the run, stores its outcome under its idempotency keys, and starts the next run in its queue. It also
+moves the run into the archive if its handler has ``keep=``, if it was started for a handle, or if it has emitted.
 
-A run whose handler has returned is done, also if its result cannot be stored. An error is then stored in its place.
+A failure must not go unnoticed. So if no caller is there to get it, the run is not deleted. It is *put aside*: it stays
+with the status ``failed`` until a call with its key comes, or an operator retries or drops it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Coroutine
 from contextvars import Context
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ringcast.delays import delays
@@ -22,282 +21,362 @@ from ringcast.errors import MAYBE_EXECUTED, CallError, CodecError, RunCancelled,
 from .....actors.messages import RunOptions, run_options
 from ....activation.idempotency import KEEP, Remembered
 from ...turn.keyed_calls import stored_result
-from ...turn.step_receipts import StepAsk, parking, stage_receipt
+from ...turn.step_receipts import StepAsk, stage_receipt
 from ...turn.stored_errors import leaves, mark_final, stored_error, unstored_result
-from ..history.archive import RunOutcome, stage_kept
-from ..history.records import StepStatus, as_text, for_retry, keys_of, to_value
-from ..history.run_table import WorkflowRun, stored_runs
+from ..history.format import encode_record
+from ..history.reader import stored_runs
+from ..history.records import StepRecord, StepStatus, as_text, keys_of
+from ..history.rewind import for_retry
 from ..history.status import RunEvent, RunStatus, end_of
-from ..steps.children import parent_in
+from .archiving import RunOutcome, stage_archive
+from .parent_parking import ParentParking
+from .parent_wakeups import ParentWakeups, parent_in
 
 if TYPE_CHECKING:
-    from .runner import WorkflowRunner
-
-PARK_AFTER = 1.0
-"""Seconds for which a parent waits for the answer of a new child, before it is told to wait for a wake-up."""
+    from ....activation.envelope import Envelope
+    from ....stores import Reply
+    from ...turn.cell import TransactionalCell
+    from .history_writer import HistoryWriter
+    from .overlap_queues import OverlapQueues
+    from .run import WorkflowRun
+    from .run_table import RunTable
+    from .waiting_callers import WaitingCallers
 
 PARENT_TIMEOUT = 5.0
 """Seconds that a failed child waits for the ask of the parent that it has woken, before it is put aside."""
 
-FAILED_KEPT = 50
-"""The most steps whose failures a failed run still shows, although a retry would repeat them."""
+FAILED_STEPS_SHOWN = 50
+"""The most steps whose failures a failed run still shows."""
 
 
 class RunFinisher:
     """Ends the runs of one activation."""
 
-    def __init__(self, runner: WorkflowRunner) -> None:
-        """Start with no run."""
-        self._runner, self._cell, self._table, self._callers = runner, runner.cell, runner.table, runner.callers
-        self._owed: set[WorkflowRun] = set()
-        """The runs that may have promised their parents a wake-up."""
+    def __init__(
+        self,
+        cell: TransactionalCell,
+        table: RunTable,
+        writer: HistoryWriter,
+        callers: WaitingCallers,
+        queues: OverlapQueues,
+        parents: ParentWakeups,
+    ) -> None:
+        self._cell = cell
+        self._table = table
+        self._writer = writer
+        self._callers = callers
+        self._queues = queues
+        self._parents = parents
+        self._parking = ParentParking(cell, callers, parents)
         self._ending: dict[WorkflowRun, asyncio.Event] = {}
-        """The runs whose handlers have ended. The event says that a parent has asked since."""
+        """The runs whose handlers have ended, until that is saved. The event is set when the parent asks meanwhile."""
         self._tasks: set[asyncio.Task[None]] = set()
-        self._parking: dict[WorkflowRun, None] = {}
-        self._timer: asyncio.TimerHandle | None = None
-
-    # ---- parents ---------------------------------------------------------------------------------
-
-    def note_loaded(self, run: WorkflowRun) -> None:
-        """Note a run that an earlier activation has begun."""
-        if (parent := parent_in(run.records)) is not None and parent.may_park:
-            self._owed.add(run)
-
-    def note_parent(self, run: WorkflowRun, *, is_new: bool) -> None:
-        """Note that a step of another run has begun to wait for this one."""
-        if run in self._ending:
-            self._ending[run].set()
-        elif not is_new:
-            self._park(run)
-        else:
-            self._parking[run] = None
-            self._timer = self._timer or self._cell.host.loop.call_later(PARK_AFTER, self._park_all, context=Context())
-
-    def _park_all(self) -> None:
-        runs, self._parking, self._timer = self._parking, {}, None
-        for run in runs:
-            self._park(run)
-
-    def _park(self, run: WorkflowRun) -> None:
-        cell, parent = self._cell, parent_in(run.records)
-        if run in self._ending or cell.spawn_state is not None or not self._runner.node.parents.is_agreed:
-            return
-        for asker in self._callers.waiting(run):
-            step = StepAsk.of(asker)  # one that has only joined the run would not be woken
-            if step is not None and step.may_park and parent and step[:2] == parent[:2] and asker.sink is not None:
-                self._owed.add(run)
-                self._callers.remove(run, asker)
-                asker.sink.fail(asker.number, parking(cell, asker))
-
-    async def _wake_and_end(self, run: WorkflowRun, parent: StepAsk, value: Any, error: BaseException | None) -> None:
-        has_asked = self._ending[run]
-        if await self._runner.node.parents.wake(parent, self._cell.name) and error is not None:
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(has_asked.wait(), PARENT_TIMEOUT)
-        self._owed.discard(run)
-        self._end(run, value, error)
-
-    # ---- the end ---------------------------------------------------------------------------------
-
-    def returned(self, run: WorkflowRun, value: Any, error: BaseException | None) -> None:
-        """End a run whose handler has returned or raised, or put it aside if nobody would learn of its failure."""
-        if run in self._ending:
-            return
-        self._ending[run] = asyncio.Event()
-        self._parking.pop(run, None)
-        if run in self._owed and run.header.failure is None and (parent := parent_in(run.records)) is not None:
-            self._tasks.add(task := self._cell.host.background(self._wake_and_end(run, parent, value, error)))
-            task.add_done_callback(self._tasks.discard)
-        else:
-            self._end(run, value, error)
+        self._is_closed = False
 
     def is_ending(self, run: WorkflowRun) -> bool:
         """Return whether a run's handler has ended, and that is not saved yet."""
         return run in self._ending
 
-    def _end(self, run: WorkflowRun, value: Any, error: BaseException | None) -> None:
-        cell, header, store, seconds = self._cell, run.header, self._cell.store, self._seconds_kept(run)
-        if error is None:
-            ending = RunOutcome(RunStatus.DONE.value, self._result_to_store(run, value), None, None)
+    def run_loaded(self, run: WorkflowRun) -> None:
+        """Take a run from an earlier activation, which may have promised to wake its parent."""
+        self._parking.run_loaded(run)
+
+    def parent_has_asked(self, run: WorkflowRun, *, is_new: bool) -> None:
+        """React to a step of another workflow that has begun to wait for a run. `is_new`: it has started the run."""
+        if run in self._ending:
+            self._ending[run].set()
+        elif is_new:
+            self._parking.park_later(run)
         else:
+            self._parking.park(run)
+
+    # ---- from the handler's end to the write ----
+
+    def finish(self, run: WorkflowRun, result: Any, error: BaseException | None) -> None:
+        """End a run whose handler has returned `result` or raised `error`.
+
+        This is also called when a caller comes for a run that was put aside, and then gives that caller its failure.
+        """
+        if run in self._ending:
+            return
+        self._ending[run] = asyncio.Event()
+        self._parking.keep_parent_awake(run)
+        parent = self._parking.parent_to_wake(run)
+        was_put_aside = run.header.failure is not None  # its parent was woken then
+        if parent is not None and not was_put_aside:
+            self._start_task(self._wake_parent_and_end(run, parent, result, error))
+        else:
+            self._end(run, result, error)
+
+    def _start_task(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run a coroutine in a task that ends with the activation at the latest."""
+        task = self._cell.host.background(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _wake_parent_and_end(
+        self, run: WorkflowRun, parent: StepAsk, result: Any, error: BaseException | None
+    ) -> None:
+        """Wake a parked parent, and only then end the run, so that a crash in between cannot lose the wake-up."""
+        parent_has_asked = self._ending[run]
+        parent_still_waits = await self._parents.wake(parent, self._cell.name)
+        if parent_still_waits and error is not None:
+            # Give the parent time to ask again. Without a waiting caller, the failed run would be put aside.
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(parent_has_asked.wait(), PARENT_TIMEOUT)
+        self._parking.forget(run)
+        self._end(run, result, error)
+
+    def _end(self, run: WorkflowRun, result: Any, error: BaseException | None) -> None:
+        """Decide between ending a run and putting it aside, and start the write for that."""
+        if error is None:
+            outcome = RunOutcome(RunStatus.DONE.value, self._encode_result(run, result))
+        else:
+            failure = run.header.failure or self._encode_error(mark_final(error))
             is_cancellation = all(isinstance(leaf, RunCancelled) for leaf in leaves(error))
-            failure = header.failure or stored_error(
-                mark_final(error), cell.host.node_id, store.codec, store.max_state_bytes
-            )
-            status = end_of(header, has_raised=True, is_cancellation=is_cancellation)
+            status = end_of(run.header, has_raised=True, is_cancellation=is_cancellation)
             if status is RunStatus.FAILED:
                 if not self._callers.would_hear(run):
                     self._put_aside(run, failure, error)
                     return
-                fields = {"actor": cell.name, "method": header.method, "id": run.id, "error": as_text(failure)}
-                cell.host.log.warning("a run has failed, and its caller is told", **fields)
-            ending = RunOutcome(status.value, failure, as_text(failure), None)
-        if seconds and (self._options(run).keep or ending.status == RunStatus.FAILED):
-            self._tasks.add(task := cell.host.background(self._end_whole(run, value, error, ending)))
-            task.add_done_callback(self._tasks.discard)
-        else:
-            self._save_end(run, value, error, ending)
+                # It is logged all the same, because the answer can still be lost on its way.
+                self._log_warning("a run has failed, and its caller is told", run, error=as_text(failure))
+            outcome = RunOutcome(status.value, failure, as_text(failure))
 
-    def _result_to_store(self, run: WorkflowRun, value: Any) -> bytes | list[Any]:
-        """Return the `RunOutcome.outcome` of a result. If that cannot be stored, set `WorkflowRun.unstored`."""
-        cell, store, is_kept = self._cell, self._cell.store, bool(self._seconds_kept(run))
-        if not (is_kept or keys_of(run.header, self._table.metadata(run))):
+        may_be_retried = bool(self._options(run).keep) or outcome.status == RunStatus.FAILED
+        if may_be_retried and self._archive_seconds(run):
+            self._start_task(self._read_back_and_save_end(run, result, error, outcome))
+        else:
+            self._save_end(run, result, error, outcome)
+
+    def _encode_error(self, error: BaseException) -> list[Any]:
+        store = self._cell.store
+        return stored_error(error, self._cell.host.node_id, store.codec, store.max_state_bytes)
+
+    def _encode_result(self, run: WorkflowRun, result: Any) -> bytes | list[Any]:
+        """Return a run's result as it is to be stored: encoded, or empty if nobody could ask for it later.
+
+        The run is done even if its result cannot be stored. An error that says why is then returned in its wire form,
+        and is kept in `run.unstored`.
+        """
+        store = self._cell.store
+        is_archived = bool(self._archive_seconds(run))
+        if not is_archived and not keys_of(run.header, self._table.metadata(run)):
             return b""
         try:
-            packed = store.codec.pack([value])
+            encoded = store.codec.pack([result])
         except CodecError:
             reason = "it cannot be encoded"
-            detail = str(store.codec.explain(value, "result"))
+            detail = str(store.codec.explain(result, "result"))
         else:
-            if not is_kept or len(packed) <= store.max_state_bytes:  # the reply to a key has no limit
-                return packed
+            if not is_archived or len(encoded) <= store.max_state_bytes:  # the reply to an idempotency key has no limit
+                return encoded
             reason = "it is too large"
-            most = f"NodeConfig(max_state_bytes={store.max_state_bytes}) is the most"
-            detail = f"it takes {len(packed)} bytes, and {most}. Return its location instead"
-        run.unstored = unstored_result(f"{cell.name}.{run.header.method}", reason, detail)
-        fields = {"actor": cell.name, "method": run.header.method, "id": run.id, "reason": detail}
-        cell.host.log.warning("a run has completed, but its result cannot be stored", **fields)
-        return stored_error(run.unstored, cell.host.node_id, store.codec, store.max_state_bytes)
+            limit = f"NodeConfig(max_state_bytes={store.max_state_bytes}) is the most"
+            detail = f"it takes {len(encoded)} bytes, and {limit}. Return its location instead"
+        run.unstored = unstored_result(self._name(run), reason, detail)
+        self._log_warning("a run has completed, but its result cannot be stored", run, reason=detail)
+        return self._encode_error(run.unstored)
 
     def _options(self, run: WorkflowRun) -> RunOptions:
-        return run_options(self._cell.kind.actor.messages.get(run.header.method))
+        handlers = self._cell.kind.actor.messages
+        return run_options(handlers.get(run.header.method))
 
-    def _seconds_kept(self, run: WorkflowRun) -> float | None:
-        has_events = run.metadata.events or (run.feed is not None and run.feed.log is not None and run.feed.log.events)
-        return self._options(run).keep or (KEEP if self._table.metadata(run).is_started or has_events else None)
+    def _archive_seconds(self, run: WorkflowRun) -> float | None:
+        """Return for how long a run is archived after its end, or None if it is simply deleted."""
+        keep = self._options(run).keep
+        if keep:
+            return keep
+        # Somebody may still come with its handle, or to follow its events. They get as long as an idempotency key.
+        unsaved_log = None if run.feed is None else run.feed.log
+        has_events = run.metadata.events or (unsaved_log is not None and unsaved_log.events)
+        return KEEP if has_events or self._table.metadata(run).is_started else None
 
-    async def _end_whole(self, run: WorkflowRun, value: Any, error: BaseException | None, ending: RunOutcome) -> None:
-        """End a run that an operator may retry. Its arguments and results have left memory, so they are read again."""
+    async def _read_back_and_save_end(
+        self, run: WorkflowRun, result: Any, error: BaseException | None, outcome: RunOutcome
+    ) -> None:
+        """End a run that an operator may retry from the archive. Its arguments and results must be read back first."""
         for pause in delays(0.05, 2.0):
-            with contextlib.suppress(StoreError):
+            try:
                 stored = await stored_runs(self._cell.open_items(), run.id)
-                self._save_end(run, value, error, ending._replace(stored=stored[0] if stored else None))
+            except StoreError:
+                await asyncio.sleep(pause)
+            else:
+                self._save_end(run, result, error, outcome._replace(stored=stored[0] if stored else None))
                 return
-            await asyncio.sleep(pause)
 
-    def _save_end(self, run: WorkflowRun, value: Any, error: BaseException | None, ending: RunOutcome) -> None:
-        cell, table, header, seconds = self._cell, self._table, run.header, self._seconds_kept(run)
-        outcome = (value,) if isinstance(ending.outcome, bytes) else (None, ending.outcome, ending.status)
-        replies = [
-            stored_result(cell, header.method, key, arguments, *outcome, seconds=min(seconds or KEEP, KEEP))
-            for key, arguments in keys_of(header, table.metadata(run)).items()  # a call may be joining it
-        ]
+    def _save_end(self, run: WorkflowRun, result: Any, error: BaseException | None, outcome: RunOutcome) -> None:
+        """Queue the write that ends a run, and answer its callers once that is saved."""
+        cell = self._cell
+        table = self._table
+        header = run.header
+        archive_seconds = self._archive_seconds(run)
+        replies = self._replies_to_keys(run, result, outcome, min(archive_seconds or KEEP, KEEP))
 
         def stage() -> None:
             assert cell.transaction is not None
             if table.header(run) is None:
-                return
+                return  # an operator has dropped it meanwhile
             cell.transaction.replies += tuple(replies)
-            if header.key is not None and (parent := parent_in(run.records)) is not None:
+            parent = parent_in(run.records)
+            if parent is not None and header.key is not None:
+                # A reply expires after a day, but the parent may ask later. The run's own key has the last reply.
                 stage_receipt(cell, parent, header.key, replies[-1].reply)
-            if seconds:
-                if error is not None and ending.status == RunStatus.FAILED:
-                    self._stage_for_retry(run, error)
-                table.stage_events(run)
-                stage_kept(table, run, ending, cell.host.dates.latest(), seconds)
-            table.stage_end(run, is_kept=bool(seconds))
-            self._runner.queues.stage_next(header.method)
+            if archive_seconds:
+                if error is not None and outcome.status == RunStatus.FAILED:
+                    self._stage_rewind(run, error)
+                table.stage_emitted(run)
+                stage_archive(table, run, outcome, cell.host.dates.latest(), archive_seconds)
+            table.stage_end(run, is_archived=bool(archive_seconds))
+            self._queues.stage_next(header.method)
 
-        self._runner.writer.write(stage, run).add_done_callback(
-            partial(self._answer, run, value, error), context=Context()
-        )
+        saved = self._writer.save(stage, run)
+        saved.add_done_callback(lambda _: self._answer_callers(run, result, error), context=Context())
 
-    def _stage_for_retry(self, run: WorkflowRun, error: BaseException) -> None:
-        """Have a retry repeat the steps that have ended a run, and remember how they had ended; see `for_retry`."""
-        table, execution = self._table, run.execution
-        if run.header.failure is not None or execution is None:
+    def _replies_to_keys(self, run: WorkflowRun, result: Any, outcome: RunOutcome, seconds: float) -> list[Reply]:
+        """Return the replies to store for some `seconds`, one for the idempotency key of each of a run's calls."""
+        has_result = isinstance(outcome.value, bytes)
+        parts = (result,) if has_result else (None, outcome.value, outcome.status)
+        # The staged metadata, because the open transaction may be joining one more call to the run.
+        keys = keys_of(run.header, self._table.metadata(run))
+        return [
+            stored_result(self._cell, run.header.method, key, arguments, *parts, seconds=seconds)
+            for key, arguments in keys.items()
+        ]
+
+    def _answer_callers(self, run: WorkflowRun, result: Any, error: BaseException | None) -> None:
+        """Give the waiting callers a run's outcome. If its end was not saved after all, they wait on."""
+        if run in self._table:
             return
+        self._ending.pop(run, None)
+        self._parking.forget(run)
+        self._callers.answer(run, result, None if error is None else mark_final(error))
+        self._fail_actor_for(error)
+
+    def _fail_actor_for(self, error: BaseException | None) -> None:
+        """Fail the actor if its class treats this kind of exception as a failure, as it does for any handler."""
+        cell = self._cell
+        if error is not None and not self._is_closed and isinstance(error, cell.kind.actor.failures):
+            cell.fail(error)
+
+    # ---- failed runs ----
+
+    def _stage_rewind(self, run: WorkflowRun, error: BaseException) -> None:
+        """Take the steps that made a run fail out of its history, so that a retry runs them again.
+
+        That is done now, because only this execution knows which steps they are. A short form of their failures goes
+        into the metadata, for operators to see.
+        """
+        table = self._table
+        execution = run.execution
+        if run.header.failure is not None or execution is None:
+            return  # this was done when the run was put aside
         records = {record.name: record for record in table.records(run)}
-        changes = for_retry(records.values(), execution.built_on, execution.steps_behind(error))
+        changes = for_retry(records.values(), execution.acted_until, execution.steps_behind(error))
         for name, record in changes.items():
-            table.stage_removal(run, name) if record is None else table.stage_record(run, record)
-        failed = [records[name] for name in changes if records[name].status == StepStatus.FAILED][:FAILED_KEPT]
-        brief = (one._replace(outcome=[one.outcome[0], one.outcome[1][:500], "", None]) for one in failed)
-        table.stage_metadata(run, failed=tuple(map(to_value, brief)))
-
-    def _answer(self, run: WorkflowRun, value: Any, error: BaseException | None, saved: object = None) -> None:
-        if run not in self._table:
-            self._ending.pop(run, None)
-            self._owed.discard(run)
-            self._callers.answer(run, value, None if error is None else mark_final(error))
-            self._fail_actor(error)
-
-    def _fail_actor(self, error: BaseException | None) -> None:
-        if error is not None and not self._runner.is_closed and isinstance(error, self._cell.kind.actor.failures):
-            self._cell.fail(error)
+            if record is None:
+                table.stage_removal(run, name)
+            else:
+                table.stage_record(run, record)
+        failed = [records[name] for name in changes if records[name].status == StepStatus.FAILED]
+        shown = tuple(encode_record(_with_brief_failure(record)) for record in failed[:FAILED_STEPS_SHOWN])
+        table.stage_metadata(run, failed=shown)
 
     def _put_aside(self, run: WorkflowRun, failure: list[Any], error: BaseException) -> None:
-        """Keep a failed run for an operator."""
-        table, execution = self._table, run.execution
-        if run.header.failure is not None or execution is None:  # it is put aside already
+        """Save a run as failed instead of deleting it, because no caller is there. `failure` is `error`, encoded."""
+        table = self._table
+        if run.header.failure is not None or run.execution is None:
+            # It is put aside already, and the caller who came for it is not connected any more.
             self._ending.pop(run, None)
             self._callers.answer(run, None, mark_final(error))
             return
 
         def stage() -> None:
-            self._stage_for_retry(run, error)
-            table.stage_events(run)
-            table.stage(run, RunEvent.RAISED, as_text(failure), failure)
-            self._runner.queues.stage_next(run.header.method)
+            self._stage_rewind(run, error)
+            table.stage_emitted(run)
+            table.stage_event(run, RunEvent.RAISED, as_text(failure), failure)
+            self._queues.stage_next(run.header.method)
 
-        def report(saved: asyncio.Future[None]) -> None:
+        def after_write(saved: asyncio.Future[None]) -> None:
             if saved.cancelled():
                 return
             del self._ending[run]
-            if self._callers.would_hear(run):  # an ask with its key has come meanwhile
-                self.returned(run, None, error)
+            if self._callers.would_hear(run):  # a call with its key has come during the write
+                self.finish(run, None, error)
                 return
             self.log_put_aside(run, error)
-            self._callers.answer(run, None, error)  # a caller that is only cut off may still get it
-            self._fail_actor(error)
+            self._callers.answer(run, None, error)  # a caller whose connection is only interrupted may still get it
+            self._fail_actor_for(error)
 
-        self._runner.writer.write(stage, run).add_done_callback(report, context=Context())
+        self._writer.save(stage, run).add_done_callback(after_write, context=Context())
 
     def log_put_aside(self, run: WorkflowRun, error: BaseException | None) -> None:
-        """Tell operators of a run that is put aside."""
-        advice = f"`ringcast state retry {run.id}` resumes it, and `ringcast state drop` removes it"
-        fields = {"actor": self._cell.name, "method": run.header.method, "id": run.id, "error": run.stop_reason}
-        self._cell.host.log.error("a run is put aside", **fields, advice=advice, exc_info=error)
+        """Tell operators that a run has failed and waits for them."""
+        self._cell.host.log.error(
+            "a run is put aside",
+            actor=self._cell.name,
+            method=run.header.method,
+            id=run.id,
+            error=run.stop_reason,
+            advice=f"`ringcast state retry {run.id}` resumes it, and `ringcast state drop` removes it",
+            exc_info=error,
+        )
 
     def stage_drop(self, run: WorkflowRun) -> None:
-        """Have the open transaction remove a run for an operator."""
+        """Remove a failed or blocked run for an operator, in the open transaction. Its callers get an error."""
         cell = self._cell
-        what = f"{cell.name}.{run.header.method} was dropped by an operator"
 
-        def tell() -> None:
-            self._runner.node.parents.wake_soon(run.records, cell.name)
-            self._answer(run, None, CallError(what, certainty=MAYBE_EXECUTED, actor=cell.name))
+        def tell_callers() -> None:
+            self._parents.wake_soon(run.records, cell.name)
+            text = f"{self._name(run)} was dropped by an operator"
+            self._answer_callers(run, None, CallError(text, certainty=MAYBE_EXECUTED, actor=cell.name))
 
         assert cell.transaction is not None
         self._table.stage_end(run)
-        self._runner.queues.stage_next(run.header.method)
-        cell.transaction.keep(tell)
+        self._queues.stage_next(run.header.method)
+        cell.transaction.keep(tell_callers)  # called only if the transaction is saved
+
+    # ---- the end of the activation ----
 
     def close(self) -> None:
-        """End with the activation. Asks with a key look for their runs at the next one."""
-        cell = self._cell
+        """Stop finishing runs, and dispose of the callers that still wait. The next activation resumes the runs."""
+        self._is_closed = True
         for task in self._tasks:
             task.cancel()
-        if self._timer is not None:
-            self._timer.cancel()
-        has_next = not cell.host.is_leaving or cell.host.lifecycle.has_successors()
-        is_deleted = cell.life.reason == "stopped" and cell.row.name in cell.store.held_rows
+        self._parking.close()
         for run in self._table:
-            for asker in list(self._callers.waiting(run)):
-                assert asker.sink is not None
-                if is_deleted:  # at the next activation it would start the run anew
-                    what = f"{cell.name}.{run.header.method} was stopped, because its actor is being deleted"
-                    asker.sink.fail(
-                        asker.number, mark_final(cell.error(RunCancelled, asker.message, what, MAYBE_EXECUTED))
-                    )
-                elif isinstance(asker.sink, Remembered) and has_next:
-                    cell.put_back(asker)
-                else:
-                    what = (
-                        f"{cell.name}.{run.header.method} goes on elsewhere or later, because its "
-                        f"activation has ended. "
-                        f"Another ask would start a second run, unless both have one idempotency key"
-                    )
-                    asker.sink.fail(asker.number, cell.error(Unreachable, asker.message, what, MAYBE_EXECUTED))
+            for caller in list(self._callers.waiting(run)):
+                self._dismiss(run, caller)
             self._callers.take(run)
+
+    def _dismiss(self, run: WorkflowRun, caller: Envelope) -> None:
+        """Pass a waiting ask on to the next activation if it can find its run there, and otherwise fail it."""
+        cell = self._cell
+        node = cell.host
+        assert caller.sink is not None
+        is_being_deleted = cell.life.reason == "stopped" and cell.row.name in cell.store.held_rows
+        has_idempotency_key = isinstance(caller.sink, Remembered)
+        if is_being_deleted:
+            # At a next activation the ask would find nothing, and start the run anew.
+            text = f"{self._name(run)} was stopped, because its actor is being deleted"
+            caller.sink.fail(caller.number, mark_final(cell.error(RunCancelled, caller.message, text, MAYBE_EXECUTED)))
+        elif has_idempotency_key and (not node.is_leaving or node.lifecycle.has_successors()):
+            cell.put_back(caller)
+        else:
+            text = (
+                f"{self._name(run)} goes on elsewhere or later, because its activation has ended. "
+                f"Another ask would start a second run, unless both have one idempotency key"
+            )
+            caller.sink.fail(caller.number, cell.error(Unreachable, caller.message, text, MAYBE_EXECUTED))
+
+    def _name(self, run: WorkflowRun) -> str:
+        return f"{self._cell.name}.{run.header.method}"
+
+    def _log_warning(self, event: str, run: WorkflowRun, **fields: Any) -> None:
+        self._cell.host.log.warning(event, actor=self._cell.name, method=run.header.method, id=run.id, **fields)
+
+
+def _with_brief_failure(record: StepRecord) -> StepRecord:
+    """Return a failed record with only the class of its exception and the beginning of the message."""
+    class_name, message, *_ = record.outcome
+    return record._replace(outcome=[class_name, message[:500], "", None])

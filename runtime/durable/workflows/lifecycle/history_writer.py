@@ -1,4 +1,9 @@
-"""Writes what runs have to record, in turns of its own that go ahead of the mailbox. One turn takes all that waits."""
+"""`HistoryWriter`: saves what the runs of one actor have to record.
+
+A run holds no turn, but only a turn may write the actor's row. So the writer takes turns of its own, which go ahead of
+the mailbox. Each of them saves all changes that are waiting, so many steps and runs share one write. A write that fails
+is tried again for as long as the activation lasts.
+"""
 
 from __future__ import annotations
 
@@ -17,17 +22,17 @@ from .item_turn import save_items_now
 
 if TYPE_CHECKING:
     from ...turn.cell import TransactionalCell
-    from ..history.run_table import RunTable, WorkflowRun
+    from ..replay.run_host import Change
+    from .run import WorkflowRun
+    from .run_table import RunTable
 
-Change = Callable[[], object]
-"""Adds something to the open transaction. After a failed write it is called again."""
-
-_FIRST_PAUSE, _LONGEST_PAUSE = 0.05, 2.0
+_FIRST_PAUSE = 0.05
+_LONGEST_PAUSE = 2.0
 
 
 @lru_cache(256)
-def _message(class_name: str) -> Message:
-    """Return the message of a class's journals. Its argument is the journal."""
+def _writer_message(class_name: str) -> Message:
+    """Return the hidden handler that a writer's turn runs, for the actors of one class. Its argument is the writer."""
 
     async def take_turn(_actor: object, writer: HistoryWriter) -> None:
         await writer.take_turn()
@@ -36,132 +41,171 @@ def _message(class_name: str) -> Message:
 
 
 class HistoryWriter:
-    """The unsaved changes of one activation's runs. It is the `TurnRequest` for them, and that turn's sink."""
+    """The unsaved changes of one activation's runs.
+
+    Towards the cell it plays two parts: the `TurnRequest` that asks for a turn, and the `Sink` that hears how that turn
+    has ended.
+    """
 
     task = None
+    """For `TurnRequest`: the cell's own task does the work."""
 
     def __init__(
         self, cell: TransactionalCell, table: RunTable, on_unwritable: Callable[[WorkflowRun, Exception], None]
     ) -> None:
-        """Start with nothing to write. `on_unwritable` hears of a change that has raised, and was dropped."""
-        self._table, self._on_unwritable = table, on_unwritable
-        self._cell, self.peer = cell, cell.host.node_id
-        self.envelope = Envelope(_message(cell.kind.name), (self,), sink=self)
+        """`on_unwritable` is told of a run's change that has raised an exception, and was dropped."""
+        self.peer = cell.host.node_id
+        self.envelope = Envelope(_writer_message(cell.kind.name), (self,), sink=self)
+        self._cell = cell
+        self._table = table
+        self._on_unwritable = on_unwritable
         self._waiting: list[tuple[Change, WorkflowRun | None, asyncio.Future[None] | None]] = []
-        self._staged = 0
-        """How many of the waiting changes the running turn has taken."""
-        self._is_requested = self._is_inline = self._is_ended = self._has_warned = False
-        self._pauses: Iterator[float] | None = None
+        """Each unsaved change, in order, with its run and the future for its write."""
+        self._staged_count = 0
+        """How many of the waiting changes the running turn has staged."""
+        self._has_requested_turn = False
+        """True from the request for a turn until that turn, and any pause after its failure, is over."""
+        self._is_on_fast_path = False
+        self._is_stopped = False
+        self._has_warned_of_stray_change = False
+        self._backoff: Iterator[float] | None = None
         self._pause = 0.0
+        """Seconds to wait after the present turn before asking for the next."""
 
-    def add(self, change: Change, run: WorkflowRun | None, saved: asyncio.Future[None] | None = None) -> None:
-        """Save a change of a run, or of all, in order, however long the store is away."""
-        if not self._is_ended:
+    def save_soon(self, change: Change, run: WorkflowRun | None, saved: asyncio.Future[None] | None = None) -> None:
+        """Queue a change behind all earlier ones.
+
+        Args:
+            change: Adds to the open transaction. After a failed write it is called again.
+            run: The run that is blocked if `change` raises. With None, such an exception fails the whole write.
+            saved: Completed after the write, or cancelled if the change is dropped.
+        """
+        if not self._is_stopped:
             self._waiting.append((change, run, saved))
-            self._request()
+            self._request_turn()
         elif saved is not None:
             saved.cancel()
 
-    def write(self, change: Change, run: WorkflowRun | None) -> asyncio.Future[None]:
-        """Do the same, and return a future for the save. It is cancelled if the activation ends first."""
+    def save(self, change: Change, run: WorkflowRun | None) -> asyncio.Future[None]:
+        """Queue a change, and return a future for its write. That is cancelled if the activation ends first."""
         saved: asyncio.Future[None] = self._cell.host.loop.create_future()
-        self.add(change, run, saved)
+        self.save_soon(change, run, saved)
         return saved
 
     def stop(self) -> None:
-        """Drop what is not saved, because the activation ends."""
-        self._is_ended = True
+        """Give up on all changes that are not saved yet, because the activation ends."""
+        self._is_stopped = True
         for _, _, saved in self._waiting:
             if saved is not None:
                 saved.cancel()
 
-    def _request(self) -> None:
-        cell = self._cell
-        if not (self._is_requested or self._is_ended):
-            self._is_requested, self._staged = True, 0
-            if cell.task is None and cell.life.is_serving:  # the tasks that are ready now add their changes first
-                cell.host.loop.call_soon(self._begin_inline, context=Context())
-            else:
-                cell.request_turn(self)
+    # ---- getting a turn ----
 
-    def _begin_inline(self) -> None:
-        if self._is_ended:
+    def _request_turn(self) -> None:
+        """Ask for a turn, unless one is on its way."""
+        if self._has_requested_turn or self._is_stopped:
             return
-        cell, self._is_inline = self._cell, True
-        if (result := save_items_now(cell, self.envelope, self._table, self._stage)) is NOT_NOW:
-            self._is_inline, self._staged = False, 0
+        self._has_requested_turn = True
+        self._staged_count = 0
+        cell = self._cell
+        if cell.task is None and cell.life.is_serving:
+            # The actor is idle. Wait for one iteration, so that the other tasks that are ready can add their changes.
+            cell.host.loop.call_soon(self._try_fast_path, context=Context())
+        else:
             cell.request_turn(self)
-        elif result is not SUSPENDED:
+
+    def _try_fast_path(self) -> None:
+        """Save the waiting changes without queueing a turn, if the actor is still idle. Otherwise queue one."""
+        if self._is_stopped:
+            return
+        self._is_on_fast_path = True
+        result = save_items_now(self._cell, self.envelope, self._table, self._stage_waiting)
+        if result is NOT_NOW:
+            self._is_on_fast_path = False
+            self._staged_count = 0
+            self._cell.request_turn(self)
+        elif result is not SUSPENDED:  # it is saved already
             self.reply(0, None)
 
     async def take_turn(self) -> None:
-        """Add the waiting changes to the transaction of a queued turn."""
+        """Be the handler of a queued turn: add the waiting changes to its transaction."""
         cell = self._cell
         assert cell.transaction is not None
-        if not self._has_warned and cell.transaction.before not in (None, cell.state.last_saved):
-            self._has_warned = True
-            what = "the state was changed outside a turn; if a step did that, the change may happen twice"
-            cell.host.log.warning(what, actor=cell.name, advice="pass a method of the actor to step(), not a lambda")
-        self._stage()
+        has_stray_change = cell.transaction.before not in (None, cell.state.last_saved)
+        if has_stray_change and not self._has_warned_of_stray_change:
+            self._has_warned_of_stray_change = True
+            cell.host.log.warning(
+                "the state was changed outside a turn; if a step did that, the change may happen twice",
+                actor=cell.name,
+                advice="pass a method of the actor to step(), not a lambda",
+            )
+        self._stage_waiting()
 
-    def _stage(self) -> None:
-        while self._staged < len(self._waiting):
-            change, run, saved = self._waiting[self._staged]
+    def _stage_waiting(self) -> None:
+        """Add each waiting change to the open transaction, also those that are queued meanwhile."""
+        while self._staged_count < len(self._waiting):
+            change, run, saved = self._waiting[self._staged_count]
             try:
                 change()
-            except Exception as error:  # it must not hold up the changes behind it
+            except Exception as error:
                 if run is None:
                     raise
-                del self._waiting[self._staged]
+                # It would raise again in each later turn, and so hold up the other runs for ever.
+                del self._waiting[self._staged_count]
                 self._on_unwritable(run, error)
                 if saved is not None:
                     saved.cancel()
             else:
-                self._staged += 1
+                self._staged_count += 1
 
-    # ---- for the cell ----------------------------------------------------------------------------
+    def _request_next_turn(self) -> None:
+        self._has_requested_turn = False
+        if self._waiting:
+            self._request_turn()
+
+    # ---- as a `TurnRequest` ----
 
     def may_begin(self) -> bool:
-        """Return whether the turn is still wanted, and could be saved."""
-        self._pause = _LONGEST_PAUSE
-        return self._cell.is_sound and not self._is_ended
+        """Return whether the queued turn is still wanted, and could be saved."""
+        self._pause = _LONGEST_PAUSE  # in case the turn does not take place; `reply` and `fail` set it anew
+        return self._cell.is_sound and not self._is_stopped
 
     async def run(self, turn: Awaitable[Any]) -> None:
-        """Await the turn."""
+        """Await the queued turn. If it raises, the cell calls `fail`."""
         self.reply(0, await turn)
 
+    def close(self) -> None:
+        """End a turn, whatever has become of it. Ask for the next one if changes wait, after a pause if it failed."""
+        self._is_on_fast_path = False
+        if self._pause:
+            self._cell.host.loop.call_later(self._pause, self._request_next_turn, context=Context())
+        else:
+            self._request_next_turn()
+
+    # ---- as a `Sink` ----
+
     def reply(self, number: int, value: Any) -> None:
-        """Tell those whose changes the turn has saved."""
-        done, self._waiting = self._waiting[: self._staged], self._waiting[self._staged :]
+        """Learn that the turn was saved: forget its changes, and complete their futures."""
+        written = self._waiting[: self._staged_count]
+        del self._waiting[: self._staged_count]
         self._pause = 0.0
-        for _, _, saved in done:
+        for _, _, saved in written:
             if saved is not None and not saved.done():
                 saved.set_result(None)
-        if self._is_inline:
+        if self._is_on_fast_path:  # the cell calls `close` only for a queued turn
             self.close()
 
     def fail(self, number: int, error: BaseException) -> None:
-        """Note that the turn was not saved."""
-        self._pauses = self._pauses or delays(_FIRST_PAUSE, _LONGEST_PAUSE)
-        self._pause = next(self._pauses)
-        if self._cell.is_sound and not self._is_ended:
-            what = "the steps of a run could not be saved, and it waits for that"
-            self._cell.host.log.warning(what, actor=self._cell.name, error=str(error))
-        if self._is_inline:
+        """Learn that the turn was not saved. Its changes stay queued, and are tried again after a growing pause."""
+        cell = self._cell
+        self._backoff = self._backoff or delays(_FIRST_PAUSE, _LONGEST_PAUSE)
+        self._pause = next(self._backoff)
+        if cell.is_sound and not self._is_stopped:
+            cell.host.log.warning(
+                "the steps of a run could not be saved, and it waits for that", actor=cell.name, error=str(error)
+            )
+        if self._is_on_fast_path:  # the cell calls `close` only for a queued turn
             self.close()
-
-    def close(self) -> None:
-        """Ask for the next turn, if anything waits."""
-        self._is_inline = False
-        if self._pause:
-            self._cell.host.loop.call_later(self._pause, self._go_on, context=Context())
-        else:
-            self._go_on()
-
-    def _go_on(self) -> None:
-        self._is_requested = False
-        if self._waiting:
-            self._request()
 
     def item(self, number: int, value: Any) -> None:
         """Do nothing: the turn does not stream."""

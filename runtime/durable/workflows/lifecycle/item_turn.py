@@ -1,6 +1,6 @@
-"""A turn that only changes a row's items, beside a state that is as it was saved. Most steps of a run end with one.
+"""A fast path for saving records: a turn that changes only the row's items, and leaves the state as it was saved.
 
-It runs no handler, so it needs no runner, and nothing to roll the state back with.
+Most steps end with such a write. It runs no handler, so it needs no task, and no copy of the state to roll back to.
 """
 
 from __future__ import annotations
@@ -19,51 +19,75 @@ from ...turn.transaction import Transaction
 if TYPE_CHECKING:
     from ....stores import Write
     from ...turn.cell import TransactionalCell
-    from ..history.run_table import RunTable
+    from .run_table import RunTable
 
 
 def save_items_now(cell: TransactionalCell, envelope: Envelope, table: RunTable, stage: Callable[[], object]) -> Any:
-    """Save what `stage` adds to the open transaction, if the actor is idle. Return the same as `Cell.run_now`."""
-    state, begin = cell.state, cell.store.begin
-    if (
-        begin is None
-        or cell.task is not None
-        or not (cell.life.is_serving and cell.is_sound and cell.host.gate.is_open)
-        or (cell.side is not None and cell.side.blocking)
-        or cell.must_wait
-        or len(state.last_saved) > SLICED_STATE
-        or state.has_unchecked_reads
-        or state.has_stray_change()
-    ):
+    """If the actor is idle, open a transaction, call `stage` to fill it, and start its write at once.
+
+    Returns:
+        ``NOT_NOW`` if the caller must queue an ordinary turn instead. ``SUSPENDED`` if the write is under way; the sink
+        of `envelope` then hears how it has ended. Anything else if the turn is over and saved.
+    """
+    begin_write = cell.store.begin  # None if the store cannot start a write without a task
+    if begin_write is None or not _may_take_fast_path(cell):
         return NOT_NOW
-    cell.number = cell.turn = cell.number + 1
+
+    # Occupy the actor, as the beginning of any turn does.
+    cell.number += 1
+    cell.turn = cell.number
     cell.current = envelope
     cell.since = cell.last_used = monotonic()
+
+    saved_state = cell.state.last_saved
     turn = _ItemTurn(cell, envelope, marks=False)
     try:
         stage()
-        write = (None if turn.replies else _like_last(cell, table)) or turn.plan(state.last_saved)[0]
-    except Exception:  # an ordinary turn hits the same error, and reports it
+        write = None if turn.replies else _write_like_last(cell, table)
+        if write is None:
+            write = turn.plan(saved_state)[0]
+    except Exception:  # the ordinary turn will hit the same error, and report it
         turn.roll_back()
         turn.end_inline()
         return NOT_NOW
-    return turn.end_inline() if write is None else InlineSave(turn, None, write, state.last_saved).start(begin)
+    if write is None:  # nothing has changed
+        return turn.end_inline()
+    return InlineSave(turn, None, write, saved_state).start(begin_write)
 
 
-def _like_last(cell: TransactionalCell, table: RunTable) -> Write | None:
-    """Return the next write without planning it, if it is the last one with other items."""
-    last, items = cell.row.last_write, cell.items
+def _may_take_fast_path(cell: TransactionalCell) -> bool:
+    """Return whether no turn is running, the actor may write at once, and its state is known to be unchanged."""
+    is_busy = cell.task is not None or (cell.side is not None and cell.side.blocking)
+    may_write = cell.life.is_serving and cell.is_sound and cell.host.gate.is_open
+    if is_busy or not may_write or cell.must_wait:
+        return False
+    state = cell.state
+    # A large state is compared in slices, which takes a task.
+    return not (len(state.last_saved) > SLICED_STATE or state.has_unchecked_reads or state.has_stray_change())
+
+
+def _write_like_last(cell: TransactionalCell, table: RunTable) -> Write | None:
+    """Return the row's previous write with the staged items in place of its own, if nothing else needs to differ.
+
+    That is the case from one step of a run to the next, and spares planning a write.
+    """
+    last = cell.row.last_write
+    items = cell.items
     if last is None or items is None or not items.changes or items.has_new_head:
         return None
-    if len(cell.participants) > 1 or table.settled_at is not None or not table.will_have_runs:
+    has_other_features = len(cell.participants) > 1
+    changes_wakeup = table.staged_wakeup is not None or not table.will_have_runs
+    if has_other_features or changes_wakeup:
         return None
     return table.with_entries(cell.row.like(last, tuple(items.changes.items())))
 
 
 class _ItemTurn(Transaction):
+    """A transaction that has taken no copy of the state."""
+
     __slots__ = ()
 
     def roll_back(self) -> None:
-        """Undo the changes of items. What a task has done to the state during the save stays."""
+        """Undo the changes of items. If some task has changed the state during the write, that change stays."""
         self.before = self.cell.state.mark()
         super().roll_back()

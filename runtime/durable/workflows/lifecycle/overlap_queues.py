@@ -1,7 +1,7 @@
-"""`OverlapQueues`: the runs of the handlers with an ``overlap``, which take turns.
+"""`OverlapQueues`: lets the runs of a handler with an ``overlap`` option execute one after the other.
 
-A run that must wait is saved as *queued*. The write that ends a run, or puts it aside, also lets the next one begin. So
-at most one run of a line has begun, whatever happens in between.
+A run that must wait is saved as *queued*. The write that ends a run, or marks it as failed, also starts the next one.
+So at most one run of a queue has begun, wherever a crash comes.
 """
 
 from __future__ import annotations
@@ -9,67 +9,85 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 
 from .....actors.messages import Message, Overlap, run_options
-from ..history.run_table import RunTable, WorkflowRun
+from .run import WorkflowRun
+from .run_table import RunTable
 
 
 class OverlapQueues:
-    """The lines of one activation. A handler shares its line with its aliases."""
+    """The queues of one activation, one for each handler. The run that is executing is the first of its queue."""
 
-    def __init__(self, table: RunTable, messages: Mapping[str, Message], now: Callable[[], float]) -> None:
-        """Start with no run. `now` gives the Unix time."""
-        self._table, self._messages, self._now = table, messages, now
-        self._lines: dict[object, dict[WorkflowRun, None]] = {}
-        """The saved runs that have not failed, in the order of their turns."""
+    def __init__(self, table: RunTable, handlers: Mapping[str, Message], now: Callable[[], float]) -> None:
+        """`handlers` are those of the actor's class, by name. `now` gives the Unix time."""
+        self._table = table
+        self._handlers = handlers
+        self._now = now
+        self._queues: dict[object, dict[WorkflowRun, None]] = {}
+        """The saved runs that have not failed, as ordered sets."""
 
     def overlap(self, method: str) -> Overlap:
-        """Return a handler's option."""
-        return run_options(self._messages.get(method)).overlap
+        """Return the ``overlap`` option of the handler with this name."""
+        return run_options(self._handlers.get(method)).overlap
 
-    def _line(self, method: str) -> object:
-        return method if (message := self._messages.get(method)) is None else message.function
+    def _queue_id(self, method: str) -> object:
+        """Return what identifies a handler's queue: its function, so that its aliases share the queue."""
+        handler = self._handlers.get(method)
+        return method if handler is None else handler.function
 
     def load(self) -> None:
-        """Line up the runs that were loaded."""
-        for run in sorted(
-            self._table, key=lambda run: (run.metadata.is_queued, run.metadata.retried or run.header.began)
-        ):
-            self.note(run)
+        """Queue the runs that were just loaded: the one that has begun, and then the others as they have arrived."""
 
-    def note(self, run: WorkflowRun) -> None:
-        """Note a run whose head was saved."""
-        if self.overlap(run.header.method) != "allow":
-            line = self._lines.setdefault(self._line(run.header.method), {})
-            if run in self._table and run.header.error is None:
-                line[run] = None
-            else:
-                line.pop(run, None)
+        def place(run: WorkflowRun) -> tuple[bool, float]:
+            return run.metadata.is_queued, run.metadata.retried or run.header.began
 
-    def of(self, method: str) -> Iterator[WorkflowRun]:
-        """Yield the runs in a handler's line, as the open transaction sees it."""
+        for run in sorted(self._table, key=place):
+            self.update(run)
+
+    def update(self, run: WorkflowRun) -> None:
+        """Follow a saved change of a run: a new one joins its queue, and one that has ended or failed leaves it."""
+        method = run.header.method
         if self.overlap(method) == "allow":
             return
-        table, name = self._table, self._line(method)
-        saved = self._lines.get(name, {})
-        staged = [run for run in table.staged() if run not in saved and self._line(run.header.method) == name]
-        for runs in (saved, staged):
-            yield from (run for run in runs if (header := table.header(run)) is not None and header.error is None)
+        queue = self._queues.setdefault(self._queue_id(method), {})
+        if run in self._table and run.header.error is None:
+            queue[run] = None
+        else:
+            queue.pop(run, None)
+
+    def of(self, method: str) -> Iterator[WorkflowRun]:
+        """Yield the runs in a handler's queue, with the changes of the open transaction. "allow" has no queue."""
+        if self.overlap(method) == "allow":
+            return
+        table = self._table
+        queue_id = self._queue_id(method)
+        saved = self._queues.get(queue_id, {})
+        joining = [
+            run for run in table.staged_runs() if run not in saved and self._queue_id(run.header.method) == queue_id
+        ]
+        for runs in (saved, joining):
+            for run in runs:
+                header = table.header(run)
+                if header is not None and header.error is None:
+                    yield run
 
     def must_wait(self, method: str) -> bool:
-        """Return whether a run that enters a handler's line now has to wait."""
+        """Return whether a new run of a handler has to wait for another."""
         return next(self.of(method), None) is not None
 
     def is_next(self, run: WorkflowRun) -> bool:
-        """Return whether nothing holds up a queued run."""
+        """Return whether no other run is ahead of a queued one."""
         return next(self.of(run.header.method), run) is run
 
     def stage_return(self, run: WorkflowRun) -> None:
-        """Have the open transaction put a run that is retried at the back of its line."""
+        """Put a run that an operator retries at the back of its queue, in the open transaction."""
+        table = self._table
         if any(other is not run for other in self.of(run.header.method)):
-            self._table.stage_metadata(run, is_queued=True, retried=self._table.next_began(self._now()))
+            # Without a new time, its old start time would move it to the front when the runs are next loaded.
+            table.stage_metadata(run, is_queued=True, retried=table.next_began(self._now()))
         else:
-            self._table.stage_metadata(run, is_queued=False)
+            table.stage_metadata(run, is_queued=False)
 
     def stage_next(self, method: str) -> None:
-        """Have the open transaction let the first run of a line begin."""
-        if (first := next(self.of(method), None)) is not None:
+        """Let the first run in a handler's queue begin, in the open transaction, if it has not begun yet."""
+        first = next(self.of(method), None)
+        if first is not None:
             self._table.stage_metadata(first, is_queued=False)

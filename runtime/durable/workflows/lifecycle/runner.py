@@ -1,429 +1,392 @@
-"""The runs of one activation: starts them, resumes them, and ends them.
+"""`WorkflowRunner`: keeps the runs of one actor executing for as long as its activation lasts.
 
-A message to a resumable handler is a turn that only saves the call. The commit starts a `Execution`. Each
-activation reads
-all runs of its row and gives each a pass, and its messages wait until those are back at their conditions.
+A message to a workflow is a turn that only saves the call. When that write has succeeded, the run gets an execution.
+Each activation loads all runs of its actor and gives each one an execution, and evicts them when it ends.
+
+The runner takes part in each transaction of the actor, so changes to runs are saved or undone together with its state.
 """
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import math
-from collections.abc import Collection, Iterator
-from contextvars import Context
+from collections.abc import Iterator
 from functools import partial
-from itertools import islice
 from typing import TYPE_CHECKING, Any
 
-from ringcast.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled, StoreError
 
-from .....actors.messages import Message
 from .....actors.signatures import why_not_bound
 from .....security.identity import Identity
 from ....activation.delivery import Unanswered
 from ....activation.envelope import Envelope
-from ....flow.slices import TASK, Job
-from ...outbox.batches import RECENT
 from ...rows.printable import printable
-from ...rows.row_items import AT_ONCE, RowItems
+from ...rows.row_items import AT_ONCE
 from ...turn.participant import Participant, Stage
-from ..handles.description import describe
-from ..handles.starter import RunStarter
-from ..handles.streams import RunStreams
 from ..history.keys import id_of
-from ..history.records import CANCEL, Cancellation, RunHeader, StepStatus
-from ..history.run_table import RunTable, WorkflowRun
+from ..history.records import Cancellation, RunHeader
 from ..history.status import RunEvent, RunStatus
 from ..replay.active_step import OPEN
 from ..replay.execution import Execution
-from ..replay.scheduler import REPLAY_TIMEOUT
+from ..replay.handler_task import start_handler
+from ..steps.workflow_api import WorkflowApi
+from .cell_host import CellHost
 from .failed_runs import FailedRuns
 from .finisher import RunFinisher
 from .history_writer import HistoryWriter
 from .overlap_queues import OverlapQueues
+from .resumer import RunResumer
+from .run_binding import RunBinding
+from .run_table import RunTable
 from .waiting_callers import WaitingCallers
-from .wakeup_planner import WakeupPlanner, idleness_of
+from .wakeup_planner import WakeupPlanner
 
 if TYPE_CHECKING:
+    from .....actors.messages import Message
     from ....stores import Write
     from ...turn.cell import TransactionalCell
-    from ..node_workflows import NodeWorkflows
-
-LIVED = 120.0
-"""Seconds after which a resumed run has shown that it was not the cause of earlier crashes."""
+    from ..actor_host import ActorHost
+    from .node_services import NodeServices
+    from .run import WorkflowRun
 
 
 class WorkflowRunner(Participant):
-    """The runs of one activation.
+    """The runs of one activation, and the parts that work on them.
 
     Attributes:
-        node: The parts that the runs of its node share.
+        node: What the workflows of the whole node share.
         cell: The activation.
-        table: The runs, and their unsaved changes.
-        writer: Saves what the runs do.
-        wakeups: Keeps the row's due time.
-        callers: The asks that wait for the runs.
-        queues: The runs that take turns.
-        starter: Begins the runs.
+        actor: The activation as executions see it.
+        table: The runs, and their changes in the open transaction.
+        writer: Saves what the runs record.
+        queues: Makes runs wait for each other, as the option ``overlap`` demands.
+        wakeups: Keeps the time at which the runs need the next activation.
+        callers: The asks that wait for runs to end.
         finisher: Ends the runs.
-        streams: The handles that wait for the runs, or follow them.
+        is_closed: Whether the activation is ending, so that no run gets an execution any more.
     """
 
     stage = Stage.SCHEDULE
 
-    def __init__(self, node: NodeWorkflows, cell: TransactionalCell, items: RowItems) -> None:
-        """Start with no run."""
-        self.node, self.cell, self.table = (
-            node,
-            cell,
-            RunTable(items, node.index.id_of(cell.kind.actor), is_keyed=cell.spawn_state is None),
-        )
+    def __init__(self, node: NodeServices, cell: TransactionalCell, index_id: str | None) -> None:
+        """Start with no run, or raise `ConfigError` if the store cannot hold any.
+
+        `index_id` is the id of the index that lists the runs of the actor's class, if the store keeps indexes.
+        """
+        self.node = node
+        self.cell = cell
+        self.actor: ActorHost = CellHost(cell, node.alarms)
+        self.table = RunTable(cell.open_items(), index_id, is_keyed=cell.spawn_state is None)
         self.writer = HistoryWriter(cell, self.table, self._block_unwritable)
-        self.queues = OverlapQueues(self.table, cell.kind.actor.messages, cell.host.dates.now)
+        self.queues = OverlapQueues(self.table, cell.kind.actor.messages, self.actor.now)
         self.wakeups = WakeupPlanner(cell.host.loop, self.table, self.writer)
         self.callers = WaitingCallers(cell)
-        self.finisher, self.starter, self.streams = RunFinisher(self), RunStarter(self), RunStreams(self)
+        self.finisher = RunFinisher(cell, self.table, self.writer, self.callers, self.queues, node.parents)
         self.is_closed = False
-        self._aside = FailedRuns(node, cell.kind, cell.key)
-        self._delayed: set[WorkflowRun] = set()
-        self._lived: asyncio.TimerHandle | None = None
-        self._saved_state = b""
+        self._resumer = RunResumer(self)
+        self._failed_runs = FailedRuns(node, cell.kind, cell.key)
+        self._state_at_last_write = b""
 
     def __len__(self) -> int:
-        """Return the number of runs."""
+        """Return the number of runs that have not ended."""
         return len(self.table)
 
-    # ---- the activation --------------------------------------------------------------------------
+    def _handler_of(self, run: WorkflowRun) -> Message | None:
+        """Return the handler that has the name which a run was started with, if the class still has one."""
+        handlers = self.cell.kind.actor.messages
+        return handlers.get(run.header.method)
+
+    # ---- the beginning of the activation ----
 
     async def load(self) -> None:
-        """Read the stored runs."""
+        """Read the stored runs. They are resumed later, after the actor's `on_start`."""
         await self.table.load()
         for run in self.table:
-            self._note_trouble(run)
-            self.finisher.note_loaded(run)
+            self._update_failed_runs(run)
+            self.finisher.run_loaded(run)
             if run.blocked_reason is not None:
                 self._log_blocked(run)
         self.queues.load()
-        if self.cell.is_dormant or not all(run.status in (RunStatus.WAITING, RunStatus.QUEUED) for run in self.table):
-            self.wakeups.saved_due = AT_ONCE  # the row's `due` has caused this activation
+        # The row's `due` is not loaded. But if a poll has activated the actor, or a run is active, the row is due.
+        all_wait = all(run.status in (RunStatus.WAITING, RunStatus.QUEUED) for run in self.table)
+        if self.cell.is_dormant or not all_wait:
+            self.wakeups.saved_wakeup = AT_ONCE
 
     async def resume(self) -> None:
-        """Give each loaded run a pass, after the actor's `on_start`. Return when messages may change the state."""
-        cell, loaded = self.cell, [run for run in self.table if run.execution is None and run.stop_reason is None]
-        for run in self.table:
-            if run.stop_reason is not None and not self.table.is_listed(run):
-                self.writer.add(partial(self.table.stage_metadata, run), run)
+        """Give each loaded run an execution. Return when the actor may take messages."""
+        await self._resumer.resume_all()
 
-        def each() -> Job:
-            for run in loaded:
-                if not self.is_closed:
-                    self._resume(run)
-                yield TASK
+    # ---- starting and stopping one run ----
 
-        cell.host.run_in_slices(each())
-        watching = [run for run in loaded if any(one.kind == "until" and one.is_open for one in run.records.values())]
-        end, progress = 0.0, None
-        while watching and cell.life.is_serving and cell.is_sound:
-            run, cell.current = watching[-1], None
-            if (reached := (run, run.execution and run.execution.scheduler.order.position)) != progress:
-                end, progress = max(end, monotonic() + REPLAY_TIMEOUT * (not end or bool(reached[1]))), reached
-            if cell.requests:
-                await cell.lend()
-                if cell.conditions is not None:
-                    cell.conditions.check()
-            elif self._is_catching_up(run) and monotonic() < end:
-                await cell.sleep(0.01)
-            else:
-                watching.pop()
-
-    def _is_catching_up(self, run: WorkflowRun) -> bool:
-        if run.execution is not None:
-            return run.execution.waits.is_catching_up
-        return run in self.table and run.stop_reason is None and run not in self._delayed and not run.metadata.is_queued
-
-    def _resume(self, run: WorkflowRun) -> None:
-        host, table = self.cell.host, self.table
-        if run.metadata.is_queued:
-            self._hold(run)
-            if self.queues.is_next(run):  # a release has changed its handler's option, or has ended the run before it
-                self.writer.add(partial(table.stage_metadata, run, is_queued=False), run)
-            return
-        if run.status is RunStatus.WAITING:
-            self._start(run)
-            if not table.is_listed(run):
-                self.writer.add(partial(table.stage_metadata, run), run)
-            return
-        has_survived = self.node.relay.survived.pop(run.id, run.header.crashes) < run.header.crashes
-
-        def stage() -> None:
-            if has_survived:
-                table.stage(run, RunEvent.SURVIVED)
-            table.stage(run, RunEvent.RESUMED)
-            table.stage_metadata(run)
-            self.queues.stage_next(run.header.method)
-            kinds = {CANCEL if one.status == StepStatus.CANCELLED else one.kind for one in table.records(run)}
-            if run.header.is_cancelled and CANCEL not in kinds:  # release 0.3 has cancelled it, and no step has raised
-                table.stage_cancellation(run)
-
-        def start(saved: asyncio.Future[None]) -> None:
-            if run.header.error is not None:
-                self.finisher.log_put_aside(run, None)
-            elif not saved.cancelled():
-                self._start(run)
-
-        def count() -> None:
-            self.writer.write(stage, run).add_done_callback(start, context=Context())
-
-        if run.header.crashes - has_survived > 1:
-            # Runs that only shared a crash drift apart, and record something before the guilty one ends the node again.
-            self._delayed.add(run)
-            host.loop.call_later(host.rng.uniform(0, 0.25 * 2**run.header.crashes), count, context=Context())
-        else:
-            count()
-        self._lived = self._lived or host.loop.call_later(LIVED, self._forget_crashes, context=Context())
-
-    def _forget_crashes(self) -> None:
-        for run in self.table:
-            if run.header.crashes:
-                self.writer.add(partial(self.table.stage, run, RunEvent.LIVED), run)
-
-    def _hold(self, run: WorkflowRun) -> None:
-        """Let a queued run wait for its turn, or end it if it is cancelled."""
-        run.is_held = True
-        if run.is_withdrawn and (message := self.cell.kind.actor.messages.get(run.header.method)) is not None:
-            what = f"{self.cell.name}.{message.name} was cancelled by its actor before it began"
-            self.finisher.returned(run, None, self.cell.error(RunCancelled, message, what, MAYBE_EXECUTED))
-
-    def _start(self, run: WorkflowRun) -> None:
-        cell, method = self.cell, run.header.method
+    def start_run(self, run: WorkflowRun) -> None:
+        """Give a run an execution, or block it if its handler or its arguments no longer fit."""
         if self.is_closed or run not in self.table or self.finisher.is_ending(run):
             return
-        message = cell.kind.actor.messages.get(method)
-        if message is None or not message.options.resumable:
-            self.block(run, f"its handler is gone or not resumable; if it was renamed, add `{method} = new_name`")
+        handler = self._handler_of(run)
+        if handler is None or not handler.options.resumable:
+            alias = f"{run.header.method} = new_name"
+            self.block(run, f"its handler is gone or not resumable; if it was renamed, add `{alias}`")
             return
         try:
-            args, kwargs, trace, caller = cell.store.codec.unpack_stored(run.call, spare=lambda parts: parts)
-            args, kwargs = cell.store.codec.decoded_for(message.function, (args, kwargs), is_strict=True)
-            if message.function is not None and (why := why_not_bound(message.function, len(args), *kwargs)):
-                raise TypeError(why)
-            if not isinstance(trace, str | None):
-                raise TypeError("its stored call is damaged")
-            sink = Unanswered(cell.host.node_id, run.id, caller and Identity(*caller), id_of(run.id, run.header.key))
-        except Exception as error:  # a damaged call must cost no other run
+            call = self._decode_call(run, handler)
+        except Exception as error:  # whatever is wrong with this call must not affect the other runs
             self.block(run, f"its arguments do not fit its handler: {error}")
             return
-        run.execution = Execution(self, run, Envelope(message, args, kwargs, sink, trace=trace, cause=run.cause))
-        run.execution.start()
-        run.call, run.cause = b"", None
+        execution = Execution(self.actor, RunBinding(self, run), call)
+        run.execution = execution
+        start_handler(execution, WorkflowApi(execution))
+        # The execution has what it needs. A run may wait for months, so it keeps no second copy.
+        run.call = b""
+        run.cause = None
 
-    def block(self, run: WorkflowRun, why: str) -> None:
-        """Leave a run as it is stored, because this code does not fit it."""
-        run.blocked_reason = printable(why)
-        self._note_trouble(run)
+    def _decode_call(self, run: WorkflowRun, handler: Message) -> Envelope:
+        """Return a run's stored call as a message to `handler`. Raise if it is damaged or no longer fits."""
+        codec = self.cell.store.codec
+        args, kwargs, trace, caller = codec.unpack_stored(run.call, spare=lambda parts: parts)
+        args, kwargs = codec.decoded_for(handler.function, (args, kwargs), is_strict=True)
+        mismatch = None if handler.function is None else why_not_bound(handler.function, len(args), *kwargs)
+        if mismatch:
+            raise TypeError(mismatch)
+        if not isinstance(trace, str | None):
+            raise TypeError("its stored call is damaged")
+        sink = Unanswered(
+            peer=self.actor.node_id,
+            message_id=run.id,
+            caller=caller and Identity(*caller),
+            run_id=id_of(run.id, run.header.key),
+        )
+        return Envelope(handler, args, kwargs, sink, trace=trace, cause=run.cause)
+
+    def restart(self, run: WorkflowRun) -> None:
+        """Give a run a new execution in this activation. Its arguments and results are read from the store first."""
+        run.execution = None
+        self.actor.background(self._reload_and_start(run))
+
+    async def _reload_and_start(self, run: WorkflowRun) -> None:
+        """Read a run's history again, and start an execution. If the store fails, leave that to a new activation."""
+        try:
+            loaded_until = None
+            while loaded_until != run.last_order:  # a cancellation may be saved during the read, and be missing from it
+                loaded_until = run.last_order
+                await self.table.reload(run)
+        except StoreError:
+            self.cell.retire("moved")
+        else:
+            self.start_run(run)
+
+    def hold(self, run: WorkflowRun) -> None:
+        """Let a queued run wait for its turn. If it was cancelled before its first step, end it now instead."""
+        run.is_held = True
+        handler = self._handler_of(run)
+        if run.is_cancelled_in_queue and handler is not None:
+            text = f"{self.cell.name}.{handler.name} was cancelled by its actor before it began"
+            self.finisher.finish(run, None, self.cell.error(RunCancelled, handler, text, MAYBE_EXECUTED))
+
+    def block(self, run: WorkflowRun, reason: str) -> None:
+        """Stop executing a run and leave its history as it is, because the deployed code does not fit it."""
+        run.blocked_reason = printable(reason)
+        self._update_failed_runs(run)
         if run.execution is not None:
             run.execution.evict()
-        self.writer.add(partial(self.table.stage, run, RunEvent.LIVED), None)
-        self.writer.add(partial(self.table.stage_metadata, run), None)
+        # It cannot crash anything while it is blocked, and the index must list it as blocked. These changes name no
+        # run, so that a failure of theirs cannot block it once more.
+        self.writer.save_soon(partial(self.table.stage_event, run, RunEvent.CLEARED), None)
+        self.writer.save_soon(partial(self.table.stage_metadata, run), None)
         self._log_blocked(run)
 
     def _block_unwritable(self, run: WorkflowRun, error: Exception) -> None:
         self.block(run, f"what it has to record cannot be stored: {error!r:.300}")
 
     def _log_blocked(self, run: WorkflowRun) -> None:
-        advice = f"it goes on with code that fits it; `ringcast state drop {run.id}` removes it"
-        fields = {"actor": self.cell.name, "method": run.header.method, "id": run.id, "error": run.stop_reason}
-        self.cell.host.log.error("a run cannot go on", **fields, advice=advice)
-
-    @property
-    def is_idle(self) -> bool:
-        """Whether the actor may leave memory."""
-        if self.wakeups.saved_due == AT_ONCE and not self._aside.aside:
-            return False
-        return self._may_leave and not any(map(self.callers.wait, self.table))
-
-    @property
-    def _may_leave(self) -> bool:
-        resting = (run for run in self.table if run.stop_reason is None)
-        return all(
-            (run.header.is_suspended or run.metadata.is_queued) and idleness_of(run).may_leave for run in resting
+        self.actor.log.error(
+            "a run cannot go on",
+            actor=self.cell.name,
+            method=run.header.method,
+            id=run.id,
+            error=run.stop_reason,
+            advice=f"it goes on with code that fits it; `ringcast state drop {run.id}` removes it",
         )
 
-    def finishing_seconds(self) -> float:
-        """Return for how long an activation that has failed should wait for the steps that run outside its turns."""
-        seconds = 0.0
-        for execution in (
-            run.execution for run in self.table if run.execution is not None and not run.execution.is_evicted
-        ):
-            if any(step.is_outside and step.phase is OPEN for step in execution.steps.values()):
-                seconds = max(seconds, self.cell.host.lifecycle.patience, execution.message.options.timeout or 0.0)
-        return seconds
+    def _update_failed_runs(self, run: WorkflowRun) -> None:
+        """Show a run to operators if it is failed or blocked, and otherwise no longer."""
+        if not self.is_closed:
+            self._failed_runs.update(run, self.cell.name, is_stored=run in self.table)
 
-    def close(self) -> None:
-        """Put the runs away, because the activation ends."""
-        survived = self.node.relay.survived
-        if self.is_closed:
-            return
-        self.is_closed = True
-        self.writer.stop()
-        self.wakeups.stop()
-        if self._lived is not None:
-            self._lived.cancel()
+    # ---- changes that handlers and operators ask for ----
+
+    def cancel(self, handler: Message, calling_step: str | None, *, children: bool) -> int:
+        """Cancel all runs of a handler in the open transaction, and return their number.
+
+        If a step is doing this, `calling_step` is its id, and that step's own run is spared. `children` passes the
+        cancellation on to the child workflows of the runs.
+        """
+        count = 0
         for run in self.table:
-            if run.execution is not None:
-                run.execution.evict()
-            if run.header.crashes:
-                survived[run.id] = run.header.crashes - 1
-                if len(survived) > RECENT:
-                    survived.popitem(last=False)
-        self.finisher.close()
-        self.streams.release()
+            its_handler = self._handler_of(run)
+            is_of_handler = its_handler is not None and its_handler.function is handler.function  # or of an alias
+            is_calling = run.execution is not None and run.execution.has_step(calling_step)
+            if not is_of_handler or is_calling or self.table.header(run) is None:
+                continue
+            self.table.stage_cancellation(run, Cancellation(children=True) if children else None)
+            count += 1
+            if run.header.error is not None:  # release 0.3 left such a run alone, and did not count it
+                self.actor.log.warning(
+                    "a failed run is cancelled too, so a retry would only let it compensate",
+                    actor=self.cell.name,
+                    method=handler.name,
+                    id=run.id,
+                )
+        return count
 
-    def leave(self, due: float) -> float:
-        """Return the Unix time at which a closed activation needs a successor, given that for its other work."""
-        cell, wakeups = self.cell, self.wakeups
-        is_idle = cell.life.reason == "idle" and cell.life.fault is None and not cell.row.is_stale
-        if self._aside.aside and is_idle and self._may_leave and not wakeups.has_true_condition():
-            due = min(due, *wakeups.deadlines(), math.inf)
-            self._aside.close(due)
-            return due
-        self._aside.close(None)
-        return min(due, wakeups.due)
+    def stage_retry(self, run: WorkflowRun) -> None:
+        """Resume a failed run in the open transaction. If its handler has a queue, it goes to the back of that."""
+        self.queues.stage_return(run)
+        self.table.stage_metadata(run, failed=())
+        self.table.stage_event(run, RunEvent.RETRIED)
 
-    async def finish(self) -> None:
-        """Settle the row, and take back the crashes that were counted, as the last thing that an activation does."""
+    def waiting_asks(self) -> Iterator[Envelope]:
+        """Yield the asks that wait for the end of any run."""
+        for run in self.table:
+            yield from self.callers.waiting(run)
 
-        async def stage() -> None:
-            for run in self.table:
-                self.table.stage(run, RunEvent.SURVIVED)
-            self.wakeups.stage()
-
-        if self.table and self.cell.is_sound:
-            with contextlib.suppress(StoreError, CodecError, TypeError):  # the row stays due
-                await self.cell.run_own_turn(stage)
-
-    # ---- for the transaction ---------------------------------------------------------------------
+    # ---- as a participant in the actor's transactions ----
 
     def prepare(self) -> bool:
         """Return whether the running turn has anything to write about runs."""
         return self.table.has_changes
 
     def add_to(self, write: Write, state: bytes) -> Write:
-        """List the runs, and make the row due when they need an activation. No poll wakes a spawned actor."""
+        """Add the changes of the index to a write, and make the row due when the runs need an activation."""
         write = self.table.with_entries(write)
         if self.cell.spawn_state is not None:
-            return write
-        return write._replace(due=self.wakeups.due_in_row(write.due, self.cell.host.dates.now))
+            return write  # no poll activates a spawned actor
+        return write._replace(due=self.wakeups.row_due(write.due, self.actor.now))
 
     def commit(self) -> None:
-        """Record that the running turn was written, and act on that."""
+        """Act on a write that has succeeded: deliver new outcomes, and start or evict executions."""
         cell = self.cell
         self.wakeups.commit()
-        for run, before in self.table.commit():
-            self._follow(run, before)
-        assert cell.transaction is not None
-        if cell.conditions is not None and cell.transaction.runs_no_handler:
-            cell.conditions.is_unchanged = cell.state.last_saved == self._saved_state
-        self._saved_state = cell.state.last_saved
+        for run, previous_header in self.table.commit():
+            self._follow_saved_change(run, previous_header)
 
-    def _follow(self, run: WorkflowRun, before: RunHeader | None) -> None:
-        """Act on a run's saved head."""
+        # All conditions are evaluated after each turn. A turn that has only saved records can spare itself that.
+        assert cell.transaction is not None
+        state = cell.state.last_saved
+        if cell.conditions is not None and cell.transaction.runs_no_handler:
+            cell.conditions.is_unchanged = state == self._state_at_last_write
+        self._state_at_last_write = state
+
+    def _follow_saved_change(self, run: WorkflowRun, previous: RunHeader | None) -> None:
+        """Start or evict a run's execution as its newly saved header demands. `previous` is None for a new run."""
+        is_new = previous is None
+        is_retried = previous is not None and previous.error is not None
         if run not in self.table:
             if run.execution is not None:
                 run.execution.evict(has_ended=True)
-            run.execution = None  # it refers back
-        elif run.header.error is None and (before is None or before.error is not None or run.is_held):
-            run.execution, run.is_held = None, False
+            run.execution = None  # the execution refers back to the run, and only the collector would free that cycle
+        elif run.header.error is None and (is_new or is_retried or run.is_held):
+            run.execution = None
+            run.is_held = False
             if run.metadata.is_queued:
-                self._hold(run)
-            elif run.call and (before is None or before.error is None):
-                self._start(run)
+                self.hold(run)
+            elif run.call and not is_retried:  # no execution has dropped anything from memory yet
+                self.start_run(run)
             else:
-                self.start_again(run)
-        self.queues.note(run)
-        self._note_trouble(run)
+                self.restart(run)
+        self.queues.update(run)
+        self._update_failed_runs(run)
         if run.feed is not None:
-            run.feed.wake()
+            run.feed.wake()  # its followers and those who wait for its result
 
     def roll_back(self) -> None:
-        """See `RunTable.roll_back`."""
+        """Forget the changes to runs since the last write."""
         self.table.roll_back()
 
     def draft(self) -> Any:
-        """See `RunTable.draft`."""
+        """Return a copy of the changes to runs since the last write."""
         return self.table.draft()
 
     def restore(self, draft: Any) -> None:
-        """See `RunTable.restore`."""
+        """Replace the changes to runs since the last write by a `draft`, or by none."""
         self.table.restore(draft)
 
-    # ---- asks and cancellations -------------------------------------------------------------------
+    # ---- the end of the activation ----
 
-    def waiting_asks(self) -> Iterator[Envelope]:
-        """Yield the asks that wait for the end of a run."""
+    @property
+    def is_idle(self) -> bool:
+        """Whether the runs let the actor leave memory."""
+        # While the row is due, the next poll would activate the actor again at once. With a failed or blocked run the
+        # row always is, but then the node's polls skip it.
+        if self.wakeups.saved_wakeup == AT_ONCE and not self._failed_runs.aside:
+            return False
+        return self._all_may_leave and not any(self.callers.wait(run) for run in self.table)
+
+    @property
+    def _all_may_leave(self) -> bool:
+        """Whether each run that is not failed or blocked is saved as waiting, and needs nothing in memory."""
+        return all(
+            (run.header.is_suspended or run.metadata.is_queued) and run.idleness.may_leave
+            for run in self.table
+            if run.stop_reason is None
+        )
+
+    def finishing_seconds(self) -> float:
+        """Return how long a failed activation should wait for functions that steps are running, or 0 if none are.
+
+        Those have effects outside the actor. If they are cut off, they must run again.
+        """
+        seconds = 0.0
+        usual_seconds = self.cell.host.lifecycle.patience
         for run in self.table:
-            yield from self.callers.waiting(run)
+            execution = run.execution
+            if execution is None or execution.is_evicted:
+                continue
+            if any(step.is_outside and step.phase is OPEN for step in execution.steps.values()):
+                seconds = max(seconds, usual_seconds, execution.message.options.timeout or 0.0)
+        return seconds
 
-    def cancel(self, message: Message, own: str | None, *, children: bool) -> int:
-        """Cancel a handler's runs with the open transaction, except that of the step `own`; return their number."""
-        messages, count = self.cell.kind.actor.messages, 0
-        for run in self.table:
-            known, is_own = messages.get(run.header.method), run.execution is not None and run.execution.has_step(own)
-            if known and known.function is message.function and self.table.header(run) and not is_own:
-                self.table.stage_cancellation(run, Cancellation(children=True) if children else None)
-                count += 1
-                if run.header.error is not None:  # release 0.3 left such a run alone, and did not count it
-                    what = "a failed run is cancelled too, so a retry would only let it compensate"
-                    self.cell.host.log.warning(what, actor=self.cell.name, method=message.name, id=run.id)
-        return count
-
-    # ---- for operators ---------------------------------------------------------------------------
-
-    def _note_trouble(self, run: WorkflowRun) -> None:
-        if not self.is_closed:
-            self._aside.note(run, self.cell.name, is_stored=run in self.table)
-
-    def describe(self, limit: int) -> list[dict[str, Any]]:
-        """Describe the oldest runs, also with the steps that they are calling."""
-
-        def described(run: WorkflowRun) -> dict[str, Any]:
-            steps = {} if run.execution is None else run.execution.steps
-            calling = {name: step.calling for name, step in steps.items() if step.calling and not step.record.is_parked}
-            found = describe(run.id, run.header, run.records.values(), calling, run.metadata)
-            return found | {"status": run.status.value, "error": run.stop_reason}
-
-        return list(map(described, islice(self.table, limit)))
-
-    def stage_verdict(self, ids: Collection[str] | None, *, is_retry: bool) -> list[WorkflowRun]:
-        """Have the open transaction resume failed runs, or remove those and blocked ones. Return the runs."""
+    def close(self) -> None:
+        """Evict all executions and stop all work, because the activation ends. It may be called more than once."""
         if self.is_closed:
-            raise self.cell.failure("its activation has ended; try again")
-        troubled = [run for run in self.table if run.stop_reason is not None and (ids is None or run.id in ids)]
-        chosen = [run for run in troubled if not is_retry or run.blocked_reason is None]
-        for run in chosen:
-            self.stage_retry(run) if is_retry else self.finisher.stage_drop(run)
-        return chosen
+            return
+        self.is_closed = True
+        self.writer.stop()
+        self.wakeups.stop()
+        self._resumer.close()
+        for run in self.table:
+            if run.execution is not None:
+                run.execution.evict()
+        self.finisher.close()
+        self.release_streams()
 
-    def stage_retry(self, run: WorkflowRun) -> None:
-        """Have the open transaction resume a failed run, behind the others in its line."""
-        self.queues.stage_return(run)
-        self.table.stage_metadata(run, failed=())
-        self.table.stage(run, RunEvent.RETRIED)
+    def release_streams(self) -> None:
+        """End the streams of handles that would only keep the activation from ending. `ActorWorkflows` has those."""
 
-    def start_again(self, run: WorkflowRun) -> None:
-        """Give a run another pass. Its results have left memory, so they are read again."""
-        run.execution = None
-        self.cell.host.background(self._start_again(run))
+    async def save_before_deactivation(self) -> None:
+        """Store the next wake-up time, and take back the crashes that this activation has counted in advance."""
 
-    async def _start_again(self, run: WorkflowRun) -> None:
-        try:
-            order = None
-            while order != run.order:  # a cancellation may be saved meanwhile
-                order = run.order
-                await self.table.reload(run)
-        except StoreError:
-            self.cell.retire("moved")  # the next activation reads them
-        else:
-            self._start(run)
+        async def stage() -> None:
+            for run in self.table:
+                self.table.stage_event(run, RunEvent.SURVIVED)
+            self.wakeups.stage_idle_runs()
+
+        if self.table and self.cell.is_sound:
+            # If this fails, the row stays due, and a poll activates the actor again.
+            with contextlib.suppress(StoreError, CodecError, TypeError):
+                await self.cell.run_own_turn(stage)
+
+    def next_activation(self, other_work_due: float) -> float:
+        """After `close`, return the Unix time at which the actor must be activated again, given that for other work.
+
+        If the actor is merely idle, this also leaves the list of its failed runs with the node.
+        """
+        cell = self.cell
+        wakeups = self.wakeups
+        went_idle = cell.life.reason == "idle" and cell.life.fault is None and not cell.row.is_stale
+        if self._failed_runs.aside and went_idle and self._all_may_leave and not wakeups.has_true_condition():
+            # The row is due only because of those runs, and this node need not activate the actor for them again.
+            due = min(other_work_due, *wakeups.deadlines(), math.inf)
+            self._failed_runs.close(due)
+            return due
+        self._failed_runs.close(None)
+        return min(other_work_due, wakeups.next_wakeup)

@@ -17,7 +17,7 @@ from ringcast.errors import MAYBE_EXECUTED
 from ....activation.envelope import ClientSink, Envelope, Sink
 from ....activation.idempotency import Remembered, callers_of
 from ....activation.outcomes import timed_out
-from ..history.run_table import WorkflowRun
+from .run import WorkflowRun
 
 if TYPE_CHECKING:
     from ...turn.cell import TransactionalCell

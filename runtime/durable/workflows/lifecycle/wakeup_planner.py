@@ -1,9 +1,12 @@
-"""The runs' share in their row's `due`, which alone says when an inactive actor is needed.
+"""`WakeupPlanner`: decides when an actor with runs must next be activated, and stores that in its row's ``due``.
 
-* Every write of a row with runs makes it due at once, since a run may be under way, or a condition may have come true.
-* When all runs may leave memory, one further write *settles* the row: it is due at their first deadline.
-* A row whose runs wait for children and for nothing else is `PARKED`; see `parents`.
-* A row with a failed or a blocked run stays due, so that each new owner lists that run; see `aside`.
+Nodes poll the store for rows that are due. Nothing else resumes a run whose actor is not in memory.
+
+* Each write of a row with runs makes it due at once. A run may be under way, or a condition may have come true.
+* When all runs only wait, one further write sets the row's wake-up time to their first deadline.
+* If they wait for child workflows and for nothing else, the time is `PARKED`. No poll finds that, and the child wakes
+  its parent.
+* A row with a failed or blocked run stays due, so that each new owner of the actor learns of that run.
 """
 
 from __future__ import annotations
@@ -14,120 +17,135 @@ from collections.abc import Callable, Iterator
 from contextvars import Context
 
 from ...rows.row_items import AT_ONCE, PARKED
-from ..history.run_table import RunTable, WorkflowRun
 from ..history.status import RunEvent
 from ..replay.active_step import StepWait
-from ..steps.waits import QUIET, Idleness
+from ..replay.idleness import QUIET
 from .history_writer import HistoryWriter
+from .run import WorkflowRun
+from .run_table import RunTable
 
-SETTLE = 2 * QUIET
-"""Seconds between two looks for runs that have come to rest."""
+CHECK_INTERVAL = 2 * QUIET
+"""Seconds between two checks for runs that have become idle."""
 
 PARKED_MAX = 12 * 3600.0
-"""Seconds after which a parent is activated whose row has another due time, and so cannot be `PARKED`. After a rollback
-to release 0.3 no child wakes it, and a child's result is kept for a day."""
+"""The longest that a parent sleeps if its row has another wake-up time too, and so cannot be `PARKED`.
+
+After a rollback to release 0.3 no child wakes it, and a child's result is kept for only a day.
+"""
 
 
 class WakeupPlanner:
-    """Finds out when the runs of one activation have come to rest, and saves that.
+    """Notices when the runs of one activation have become idle, and saves when they need the next activation.
 
     Attributes:
-        saved_due: The runs' share in the row's `due`, as far as this activation has written or read that.
+        saved_wakeup: The Unix time for which the runs have made the row due, as far as this activation knows.
+            `AT_ONCE` while they may be active, and infinite if they need no activation.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, table: RunTable, writer: HistoryWriter) -> None:
-        """Start with a row that is never due."""
-        self.saved_due = math.inf
-        self._loop, self._table, self._writer = loop, table, writer
-        self._timer: asyncio.TimerHandle | None = None
-        self._has_waited = self._is_stopped = self._has_written = False
+        self.saved_wakeup = math.inf
+        self._loop = loop
+        self._table = table
+        self._writer = writer
+        self._check_timer: asyncio.TimerHandle | None = None
+        self._has_any_run_waited = False
+        self._has_written = False
+        self._is_stopped = False
 
     @property
-    def due(self) -> float:
+    def next_wakeup(self) -> float:
         """The Unix time at which the runs need an activation, or infinity."""
-        return min([self.saved_due, *self.deadlines()]) if self._table else math.inf
+        return min([self.saved_wakeup, *self.deadlines()]) if self._table else math.inf
+
+    def deadlines(self) -> Iterator[float]:
+        """Yield the Unix times for which runs are waiting."""
+        return (wait.due for wait in self._waits() if wait.due is not None)
+
+    def has_true_condition(self) -> bool:
+        """Return whether a condition that some run waits for is true now, so that the run is about to continue."""
+        try:
+            return any(wait.condition is not None and wait.condition() for wait in self._waits())
+        except Exception:  # an exception ends the wait as well
+            return True
+
+    def _waits(self) -> Iterator[StepWait]:
+        """Yield the waits of all runs that are neither failed nor blocked."""
+        for run in self._table:
+            if run.execution is not None and not run.stop_reason:
+                yield from run.execution.idle_tracker.waits
+
+    # ---- each write of the row ----
 
     @property
-    def _staged_due(self) -> float:
-        if not self._table.will_have_runs:
+    def _staged_wakeup(self) -> float:
+        """The time for which the runs make the row due in the open transaction."""
+        table = self._table
+        if not table.will_have_runs:
             return math.inf
-        return AT_ONCE if self._table.settled_at is None else self._table.settled_at
+        return AT_ONCE if table.staged_wakeup is None else table.staged_wakeup
 
-    def due_in_row(self, other: float | None, now: Callable[[], float]) -> float | None:
-        """Return the `due` of the next write, given that of the row's other work."""
-        due = min(self._staged_due, math.inf if other is None else other)
-        if due != AT_ONCE and self._table.will_have_runs and any(wait.is_child for wait in self._waits()):
+    def row_due(self, other_due: float | None, now: Callable[[], float]) -> float | None:
+        """Return the ``due`` for the next write, given that of the row's other work. None means never."""
+        due = min(self._staged_wakeup, math.inf if other_due is None else other_due)
+        awaits_child = due != AT_ONCE and self._table.will_have_runs and any(wait.is_child for wait in self._waits())
+        if awaits_child:
             return PARKED if due == math.inf else min(due, now() + PARKED_MAX)
         return None if due == math.inf else due
 
     def commit(self) -> None:
-        """Note that the open transaction was written. Call it before `RunTable.commit`."""
-        self.saved_due, self._has_written = self._staged_due, True
-        if self.saved_due == AT_ONCE:
-            self.check_soon()
+        """Record that the open transaction was written. Call it before `RunTable.commit` forgets what was staged."""
+        self.saved_wakeup = self._staged_wakeup
+        self._has_written = True
+        if self.saved_wakeup == AT_ONCE:
+            self._check_later()
 
-    def unsettle(self) -> None:
-        """Have the open transaction make the row due at once."""
-        if self._table and not (self._has_written and self.saved_due == AT_ONCE):
-            self._table.settled_at = AT_ONCE
+    def stage_due_now(self) -> None:
+        """Make the row due at once in the open transaction, unless this activation has written it so already."""
+        is_due_already = self._has_written and self.saved_wakeup == AT_ONCE
+        if self._table and not is_due_already:
+            self._table.staged_wakeup = AT_ONCE
 
-    def note_wait(self) -> None:
-        """Note that a run has begun to wait. Until one has, none can rest."""
-        self._has_waited = True
-        self.check_soon()
+    # ---- noticing idle runs ----
 
-    def check_soon(self) -> None:
-        """Look for runs that rest, a little later."""
-        if self._has_waited and self._timer is None and not self._is_stopped:
-            self._timer = self._loop.call_later(SETTLE, self._look, context=Context())
+    def run_began_waiting(self) -> None:
+        """Start to check for idle runs. Until some run has waited there are none, so no timer is needed."""
+        self._has_any_run_waited = True
+        self._check_later()
 
     def stop(self) -> None:
-        """Look no more."""
+        """Stop checking, because the activation ends."""
         self._is_stopped = True
-        if self._timer is not None:
-            self._timer.cancel()
+        if self._check_timer is not None:
+            self._check_timer.cancel()
 
-    def _look(self) -> None:
-        self._timer = None
-        rests = {run: idleness_of(run) for run in self._table}
-        is_settling = self.saved_due == AT_ONCE and bool(rests) and all(rest.may_leave for rest in rests.values())
-        if is_settling or any(rest.is_waiting and not run.header.is_suspended for run, rest in rests.items()):
-            self._writer.add(self.stage, None)
-        if any(
-            run.execution and run.execution.waits.all and not (run.stop_reason or rests[run].may_leave) for run in rests
-        ):
-            self.check_soon()
+    def _check_later(self) -> None:
+        if self._has_any_run_waited and self._check_timer is None and not self._is_stopped:
+            self._check_timer = self._loop.call_later(CHECK_INTERVAL, self._check, context=Context())
 
-    def stage(self) -> None:
-        """Have the open transaction mark the runs that wait, and settle the row if all may leave memory."""
-        table, may_leave = self._table, True
+    def _check(self) -> None:
+        """Queue a write if a run has become idle, or if all are. Check again while a waiting run is not idle yet."""
+        self._check_timer = None
+        idleness = {run: run.idleness for run in self._table}
+        all_may_leave = bool(idleness) and all(its.may_leave for its in idleness.values())
+        has_run_to_suspend = any(its.is_waiting and not run.header.is_suspended for run, its in idleness.items())
+        if has_run_to_suspend or (all_may_leave and self.saved_wakeup == AT_ONCE):
+            self._writer.save_soon(self.stage_idle_runs, None)
+        if any(_has_waits(run) and not its.may_leave for run, its in idleness.items()):
+            self._check_later()
+
+    def stage_idle_runs(self) -> None:
+        """In the open transaction, suspend the runs that only wait. If all may leave memory, set the wake-up time."""
+        table = self._table
+        all_may_leave = True
         for run in table:
-            rest = idleness_of(run)
-            may_leave &= rest.may_leave
-            if rest.is_waiting and not run.header.is_suspended:
-                table.stage(run, RunEvent.RESTED)
-        if may_leave and self.saved_due == AT_ONCE and not self.has_true_condition():
-            table.settled_at = min(self.deadlines(), default=math.inf)
-
-    def _waits(self) -> Iterator[StepWait]:
-        return (
-            wait for run in self._table if run.execution and not run.stop_reason for wait in run.execution.waits.all
-        )
-
-    def deadlines(self) -> Iterator[float]:
-        """Yield the Unix times for which runs wait."""
-        return (wait.due for wait in self._waits() if wait.due is not None)
-
-    def has_true_condition(self) -> bool:
-        """Return whether a run could go on."""
-        try:
-            return any(wait.condition is not None and wait.condition() for wait in self._waits())
-        except Exception:  # which ends its wait too
-            return True
+            idleness = run.idleness
+            all_may_leave &= idleness.may_leave
+            if idleness.is_waiting and not run.header.is_suspended:
+                table.stage_event(run, RunEvent.SUSPENDED)
+        if all_may_leave and self.saved_wakeup == AT_ONCE and not self.has_true_condition():
+            table.staged_wakeup = min(self.deadlines(), default=math.inf)
 
 
-def idleness_of(run: WorkflowRun) -> Idleness:
-    """Return whether a run only waits."""
-    if run.metadata.is_queued and run.stop_reason is None:  # the end of another run lets it begin
-        return Idleness(may_leave=not run.is_withdrawn)
-    return Idleness() if run.execution is None or run.stop_reason is not None else run.execution.waits.rest
+def _has_waits(run: WorkflowRun) -> bool:
+    """Return whether a run is neither failed nor blocked, and some step of it is waiting."""
+    return run.execution is not None and not run.stop_reason and bool(run.execution.idle_tracker.waits)

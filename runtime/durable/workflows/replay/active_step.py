@@ -1,46 +1,51 @@
-"""`ActiveStep`: one step of one pass, from when the handler reaches it until the handler has its outcome."""
+"""`ActiveStep`: one step in one execution, from when the handler reaches it until the handler has its outcome."""
 
 from __future__ import annotations
 
 import asyncio
 import enum
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import Coroutine
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from ..history.records import StepRecord
 from .interruption import Interruptible
 
 if TYPE_CHECKING:
     from ....activation.conditions import Condition
-    from ..steps.calls import StepCall
     from .tasks import WorkflowTask
 
 
 class StepPhase(enum.Enum):
-    """How far a step is in this pass."""
+    """How far a step has come in this execution. A step whose outcome is in the history starts as `SAVED`.
+
+    HELD ──▶ OPEN ──▶ (INTERRUPTED) ──▶ ENDING ──▶ SAVED
+    """
 
     HELD = "held"
-    """It has not begun."""
+    """The scheduler has not let it start yet."""
     OPEN = "open"
     """It runs or waits."""
     INTERRUPTED = "interrupted"
-    """A cancellation of the run is ending its work."""
+    """The run was cancelled, and the step's work is being stopped."""
     ENDING = "ending"
-    """Its outcome is on its way to the store."""
+    """Its outcome is on the way to the store, and can no longer change."""
     SAVED = "saved"
-    """Its outcome waits for its turn."""
+    """Its outcome is saved, and waits for its turn to be delivered."""
 
 
-HELD, OPEN, INTERRUPTED, ENDING, SAVED = StepPhase  # looking up a member of an enum is slow
+# Looking up a member of an enum is slow, and each step needs these many times.
+HELD, OPEN, INTERRUPTED, ENDING, SAVED = StepPhase
 
 
 class StepWait(NamedTuple):
-    """The state of a step that waits while no code of the application runs for it.
+    """What a step waits for while none of the application's code runs for it.
 
     Attributes:
-        due: The Unix time at which it ends, if any.
-        condition: Its condition, if any.
-        is_child: Whether it waits for another run.
-        outlasts_activation: Whether something would activate the actor for its end.
+        due: The Unix time at which the wait ends, if any.
+        condition: The condition on the actor's state that ends it, if any.
+        is_child: Whether it waits for a child workflow.
+        outlasts_activation: Whether something would activate the actor when the wait ends. If not, the actor must
+            stay in memory.
     """
 
     due: float | None = None
@@ -49,29 +54,40 @@ class StepWait(NamedTuple):
     outlasts_activation: bool = True
 
 
+class CallWork(Protocol):
+    """The work of a step that calls a function, a method or another actor."""
+
+    def cancel_child(self, step: ActiveStep) -> Coroutine[Any, Any, None] | None:
+        """Return a coroutine that cancels the step's child workflow, or None if there is no child to cancel."""
+        ...
+
+
 class ActiveStep:
     """A step that the handler has reached.
 
     Attributes:
         record: Its latest record, saved or not.
-        number: Counts the steps that the pass has reached.
-        cancellation: How the handler has cancelled it. That is raised when the step's turn has come.
-        cancelling: The task's count of cancellations when the step was reached.
-        scope: Interrupts its work.
-        wait: Set while it only waits.
-        call: Makes its tries, unless it is a wait or a lock.
+        number: Steps that may start together do so in the order of these numbers, which is the order of the code.
+        task: The asyncio task that awaits the step.
+        workflow_task: What the engine knows about that task.
+        phase: How far it has come.
+        cancellation: If the handler has cancelled the task, as a timeout does, that exception. It is held back until
+            the step's outcome is saved and has its turn.
+        scope: Lets a cancellation of the run interrupt the step's work. None until that work starts.
+        wait: Set while the step only waits.
+        call: Makes its tries. None for a wait or a lock.
         calling: The number of the try that it is making, otherwise 0.
-        is_outside: Whether that try runs outside any turn, in this process, or has ended the step there.
+        is_outside: Whether its function is running outside any turn, or has just returned its result from there. Such
+            work is not rolled back, so it is worth waiting for when the activation ends.
     """
 
     __slots__ = (
-        "_is_given",
+        "_cancel_requests_before",
+        "_is_released",
         "_waiter",
-        "branch",
         "call",
         "calling",
         "cancellation",
-        "cancelling",
         "is_outside",
         "number",
         "phase",
@@ -79,43 +95,62 @@ class ActiveStep:
         "scope",
         "task",
         "wait",
+        "workflow_task",
     )
 
-    def __init__(self, record: StepRecord, number: int, task: asyncio.Task[Any], branch: WorkflowTask) -> None:
-        """Describe a step that has not begun."""
-        self.record, self.number, self.task, self.branch = record, number, task, branch
-        self.phase, self.cancelling, self.calling = HELD, task.cancelling(), 0
+    def __init__(
+        self,
+        record: StepRecord,
+        number: int,
+        task: asyncio.Task[Any],
+        workflow_task: WorkflowTask,
+        call: CallWork | None,
+    ) -> None:
+        self.record = record
+        self.number = number
+        self.task = task
+        self.workflow_task = workflow_task
+        self.call = call
+        self.phase = HELD if record.is_open else SAVED
         self.cancellation: asyncio.CancelledError | None = None
         self.scope: Interruptible | None = None
         self.wait: StepWait | None = None
-        self.call: StepCall | None = None
-        self.is_outside = self._is_given = False
+        self.calling = 0
+        self.is_outside = False
+        self._cancel_requests_before = task.cancelling()
+        self._is_released = False
         self._waiter: asyncio.Future[None] | None = None
 
-    def give(self) -> None:
-        """Let the step begin, or give it its outcome."""
-        self._is_given = True
+    @property
+    def was_cancelled(self) -> bool:
+        """Whether somebody has called `cancel` on the step's task since the step was reached."""
+        return self.task.cancelling() > self._cancel_requests_before
+
+    def release(self) -> None:
+        """Let the step's task continue: start the step if it is held, or else return its outcome to the handler."""
+        self._is_released = True
         if self.phase is HELD:
             self.phase = OPEN
         self.wake()
 
-    def take(self) -> bool:
-        """Return whether `give` was called since the last time."""
-        is_given, self._is_given = self._is_given, False
-        return is_given
+    def take_release(self) -> bool:
+        """Return whether `release` was called since this was last asked."""
+        is_released = self._is_released
+        self._is_released = False
+        return is_released
 
-    def pause(self) -> asyncio.Future[None]:
-        """Return a future for the next `wake`."""
+    def next_wakeup(self) -> asyncio.Future[None]:
+        """Return a future that the next `wake` completes. Only the step's own task may await it."""
         self._waiter = self.task.get_loop().create_future()
         return self._waiter
 
     def wake(self) -> None:
-        """Have the step's task look again."""
+        """Wake the step's task, if it awaits `next_wakeup`, so that it checks again what it is waiting for."""
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
     def interrupt(self) -> None:
-        """End the step's work, if it has begun and has no outcome yet."""
+        """Stop the step's work because the run is cancelled. A step that has not started or has an outcome is left."""
         if self.phase is OPEN:
             self.phase = INTERRUPTED
             if self.scope is not None:

@@ -1,4 +1,4 @@
-"""Interrupts one step, without cancelling the handler whose task runs it."""
+"""Interrupts the work of one step, without cancelling the handler whose task runs it."""
 
 from __future__ import annotations
 
@@ -7,33 +7,43 @@ from typing import Any
 
 
 class Interrupted(BaseException):
-    """Ends the work of a step whose run was cancelled."""
+    """Ends the work of a step whose run was cancelled. The handler never sees it, and gets `RunCancelled` instead."""
 
 
 class Interruptible:
-    """A block that another task may end with `Interrupted`. Other cancellations pass, as in a timeout."""
+    """A ``with`` block that can be ended from outside, and then raises `Interrupted`.
 
-    __slots__ = ("_cancelling", "_has_cancelled", "_planned", "_task")
+    It works like `asyncio.timeout`: it cancels its own task, and takes that cancellation back when the block ends. A
+    cancellation from anybody else passes through as usual.
+    """
+
+    __slots__ = ("_cancel_requests_before", "_has_cancelled", "_scheduled_cancel", "_task")
 
     def __init__(self, task: asyncio.Task[Any]) -> None:
-        """Prepare a block of the running task."""
-        self._task, self._cancelling, self._has_cancelled = task, task.cancelling(), False
-        self._planned: asyncio.Handle | None = None
+        """Prepare a block for `task`, which must be the running one."""
+        self._task = task
+        self._cancel_requests_before = task.cancelling()
+        self._has_cancelled = False
+        self._scheduled_cancel: asyncio.Handle | None = None
 
     def interrupt(self) -> None:
-        """Cancel what the block awaits, from the next loop iteration: the task itself may be calling this."""
-        self._planned = self._task.get_loop().call_soon(self._cancel)
+        """Cancel what the block awaits."""
+        # Not at once: the caller may be the task itself, which might leave the block before it next awaits anything.
+        self._scheduled_cancel = self._task.get_loop().call_soon(self._cancel)
 
     def _cancel(self) -> None:
         self._has_cancelled = self._task.cancel()
 
     def __enter__(self) -> None:
-        """Do nothing."""
+        """Enter the block."""
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, _: object) -> None:
-        """Take the block's own cancellation back, and raise `Interrupted` in its place."""
-        if self._planned is not None:
-            self._planned.cancel()
-            is_only_cause = self._has_cancelled and self._task.uncancel() <= self._cancelling
-            if is_only_cause and isinstance(error, asyncio.CancelledError):
-                raise Interrupted from error
+        """Take the block's own cancellation back, and raise `Interrupted` if nobody else has cancelled the task."""
+        if self._scheduled_cancel is None:
+            return
+        self._scheduled_cancel.cancel()
+        if not self._has_cancelled:
+            return
+        is_only_cause = self._task.uncancel() <= self._cancel_requests_before
+        if is_only_cause and isinstance(error, asyncio.CancelledError):
+            raise Interrupted from error

@@ -1,45 +1,57 @@
-"""The order in which a run gets its outcomes. No I/O and no clock.
+"""`OutcomeOrder`: the order in which a handler gets the outcomes of its steps. No I/O and no clock.
 
-Each record is numbered when it is saved, and a pass gets the outcomes by their numbers, the first pass like all others.
-An outcome is *expected* from when it is saved, and *offered* once the handler has reached its step.
+Each record gets a number when it is saved, and every execution delivers the outcomes in the order of those numbers. The
+first execution obeys that rule too, so a replay sees exactly what it saw.
 
-Two kinds of outcomes must come before others that are numbered already, and so get a fraction: that of a step which a
-release has added to the part that the run has behind it, and a timer of asyncio, which cannot wait for the store.
+An outcome is *expected* from the moment it is saved. It is *offered* once the handler has reached its step and waits
+for it. It is *delivered* when it is offered, and no expected outcome has a lower number.
+
+Numbers are normally whole. Two kinds of outcomes must come before others that have their numbers already, and so get a
+fraction: that of a step which a deployment has inserted into the run's past, and a timer of asyncio, which fires
+without waiting for the store.
 """
 
 from __future__ import annotations
 
 import heapq
 from collections.abc import Iterable
+from typing import NamedTuple
 
-_STEP, _TIMER = 2.0**-18, 2.0**-28
-"""The distances between inserted outcomes. Both are exact for the first 16 million records of a run."""
+# The gaps between fractional numbers. A float holds both exactly for the first 16 million records of a run.
+_INSERTED_STEP_GAP = 2.0**-18
+_TIMER_GAP = 2.0**-28
 
-Place = tuple[float, str]
-"""The number and the name of an outcome."""
+
+class Place(NamedTuple):
+    """The number of an outcome, and the name of its record."""
+
+    number: float
+    name: str
 
 
 class OutcomeOrder:
-    """The outcomes that one pass has not got yet.
+    """The outcomes that one execution has not delivered yet.
 
     Attributes:
-        position: The highest number that the pass has got, or has passed over.
+        position: The highest number that has been delivered or skipped.
     """
 
-    __slots__ = ("_expected", "_inserted", "_offered", "position")
+    __slots__ = ("_expected", "_last_inserted", "_offered", "position")
 
-    def __init__(self, saved: Iterable[Place] = ()) -> None:
-        """Expect the outcomes that earlier passes have saved."""
-        self.position = self._inserted = 0.0
+    def __init__(self, saved: Iterable[tuple[float, str]] = ()) -> None:
+        """Expect the outcomes that earlier executions have saved, given by number and name."""
+        self.position = 0.0
+        self._last_inserted = 0.0
+        # Both are heaps. A delivered outcome stays in `_expected` until `next_expected` comes across it.
         self._expected = sorted(saved)
-        self._offered: list[Place] = []
+        self._offered: list[tuple[float, str]] = []
 
     def expect(self, number: float, name: str) -> None:
-        """Note an outcome that has just been saved."""
+        """Add an outcome that has just been saved."""
         heapq.heappush(self._expected, (number, name))
 
     def offer(self, number: float, name: str) -> None:
-        """Note that the handler waits for a saved outcome."""
+        """Record that the handler waits for a saved outcome."""
         heapq.heappush(self._offered, (number, name))
 
     @property
@@ -49,56 +61,71 @@ class OutcomeOrder:
 
     @property
     def is_empty(self) -> bool:
-        """Whether no outcome is left to get."""
-        return not self._offered and (not self._expected or self.head is None)
+        """Whether every saved outcome has been delivered or skipped."""
+        return not self._offered and (not self._expected or self.next_expected is None)
 
     @property
-    def head(self) -> Place | None:
-        """The next expected outcome."""
+    def next_expected(self) -> Place | None:
+        """The saved outcome that comes next in the history, whether or not the handler has reached its step."""
         expected = self._expected
-        while expected and expected[0][0] <= self.position:
+        while expected:
+            number, name = expected[0]
+            if number > self.position:
+                return Place(number, name)
             heapq.heappop(expected)
-        return expected[0] if expected else None
-
-    @property
-    def due(self) -> str | None:
-        """The offered outcome whose turn it is. One that was passed over, and is reached after all, comes at once."""
-        if self._offered and ((head := self.head) is None or self._offered[0][0] <= head[0]):
-            return self._offered[0][1]
         return None
 
-    def give(self) -> float:
-        """Note that the pass has got the outcome that is `due`, and return its number."""
+    @property
+    def deliverable(self) -> str | None:
+        """The name of the offered outcome whose turn it is, if any.
+
+        An outcome that was skipped, and whose step is reached after all, has its turn at once.
+        """
+        if not self._offered:
+            return None
+        number, name = self._offered[0]
+        return None if self._expects_earlier(number) else name
+
+    def _expects_earlier(self, number: float) -> bool:
+        """Return whether an outcome with a lower number is still to be delivered."""
+        if not self._expected or self._expected[0][0] >= number:  # the usual case, answered quickly
+            return False
+        expected = self.next_expected
+        return expected is not None and expected.number < number
+
+    def deliver(self) -> float:
+        """Record that the `deliverable` outcome is delivered, and return its number."""
         number, _ = heapq.heappop(self._offered)
         self.position = max(self.position, number)
         return number
 
-    def give_at_once(self, number: float) -> bool:
-        """Do the same for an outcome that was not offered, if it is its turn. Return whether it was."""
-        expected = self._expected
-        if self._offered or (expected and expected[0][0] < number and (head := self.head) and head[0] < number):
+    def deliver_directly(self, number: float) -> bool:
+        """Record that an outcome is delivered without being offered first. Return False if it is not its turn."""
+        if self._offered or self._expects_earlier(number):
             return False
         if number > self.position:
             self.position = number
-        if len(expected) == 1 and expected[0][0] == number:  # as after each step of a straight run
+        # After each step of a straight workflow this is the only entry. Dropping it now keeps `is_empty` quick.
+        expected = self._expected
+        if len(expected) == 1 and expected[0][0] == number:
             expected.clear()
         return True
 
-    def pass_over(self) -> None:
-        """Stop waiting for the `head`, which the code does not reach."""
+    def skip(self) -> None:
+        """Stop waiting for the outcome that `next_expected` has just returned, because no task reaches its step."""
         self.position, _ = heapq.heappop(self._expected)
 
-    def insert_step(self) -> float:
-        """Return the number for a record that comes before all expected ones."""
-        self._inserted = max(self._inserted, self.position) + _STEP
-        return self._inserted
+    def number_inserted_step(self) -> float:
+        """Return a number for the record of an inserted step: after the position, and before the next whole number."""
+        self._last_inserted = max(self._last_inserted, self.position) + _INSERTED_STEP_GAP
+        return self._last_inserted
 
-    def give_timer(self) -> float:
-        """Note that a timer fires now, and return the number for its record."""
-        self.position += _TIMER
+    def deliver_timer(self) -> float:
+        """Record that a timer fires now, and return the number for its record: just after the position."""
+        self.position += _TIMER_GAP
         return self.position
 
 
 def is_inserted(number: float) -> bool:
-    """Return whether a record's number comes from `OutcomeOrder.insert_step` or `OutcomeOrder.give_timer`."""
+    """Return whether a number has a fraction, and so belongs to an inserted step or to a timer."""
     return number % 1 != 0

@@ -1,55 +1,66 @@
-"""Puts a run away after each step, for ``cluster(replay=True)``, and checks that it comes back to the same steps.
+"""Implements ``cluster(replay=True)`` for users' tests: replays a run after each step, and checks that it acts alike.
 
-A pass goes on until it would begin its next steps, or has returned. Then it is put away, and the next pass must get
-exactly as far from the records alone. That is left out while it would cut off a step, a timer or a lock.
+An execution continues until it would start its next steps, or has returned. Then it is evicted, and the next execution
+must get exactly as far from the history alone.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
-
+from ..history.records import SLEEP
 from .active_step import HELD, OPEN, ActiveStep
-
-if TYPE_CHECKING:
-    from .execution import Execution
-
-
-class Reached(NamedTuple):
-    """How far a pass has come: the names of its steps, and the highest order of the run's records."""
-
-    steps: frozenset[str]
-    order: int
+from .execution import Execution
+from .run_host import Progress
 
 
-def is_replayed(execution: Execution) -> bool:
-    """Put a pass away if it has got a new outcome, or fail its run if it has strayed. Return whether it is over."""
-    run, before, execution.run.reached = execution.run, execution.run.reached, None
-    now = Reached(frozenset(execution.visited), run.order)
-    if before is not None and before.order == now.order and before.steps != now.steps:
-        first, then = (
-            sorted(one.steps - other.steps)[:5] or "no step" for one, other in ((before, now), (now, before))
-        )
-        what = (
-            f"{execution.name} would act differently after a crash: with the same records it came "
-            f"to {first}, and when it "
-            f"was replayed to {then}. Read the clock, random numbers and all else that may change inside a step"
-        )
+def force_replay(execution: Execution) -> bool:
+    """Check an execution against the one before it, and replace it by a new one if it has saved another outcome.
+
+    Returns:
+        Whether the execution was evicted, either for that replay or because its run has failed the check.
+    """
+    run = execution.run
+    before = run.progress_before_replay
+    run.progress_before_replay = None
+    progress = Progress(frozenset(execution.reached), run.last_order)
+
+    has_same_history = before is not None and before.last_order == progress.last_order
+    if before is not None and has_same_history and before.steps != progress.steps:
         execution.evict(has_ended=True)
-        execution.runner.finisher.returned(run, None, AssertionError(what))
+        run.finish(None, _nondeterminism_error(execution, before, progress))
         return True
-    scheduler = execution.scheduler
-    is_busy = scheduler.timers or execution.locks.held or scheduler.holds or scheduler.locks_awaited
-    if not execution.has_news or is_busy or not all(_is_at_rest(execution, step) for step in execution.steps.values()):
+
+    if not execution.has_saved_outcome or not _can_evict_without_loss(execution):
         return False
-    if not scheduler.tasks.are_at_rest:
-        return False
-    run.reached = now
+    run.progress_before_replay = progress
     execution.evict()
-    execution.runner.start_again(run)
+    run.restart()
     return True
 
 
-def _is_at_rest(execution: Execution, step: ActiveStep) -> bool:
+def _nondeterminism_error(execution: Execution, first: Progress, replayed: Progress) -> AssertionError:
+    """Return the error for a handler that has reached different steps from the same history."""
+    only_first = sorted(first.steps - replayed.steps)[:5] or "no step"
+    only_replayed = sorted(replayed.steps - first.steps)[:5] or "no step"
+    return AssertionError(
+        f"{execution.name} would act differently after a crash: with the same records it came to {only_first}, and "
+        f"when it was replayed to {only_replayed}. Read the clock, random numbers and all else that may change inside "
+        f"a step"
+    )
+
+
+def _can_evict_without_loss(execution: Execution) -> bool:
+    """Return whether an eviction now would cut off no step, timer or lock, which would change what the test sees."""
+    scheduler = execution.scheduler
+    if scheduler.timers.all or scheduler.holds or scheduler.locks_awaited or execution.lock_blocks.holds_lock:
+        return False
+    if not all(_has_nothing_to_lose(execution, step) for step in execution.steps.values()):
+        return False
+    return scheduler.tasks.wait_only_for_workflow
+
+
+def _has_nothing_to_lose(execution: Execution, step: ActiveStep) -> bool:
+    """Return whether a step has not started its work, or is a sleep whose deadline is saved."""
     if step.cancellation is not None or step.phase not in (HELD, OPEN):
         return False
-    return step.scope is None or (step.record.kind == "sleep" and step.record.name in execution.run.records)
+    has_started = step.scope is not None
+    return not has_started or (step.record.kind == SLEEP and step.record.name in execution.run.records)

@@ -1,371 +1,346 @@
-"""`ReplayScheduler`: gives a pass its outcomes in order, and lets its open steps begin when none is left.
+"""`ReplayScheduler`: delivers each recorded outcome of a workflow in order, and then lets new steps start.
 
-It acts only when the run's tasks have come to a halt; see `ready_queue`. So each pass makes the same decisions from the
-same records, whatever the handler does with tasks, locks and queues of asyncio. A timer of asyncio is an outcome too.
+It acts only when all tasks of the workflow are waiting, and then does one thing at a time. So each execution makes the
+same decisions from the same history, whatever the handler does with tasks, locks and queues of asyncio. The first
+execution is no exception: a step's outcome is saved, and is then delivered from the history like any other.
 
-After a release the next outcome may be one that no task has reached, and the replay *stalls*. Then:
-
-1. Steps without a record may be new, and stand in its way. If the run has recorded further steps after that outcome,
-   the new steps run, and their outcomes are inserted before it. Those of the outcome's own task go first, because in
-   another task such a step may only follow one that was dropped.
-2. A new `asyncio.sleep`, and a task that waits for something outside the run, get some seconds.
-3. Otherwise the code has dropped that step, and its outcome is passed over.
-
-A timeout that has fired stalls the replay too if it now has another delay, or another number in its task. That needs no
-release, only a deadline that was fixed before some steps. If the handler is back at the step that it has cut off,
-it fires at its place all the same.
+Timers of asyncio and cancellations of the run are outcomes too. If no task reaches the next outcome, the replay has
+stalled, and the rules in `stall` decide what happens.
 """
 
 from __future__ import annotations
 
 import asyncio
-import bisect
-import math
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from contextvars import Context
-from typing import Protocol
+from functools import partial
+from typing import Any, Protocol
 
-from ..history.records import CANCEL, INTERNAL, PARENT, TIMER, StepRecord, StepStatus
+from ..history.records import CANCEL, PARENT, TIMER, StepRecord
 from .active_step import ActiveStep
-from .outcome_order import OutcomeOrder, is_inserted
-from .ready_queue import SLICE, ReadyQueue, WorkflowTimer
+from .loop_interceptor import LoopInterceptor
+from .outcome_order import OutcomeOrder, Place, is_inserted
+from .ready_queue import SLICE, ReadyQueue
+from .stall import StallRules, StallState
+from .stalled_replay import HistoryOutline, PendingSteps, StalledReplay
 from .tasks import WorkflowTasks
-
-REPLAY_TIMEOUT = 5.0
-"""Seconds that a pass waits for its handler to do what it did before. A release may have removed that."""
-
-STALL_MAX = 30.0
-"""Seconds for which new steps, and sleeps without a record, may keep the recorded outcomes waiting."""
-
-TIMERS_RECORDED = 256
-"""The timers that may fire in a row before further ones get no record, so that a loop which polls fills no store."""
+from .timers import TIMER_PREFIX, PendingTimers, WorkflowTimer, fired_record
 
 
-class Owner(Protocol):
-    """The pass, as its gate sees it."""
+class SchedulerOwner(Protocol):
+    """The execution, as its scheduler sees it."""
 
     @property
     def may_continue(self) -> bool:
         """Whether the handler may get further outcomes in this activation."""
         ...
 
-    def has_reached(self, name: str) -> bool:
-        """Return whether the handler has come to a step."""
-        ...
-
     def save_timer(self, record: StepRecord) -> None:
-        """Save a record that is numbered already."""
+        """Save the record of a timer that has fired. It has its place in the history already."""
         ...
 
-    def renumber(self, step: ActiveStep) -> None:
-        """Save the record of an open step again, after all others."""
+    def move_to_end(self, step: ActiveStep) -> None:
+        """Save the record of an open step again, at the end of the history."""
         ...
 
-    def interrupt(self) -> None:
+    def interrupt_steps(self) -> None:
         """Have the steps that run or wait end with `RunCancelled`."""
         ...
 
 
 class ReplayScheduler:
-    """The gate of one pass.
+    """Decides when the tasks of one execution may continue.
 
     Attributes:
-        holds: While it is above 0, no step gets its outcome or begins, but timers fire.
-        locks_awaited: While it is above 0, nothing happens at all.
-        timers: The timers that the run has set, and that have not fired.
+        order: The outcomes that are still to be delivered.
+        tasks: The workflow's tasks.
+        timers: The timers that the workflow has set, and that have not fired.
+        holds: While this is above 0, no step starts or gets its outcome, but timers fire.
+        locks_awaited: While this is above 0, nothing happens at all. The run is taking a cluster lock back.
+        is_closed: Whether the execution is over, so that the event loop has taken over its tasks.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, owner: Owner, run: str, records: dict[str, StepRecord]) -> None:
-        """Expect the outcomes among the `records` of the run of this id."""
-        saved = [one for one in records.values() if not one.is_open and one.kind != PARENT]
-        self.order = OutcomeOrder((record.order, record.name) for record in saved)
-        self.ready_queue = ReadyQueue(loop, self)
-        self.tasks = WorkflowTasks(self.ready_queue.interceptor, run)
-        self.holds = self.locks_awaited = 0
-        self.timers: dict[WorkflowTimer, None] = {}
-        self._loop, self._owner, self._records = loop, owner, records
-        self._takers: dict[str, Callable[[], object]] = {}
-        """The callbacks that give the offered outcomes to the handler, by name."""
-        self._coming: set[str] = set()
-        """The steps whose outcomes this pass has saved, and whose tasks are on their way here."""
-        self._held: list[ActiveStep] = []
-        self._new: list[ActiveStep] = []
-        """The steps that wait to begin, and of which no earlier pass has known."""
-        self._inserted: dict[ActiveStep, None] = {}
-        self._rung: dict[WorkflowTimer, None] = {}
-        self._new_timers: dict[WorkflowTimer, None] = {}
-        """The timers of which no earlier pass has known."""
-        self._unrecorded_timers: dict[WorkflowTimer, None] = {}
-        self._timers_fired = 0
-        """The timers that have fired since the last outcome of a step."""
-        self._replayed_at = max((record.order for record in saved), default=0.0)
-        self._ahead = sorted((one.order, one.name) for one in records.values() if not one.name.startswith(INTERNAL))
-        """The steps of earlier passes that this one may not have reached."""
-        self._last_step, self._last_cancellation = self._ahead[-1][0] if self._ahead else 0.0, 0.0
-        self._abandoned = sorted((one.order, one.name) for one in saved if one.status == StepStatus.ABANDONED)
-        self._patience: asyncio.TimerHandle | None = None
-        self._stalled_at = self._first_stalled_at = math.inf
-        self._is_tired_of_waits = False
-        for record in saved:
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        owner: SchedulerOwner,
+        run_id: str,
+        records: dict[str, StepRecord],
+        reached: Container[str],
+    ) -> None:
+        """Prepare to replay a run's `records`. `reached` will hold the names of the steps that the handler reaches."""
+        # The record of the parent is only a note. No task ever waits for it.
+        outcomes = [record for record in records.values() if not record.is_open and record.kind != PARENT]
+        self.order = OutcomeOrder((record.order, record.name) for record in outcomes)
+        self.interceptor = LoopInterceptor.of(loop)
+        self.ready_queue = ReadyQueue(loop, self.interceptor, self._advance)
+        self.tasks = WorkflowTasks(self.interceptor, run_id)
+        self.timers = PendingTimers()
+        self.holds = 0
+        self.locks_awaited = 0
+        self.is_closed = False
+        self._loop = loop
+        self._owner = owner
+        self._history = HistoryOutline(records, outcomes, reached)
+        self._steps = PendingSteps()
+        self._stall_rules = StallRules()
+        self._stall_alarm: asyncio.TimerHandle | None = None
+        self._deliveries: dict[str, Callable[[], object]] = {}
+        """For each outcome that a task waits for, by name: the function that delivers it."""
+        self._arriving: set[str] = set()
+        """The steps whose outcomes have just been saved, and whose tasks have yet to ask for them."""
+        for record in outcomes:
             if record.kind == CANCEL:
                 self._offer_cancellation(record)
 
-    # ---- for the pass ----------------------------------------------------------------------------
-
     @property
     def is_idle(self) -> bool:
-        """Whether the gate keeps nothing back."""
-        has_callbacks = bool(self.ready_queue.ready or self._rung or self.holds or self.locks_awaited)
-        return not (has_callbacks or self._held or self._new or self._coming or self.order.has_offers)
+        """Whether no callback, timer, step or outcome is waiting for the scheduler."""
+        if self.ready_queue.ready or self.timers.due or self.holds or self.locks_awaited:
+            return False
+        return not (self._steps.known or self._steps.new or self._arriving or self.order.has_offers)
 
     @property
-    def has_new_steps(self) -> bool:
-        """Whether steps are under way that a release has put before recorded ones."""
-        return bool(self._inserted)
+    def has_inserted_steps(self) -> bool:
+        """Whether steps are under way that a deployment has added in front of recorded ones."""
+        return bool(self._steps.inserted)
 
-    @property
-    def _is_alone(self) -> bool:
-        """Whether the running task is all that could act, so that it needs no gate."""
-        ready_queue = self.ready_queue
-        ready_queue.spent += 1
-        return len(self.tasks.alive) == 1 and not (ready_queue.ready or self.holds or self._rung)
+    def is_inserted(self, step: ActiveStep) -> bool:
+        """Return whether a step is under way in the run's past, ahead of outcomes that are recorded already."""
+        return step in self._steps.inserted
 
-    def may_begin(self, step: ActiveStep, *, is_new: bool) -> bool:
-        """Return whether an open step may begin at once. Otherwise `ActiveStep.give` says when."""
-        if self.order.is_empty and self._is_alone:
+    def check_soon(self) -> None:
+        """Have the scheduler check soon whether the workflow can continue, because something has changed."""
+        self.ready_queue.check_soon()
+
+    def close(self) -> None:
+        """Hold nothing back any more, because the execution is over and its tasks must be able to end."""
+        self.is_closed = True
+        self.ready_queue.close()
+        if self._stall_alarm is not None:
+            self._stall_alarm.cancel()
+        for timer in self.timers.all:
+            if timer in self.timers.due or timer.when() <= self._loop.time():
+                timer.fire()
+        self.timers.clear()
+        self._deliveries.clear()
+        self._steps.known.clear()
+        self._steps.new.clear()
+
+    # ---- what steps ask and report ----
+
+    def may_start(self, step: ActiveStep, *, is_new: bool) -> bool:
+        """Return whether a step without an outcome may start at once. If not, it is released later.
+
+        `is_new` says that no earlier execution has recorded the step at this place.
+        """
+        if self.order.is_empty and self._try_shortcut():
             return True
-        (self._new if is_new else self._held).append(step)
+        waiting = self._steps.new if is_new else self._steps.known
+        waiting.append(step)
         self.ready_queue.check_soon()
         return False
 
-    def may_end(self, step: ActiveStep) -> bool:
-        """Return whether a step may have its saved outcome at once. Otherwise `ActiveStep.give` says when."""
+    def may_deliver(self, step: ActiveStep) -> bool:
+        """Return whether a step may return its saved outcome to the handler at once. If not, it is released later."""
         record = step.record
-        self._coming.discard(record.name)
-        if self._is_alone and self.ready_queue.spent < SLICE and self.order.give_at_once(record.order):
-            self._note_given(record.name, record.order)
+        self._arriving.discard(record.name)
+        # Without the limit of a slice, the replay of a long history would never let the event loop run.
+        if self._try_shortcut() and self.ready_queue.spent < SLICE and self.order.deliver_directly(record.order):
+            self._record_delivery(record.name, record.order)
             return True
-        self._offer(record, step.give)
+        self._offer(record, step.release)
         return False
 
-    def number_for(self, step: ActiveStep) -> float | None:
-        """Return the order of a step's next record, unless that is to follow all others."""
-        return self.order.insert_step() if step in self._inserted else None
+    def _try_shortcut(self) -> bool:
+        """Return whether the running task is the only thing that could act, so that it need not wait its turn.
 
-    def is_inserting(self, step: ActiveStep) -> bool:
-        """Return whether a step belongs to the part that the run has behind it, which no cancellation changes."""
-        return step in self._inserted
+        That is the usual case of a workflow without further tasks. Each call counts towards the present slice.
+        """
+        ready_queue = self.ready_queue
+        ready_queue.spent += 1
+        return len(self.tasks.alive) == 1 and not (ready_queue.ready or self.holds or self.timers.due)
 
-    def saved(self, record: StepRecord, step: ActiveStep | None) -> None:
-        """Note a saved outcome: that of `step`, a cancellation, or a timer."""
-        if record.kind == TIMER:
+    def order_for(self, step: ActiveStep) -> float | None:
+        """Return the place in the history for a step's next record, or None if it goes to the end as usual."""
+        return self.order.number_inserted_step() if step in self._steps.inserted else None
+
+    def outcome_saved(self, record: StepRecord, step: ActiveStep | None) -> None:
+        """Take an outcome that has just been saved: that of `step`, or else a cancellation or a timer."""
+        if record.kind == TIMER:  # it was delivered when it fired
             self.holds -= 1
             self.ready_queue.check_soon()
             return
         self.order.expect(record.order, record.name)
         if step is not None:
-            self._coming.add(record.name)
-            self._inserted.pop(step, None)
+            self._arriving.add(record.name)
+            self._steps.inserted.pop(step, None)
         elif record.kind == CANCEL:
             self._offer_cancellation(record)
 
-    def close(self) -> None:
-        """Keep nothing back any more, because the pass is over."""
-        self.ready_queue.close()
-        if self._patience is not None:
-            self._patience.cancel()
-        for timer in self.timers:
-            if timer in self._rung or timer.when() <= self._loop.time():
-                timer.give()
-        self._takers, self._held, self._new = {}, [], []
-        self.timers, self._rung, self._new_timers, self._unrecorded_timers = {}, {}, {}, {}
+    # ---- delivering outcomes ----
 
-    # ---- the order -------------------------------------------------------------------------------
-
-    def _offer(self, record: StepRecord, give: Callable[[], object]) -> None:
-        self._takers[record.name] = give
+    def _offer(self, record: StepRecord, deliver: Callable[[], object]) -> None:
+        """Have `deliver` called when it is the turn of a saved outcome."""
+        self._deliveries[record.name] = deliver
         self.order.offer(record.order, record.name)
         self.ready_queue.check_soon()
 
     def _offer_cancellation(self, record: StepRecord) -> None:
-        self._last_cancellation = max(self._last_cancellation, record.order)
-        self._offer(record, self._cancel)
+        """Have a cancellation delivered at its place in the history. No task needs to reach anything for that."""
+        self._history.last_cancellation = max(self._history.last_cancellation, record.order)
+        self._offer(record, self._deliver_cancellation)
 
-    def _cancel(self) -> None:
+    def _deliver_cancellation(self) -> None:
         self.tasks.cancel()
-        self._inserted.clear()
-        self._owner.interrupt()
+        # The replay has come to the cancellation, so inserted steps are no longer in front of it, and end too.
+        self._steps.inserted.clear()
+        self._owner.interrupt_steps()
 
-    def _note_given(self, name: str, number: float) -> None:
-        if self._stalled_at != math.inf and not is_inserted(number):
-            self._stalled_at = math.inf
-        if self._timers_fired and not name.startswith(INTERNAL + TIMER):
-            self._timers_fired = 0
+    def _record_delivery(self, name: str, number: float) -> None:
+        """Reset the limits that count from the last progress, now that an outcome is delivered."""
+        # An inserted step is no progress through the history, or a loop of new steps could stall it for ever.
+        if not is_inserted(number):
+            self._stall_rules.end_stall()
+        if self.timers.fired_in_a_row and not name.startswith(TIMER_PREFIX):
+            self.timers.fired_in_a_row = 0
 
-    def advance(self) -> bool:
-        """Give the next outcome, or else let the open steps begin. Return whether anything has changed."""
-        order = self.order
-        if self.locks_awaited or not (self.tasks.alive and self._owner.may_continue):
+    def _advance(self) -> bool:
+        """Do the one next thing for a workflow whose tasks are all waiting. Return whether there was any."""
+        if self.locks_awaited or not self.tasks.alive or not self._owner.may_continue:
             return False
-        if (name := order.due) is not None and (not self.holds or name.startswith(INTERNAL + TIMER)):
-            self._note_given(name, order.give())
-            self._takers.pop(name)()
+
+        # 1. Deliver the next outcome of the history, if a task waits for it.
+        name = self.order.deliverable
+        if name is not None and (not self.holds or name.startswith(TIMER_PREFIX)):
+            self._record_delivery(name, self.order.deliver())
+            deliver = self._deliveries.pop(name)
+            deliver()
             return True
-        if (timer := next(filter(self._may_fire, self._rung), None)) is not None:
-            self._fire(timer)
-            return True
-        if self.holds or ((head := order.head) is not None and head[1] in self._coming):
+
+        # 2. Fire a timer whose time has come.
+        for timer in self.timers.due:
+            if self._may_fire(timer):
+                self._fire_and_record(timer)
+                return True
+        if self.holds:
             return False
-        return self._begin_all() if head is None else self._stall(*head)
 
-    def _begin_all(self) -> bool:
-        steps, self._held, self._new = [*self._held, *self._new], [], []
-        self._inserted.clear()
-        for step in sorted(steps, key=lambda step: step.number):
-            step.give()
-        return bool(steps)
+        # 3. At the end of the history, let the waiting steps start.
+        expected = self.order.next_expected
+        if expected is None:
+            return self._start_waiting_steps()
 
-    def _may_insert_before(self, number: float) -> bool:
-        """Return whether steps without a record may go before an outcome that no task has reached.
+        # 4. No task waits for the next outcome. That is a stall, unless its task is just about to ask for it.
+        if expected.name in self._arriving:
+            return False
+        return self._handle_stall(expected)
 
-        If its step was dropped, they are simply the next ones. So they get ahead of a cancellation only if the run had
-        gone further than it has come now.
-        """
-        while self._ahead and self._owner.has_reached(self._ahead[-1][1]):
-            self._ahead.pop()
-        has_gone_further = bool(self._ahead) and self._ahead[-1][0] > number
-        return has_gone_further or self._last_cancellation < number < self._last_step
-
-    def _insert_before(self, name: str) -> bool:
-        """Begin the steps without a record that may stand in the way of an outcome. Return whether there were any."""
-        steps, record = self._new, self._records.get(name)
-        if record is not None and self._loop.time() < self._first_stalled_at + STALL_MAX:  # this takes one at a time
-            if any(step.wait is None and _is_task_of(record, step) for step in self._inserted):
-                return False
-            own = [step for step in steps if _is_task_of(record, step)]
-            if not own and self._has_gone_past(record):
-                return False
-            steps = (
-                own if own or record.status == StepStatus.ABANDONED else steps
-            )  # its task may have ended a step sooner
-        self._inserted |= dict.fromkeys(steps)
-        self._new = [step for step in self._new if step not in self._inserted]
+    def _start_waiting_steps(self) -> bool:
+        """Start all steps that wait for the end of the replay, in the order of the code. Return if there were any."""
+        pending = self._steps
+        steps = sorted([*pending.known, *pending.new], key=lambda step: step.number)
+        pending.known.clear()
+        pending.new.clear()
+        pending.inserted.clear()  # no recorded outcome is left that they could be in front of
         for step in steps:
-            step.give()
+            step.release()
         return bool(steps)
 
-    def _has_gone_past(self, record: StepRecord) -> bool:
-        """Return whether a step's task waits for a later outcome, so that no other task can be keeping it from this."""
-        offered = (self._records.get(name) for name in self._takers if name[0] != INTERNAL)
-        return record.name[0] != INTERNAL and any(one and one.task == record.task for one in offered)
+    # ---- a stalled replay ----
 
-    def _stall(self, number: float, name: str) -> bool:
+    def _handle_stall(self, missing: Place) -> bool:
+        """Carry out what the stall rules decide about an outcome that no task has reached. Return if tasks can run."""
         now = self._loop.time()
-        self._stalled_at, self._first_stalled_at = min(self._stalled_at, now), min(self._first_stalled_at, now)
-        may_insert = self._new and now < self._stalled_at + STALL_MAX and self._may_insert_before(number)
-        if may_insert and self._insert_before(name):
-            return True
-        if not (self._held or self._new or self._rung or self.order.has_offers):  # nothing is kept waiting
-            self._stalled_at = self._stalled_at if self._inserted else math.inf
-            return False
-        if now < (end := self._stalled_at + self._seconds_to_wait()):
-            if self._patience is not None:
-                self._patience.cancel()
-            self._patience = self._loop.call_later(end - now + 0.001, self.ready_queue.check_soon, context=Context())
-            return False
-        if any(step.wait is None for step in self._inserted):
-            return False
-        if not self._inserted and (timer := self._changed_timeout(name)) is not None:
-            self.order.pass_over()
-            self._stalled_at = math.inf
-            self._give(timer)
-            return True
-        self._is_tired_of_waits |= now > self._stalled_at + REPLAY_TIMEOUT and not self._inserted
-        waiting, self._inserted = self._inserted, {}
-        for step in waiting:  # or each later pass would wait for it as well
-            self._owner.renumber(step)
-        self.order.pass_over()
+        stalled = StalledReplay(missing, self._history, self._steps, self.timers, self.tasks, self._deliveries)
+        decision = self._stall_rules.decide(stalled, now)
+        match decision.state:
+            case StallState.INSERTING_OWN_STEPS:
+                self._insert(stalled.new_steps_of_own_task())
+            case StallState.INSERTING_ALL_STEPS:
+                self._insert(self._steps.new)
+            case StallState.FIRING_CHANGED_TIMEOUT:
+                timer = stalled.changed_timeout()
+                assert timer is not None, "the rules have just found it"
+                self.order.skip()
+                self._fire(timer)
+            case StallState.SKIPPING:
+                self._skip()
+            case _:
+                if decision.until is not None:
+                    self._check_again_in(decision.until - now)
+                return False
         return True
 
-    def _seconds_to_wait(self) -> float:
-        if self._inserted:
-            return STALL_MAX
-        if self._is_tired_of_waits:
-            return 0.0
-        if any(timer.is_sleep for timer in self._new_timers):
-            return STALL_MAX
-        return REPLAY_TIMEOUT if self.tasks.has_outside_wait else 0.0
+    def _insert(self, steps: list[ActiveStep]) -> None:
+        """Start new steps during the replay. Their records will go in front of the next recorded outcome."""
+        pending = self._steps
+        pending.inserted.update(dict.fromkeys(steps))
+        pending.new = [step for step in pending.new if step not in pending.inserted]
+        for step in steps:
+            step.release()
 
-    # ---- timers of asyncio -----------------------------------------------------------------------
+    def _skip(self) -> None:
+        """Give up on the next recorded outcome, and on the inserted steps that were thought to lead to it."""
+        still_waiting = list(self._steps.inserted)
+        self._steps.inserted.clear()
+        for step in still_waiting:
+            # With its record in front of that outcome, each later replay would wait for this step in vain again.
+            self._owner.move_to_end(step)
+        self.order.skip()
 
-    def add_timer(self, timer: WorkflowTimer) -> None:
-        """Name a timer. If it has fired in an earlier pass, it does so at the same place, whatever the time."""
-        self.timers[timer], record = None, None
-        if self._timers_fired < TIMERS_RECORDED:
-            timer.name = f"{INTERNAL}{TIMER} {self.tasks.name_next('sleep' if timer.is_sleep else 'timeout')}"
-            record = self._records.get(timer.name)
-        # A release may have added or removed a timer, and then the record is that of another.
-        if record is None or not (timer.is_sleep or _has_delay_of(record, timer)):
-            self._new_timers[timer] = None
-            if timer.name and record is None:
-                self._unrecorded_timers[timer] = None
-        elif not record.is_open and record.order > self.order.position:
-            self._offer(record, lambda: self._give(timer))
-        elif not record.is_open:
-            self._new_timers[timer] = None
+    def _check_again_in(self, seconds: float) -> None:
+        if self._stall_alarm is not None:
+            self._stall_alarm.cancel()
+        # The extra millisecond ensures that the deadline has passed, even if the loop's timer is a little early.
+        self._stall_alarm = self._loop.call_later(seconds + 0.001, self.ready_queue.check_soon, context=Context())
 
-    def _changed_timeout(self, name: str) -> WorkflowTimer | None:
-        """Return the timeout, if any, that today's code has set in place of the one whose record has this name."""
-        record, task = self._records.get(name), name.rpartition(" ")[2]
-        if record is None or not name.startswith(f"{INTERNAL}{TIMER} timeout"):
-            return None
-        at = bisect.bisect(self._abandoned, (record.order, name))
-        if at == len(self._abandoned) or self._abandoned[at][1] not in self._takers:  # its block may be gone
-            return None
-        its = [one for one in self._new_timers if not one.is_sleep and one.name.rpartition(" ")[2] == task]
-        found = [one for one in its if _has_delay_of(record, one)] or [one for one in its if one.name == name]
-        return found[-1] if found else None
+    # ---- timers of asyncio ----
 
-    def take_unrecorded_timers(self) -> list[StepRecord]:
-        """Return records which say that timers were set, for those that have none yet."""
-        timers, self._unrecorded_timers = self._unrecorded_timers, {}
-        return [StepRecord(timer.name, TIMER, ran=timer.delay) for timer in timers]
+    def set_timer(
+        self, when: float, callback: Callable[..., object], args: tuple[Any, ...], context: Context
+    ) -> WorkflowTimer:
+        """Set a timer for workflow code. If the history says that it has fired, it does so at the same place again."""
+        timer = WorkflowTimer(self, self._loop, when, callback, args, context)
+        record = self.timers.add(timer, self.tasks.name_next, self._history.records, self.order.position)
+        if record is not None:
+            self._offer(record, partial(self._fire, timer))
+        return timer
 
-    def ring(self, timer: WorkflowTimer) -> None:
-        """Fire a timer when the run has no outcome to get first."""
-        if timer.name not in self._takers:
-            self._rung[timer] = None
+    def timer_is_due(self, timer: WorkflowTimer) -> None:
+        """Take a timer whose time has come. It fires when the workflow has no outcome to get first."""
+        if self.is_closed:
+            timer.fire()
+        elif timer.name not in self._deliveries:  # a recorded timer ignores the clock
+            self.timers.due[timer] = None
             self.ready_queue.check_soon()
 
-    def remove_timer(self, timer: WorkflowTimer) -> None:
-        """Forget a timer."""
-        for timers in (self.timers, self._rung, self._new_timers, self._unrecorded_timers):
-            timers.pop(timer, None)
+    def timer_is_cancelled(self, timer: WorkflowTimer) -> None:
+        """Forget a timer that the workflow has cancelled."""
+        self.timers.remove(timer)
 
     def _may_fire(self, timer: WorkflowTimer) -> bool:
-        """Return whether a timer that is due may fire. In an earlier pass the recorded outcomes came before it."""
-        if self.order.position >= self._replayed_at or (timer in self._new_timers and (timer.is_sleep or self.holds)):
+        """Return whether a timer that is due, and has not fired in the history, may fire now."""
+        if self.order.position >= self._history.last_outcome:
+            return True  # the replay is over
+        # During a replay it normally waits, since in the earlier execution all recorded outcomes came before it.
+        # But a new sleep may stand between a task and its next outcome, and a new timeout may be the one for which an
+        # abandoned step holds the replay.
+        if timer in self.timers.new and (timer.is_sleep or self.holds):
             return True
-        return self._loop.time() > self._stalled_at + STALL_MAX and any(step.wait is None for step in self._inserted)
-
-    def _give(self, timer: WorkflowTimer) -> None:
-        self._timers_fired += 1
-        self.remove_timer(timer)
-        timer.give()
+        # And if an inserted step hangs, the timeout around it must be able to end it.
+        return self._stall_rules.is_overdue(self._loop.time()) and self._steps.runs_inserted_step
 
     def _fire(self, timer: WorkflowTimer) -> None:
-        """Fire a timer before its record is saved: it may be the timeout of a step that keeps the actor from saving."""
-        self._give(timer)
+        self.timers.fired_in_a_row += 1
+        self.timers.remove(timer)
+        timer.fire()
+
+    def _fire_and_record(self, timer: WorkflowTimer) -> None:
+        """Fire a timer for the first time, and add that to the history."""
+        # Unlike a step's outcome, it is delivered before it is saved. It may be the timeout of a step that holds the
+        # actor's turn, and nothing can be saved until that step ends.
+        self._fire(timer)
         if timer.name:
-            self.holds += 1  # nothing may build on it meanwhile
-            number = self.order.give_timer()
-            self._owner.save_timer(StepRecord(timer.name, TIMER, StepStatus.DONE, order=number, ran=timer.delay))
-
-
-def _is_task_of(record: StepRecord, step: ActiveStep) -> bool:
-    path = step.branch.path
-    return record.name.endswith(f" of task {path:x}") if record.kind == TIMER else record.task == path
-
-
-def _has_delay_of(record: StepRecord, timer: WorkflowTimer) -> bool:
-    return math.isclose(record.ran, timer.delay, rel_tol=0.1, abs_tol=0.05)
+            self.holds += 1  # no step may act on the timer until `outcome_saved` has seen its record
+            self._owner.save_timer(fired_record(timer, self.order.deliver_timer()))

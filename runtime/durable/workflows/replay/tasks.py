@@ -1,158 +1,175 @@
-"""The tasks of one pass: the handler itself, and those that it starts between its steps.
+"""The tasks of one execution: the handler itself, and those that it starts between its steps.
 
-A cancellation of the run leaves each of them *owing* one `RunCancelled`, as does a task that one of those starts.
-The debt is paid when that exception is raised in the task: by a step of its own, or by awaiting a task that has ended
-with it. Until then its next step raises it, and does not begin. Afterwards its steps work again, so it can compensate.
+The node's task factory wraps the coroutine of each in a `WorkflowTask`. That lets the engine intercept the event loop
+whenever the task runs, see what it waits for, and track its share of a cancellation.
+
+When a run is cancelled, a `RunCancelled` becomes *pending* in each of its tasks, and in any task that one of those
+starts. While it is pending, the task's next step raises it instead of starting. It stops being pending once it has been
+raised in that task: by a step of its own, or by awaiting a task that has ended with it. After that the task's steps
+work again, so that it can compensate.
 """
 
 from __future__ import annotations
 
 import asyncio
-import gc
 import zlib
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator
 from types import TracebackType
-from typing import Any, cast
+from typing import Any
 
 from ringcast.errors import RunCancelled
 
 from ...turn.stored_errors import leaves
-from .ready_queue import LoopInterceptor
-from .task_order import RunTask, start_coroutines_in_order
-
-_JOINING_MODULES = ("asyncio.tasks", "asyncio.taskgroups")
-"""Where `sleep`, `wait`, `as_completed` and task groups wait."""
-
-_SIGNALS = {("asyncio.locks", "wait"), ("asyncio.queues", "get"), ("anyio._backends._asyncio", "__aexit__")}
-"""Where a task waits for an event, a queue, or a task group of anyio."""
+from .awaiting import awaits_own_tasks, awaits_signal
+from .loop_interceptor import LoopInterceptor
+from .task_order import StableHashTask, start_coroutines_in_order
 
 
 class WorkflowTask(Generator[Any, Any, Any]):
-    """A proxy for the coroutine of one task of a run.
+    """A proxy for the coroutine of one task of a workflow. asyncio drives it as it would drive the coroutine.
 
     Attributes:
-        is_in_step: Whether it is inside a step.
-        has_cancelled_child: Whether a task that it has started has got a `RunCancelled` which this one still owes.
-        path: A digest of its place in the tree of tasks, which is the same in each pass, whatever steps there are.
+        is_in_step: Whether the task is inside a step.
+        has_cancelled_child: Whether a task that it has started has got a `RunCancelled` which is still pending here.
+        path: A digest of its place in the tree of tasks, such as "the second task that the handler has started". It is
+            the same in each execution, and is stored in records.
     """
 
     __slots__ = (
         "_awaited",
+        "_child_cancellations",
         "_coro",
-        "_family",
-        "_inherited",
+        "_counts",
         "_is_cancellation_pending",
-        "_made",
         "_parent",
         "_task",
-        "_tracebacks",
+        "_tasks",
+        "_tracebacks_before",
         "has_cancelled_child",
         "is_in_step",
         "path",
     )
 
-    def __init__(self, family: WorkflowTasks, coro: Any, parent: WorkflowTask | None) -> None:
-        """Use `WorkflowTasks.add`."""
-        self._family, self._coro, self._parent = family, coro, parent
-        self._is_cancellation_pending: bool = (
-            family.cancellations > 0 if parent is None else parent.is_cancellation_pending
-        )
+    def __init__(self, tasks: WorkflowTasks, coro: Any, parent: WorkflowTask | None) -> None:
+        """Use `WorkflowTasks.add`. `parent` is the task that starts this one, if a task does."""
+        self._tasks = tasks
+        self._coro = coro
+        self._parent = parent
         self.is_in_step = False
         self.has_cancelled_child = False
-        self._made: dict[str, int] = {}
-        self.path: int = 0 if parent is None else (parent.path * 1_000_003 + parent._count("task")) % 2**61
+        self.path: int = 0
+        self._is_cancellation_pending: bool = tasks.cancellations > 0
+        if parent is not None:
+            self.path = (parent.path * 1_000_003 + parent._count("task")) % 2**61
+            self._is_cancellation_pending = parent.is_cancellation_pending
+        self._counts: dict[str, int] = {}
+        """How many tasks, sleeps and timeouts it has created."""
         self._task: asyncio.Task[Any] | None = None
         self._awaited: object = None
-        self._inherited: list[BaseException] = []
-        """The cancellations with which its children have ended, while it owes one."""
-        self._tracebacks: list[TracebackType | None] = []
-        """Their tracebacks before the task last went on. Raising an exception gives it another."""
+        """The future on which the coroutine is suspended."""
+        self._child_cancellations: list[BaseException] = []
+        """The `RunCancelled` exceptions with which its children have ended, while one is pending here."""
+        self._tracebacks_before: list[TracebackType | None] = []
+        """While the task runs: the tracebacks that those exceptions had when it was resumed."""
 
     def _count(self, what: str) -> int:
-        count = self._made[what] = self._made.get(what, 0) + 1
+        """Count one more task, sleep or timeout that this task has created, and return its number, from 1."""
+        count = self._counts.get(what, 0) + 1
+        self._counts[what] = count
         return count
 
     def name_next(self, what: str) -> str:
-        """Return a name for the next thing of a kind that the task makes."""
+        """Return a name for the task's next ``sleep`` or ``timeout``, which is the same in each execution."""
         return f"{what} {self._count(what)} of task {self.path:x}"
 
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
-        """Return the task for this branch, given the coroutine that wraps it."""
-        return RunTask(coro, self._family.seed + self.path, **options)
+        """Create the asyncio task, with a hash that is the same in each execution. `coro` wraps this proxy."""
+        return StableHashTask(coro, self._tasks.hash_seed + self.path, **options)
 
-    # ---- the debt --------------------------------------------------------------------------------
+    # ---- cancellation of the run ----
 
     @property
     def is_cancellation_pending(self) -> bool:
-        """Whether its next step must raise `RunCancelled`."""
-        if self._tracebacks:
-            seen = zip(self._inherited, self._tracebacks, strict=False)
-            if any(error.__traceback__ is not before for error, before in seen):
-                self.set_cancellation_pending(False)
+        """Whether the task's next step must raise `RunCancelled` instead of starting."""
+        if self._tracebacks_before and self._has_raised_child_cancellation():
+            self.set_cancellation_pending(False)
         return self._is_cancellation_pending
 
-    def set_cancellation_pending(self, is_cancellation_pending: bool) -> None:
-        """Note a cancellation of the run, or that this task has got its `RunCancelled`."""
-        if (
-            self._is_cancellation_pending
-            and not is_cancellation_pending
-            and self._parent is not None
-            and self._parent._is_cancellation_pending
-        ):
-            self._parent.has_cancelled_child = True
-        self.has_cancelled_child = False
-        self._is_cancellation_pending, self._inherited, self._tracebacks = is_cancellation_pending, [], []
+    def _has_raised_child_cancellation(self) -> bool:
+        """Return whether a child's `RunCancelled` has been raised in this task since the task was resumed.
 
-    # ---- the coroutine ---------------------------------------------------------------------------
+        ``await child`` and ``child.result()`` raise it from inside, so the proxy sees no `throw`. But raising an
+        exception gives it a new traceback.
+        """
+        pairs = zip(self._child_cancellations, self._tracebacks_before, strict=False)
+        return any(error.__traceback__ is not before for error, before in pairs)
+
+    def set_cancellation_pending(self, is_pending: bool) -> None:
+        """Record that the run was cancelled (True), or that this task has got its `RunCancelled` (False)."""
+        has_just_got_it = self._is_cancellation_pending and not is_pending
+        parent = self._parent
+        if has_just_got_it and parent is not None and parent._is_cancellation_pending:
+            parent.has_cancelled_child = True
+        self.has_cancelled_child = False
+        self._is_cancellation_pending = is_pending
+        self._child_cancellations = []
+        self._tracebacks_before = []
+
+    # ---- the coroutine protocol ----
 
     def send(self, value: Any = None, /) -> Any:
-        """Let the task go on."""
-        return self._go_on(self._coro.send, value)
+        """Resume the coroutine."""
+        return self._resume(self._coro.send, value)
 
     __next__ = send  # pyright: ignore[reportAssignmentType]
 
     def throw(self, *thrown: Any) -> Any:
-        """Let the task go on with an exception. A task group reports the end of a child by a cancellation."""
-        is_from_group = bool(self._inherited) and isinstance(thrown[0], asyncio.CancelledError)
-        if self._is_cancellation_pending and (is_from_group or _is_cancellation(thrown[0])):
+        """Resume the coroutine with an exception. If that is the run's cancellation, it is no longer pending here."""
+        # A task group tells its parent that a child has failed by cancelling the parent.
+        is_from_task_group = bool(self._child_cancellations) and isinstance(thrown[0], asyncio.CancelledError)
+        if self._is_cancellation_pending and (is_from_task_group or _is_run_cancelled(thrown[0])):
             self.set_cancellation_pending(False)
         try:
-            return self._go_on(self._coro.throw, *thrown)
+            return self._resume(self._coro.throw, *thrown)
         finally:
-            del thrown  # its traceback refers to this frame
+            del thrown  # the exception's traceback refers to this frame, and that would make a reference cycle
 
-    def _go_on(self, resume: Callable[..., Any], *args: Any) -> Any:
-        family = self._family
+    def _resume(self, send_or_throw: Callable[..., Any], *args: Any) -> Any:
+        """Run the coroutine up to its next suspension with the event loop intercepted, and return what it yields."""
+        interceptor = self._tasks.interceptor
         if self._task is None:
             self.bind(asyncio.current_task())
-        if self._inherited:
-            self._tracebacks = [error.__traceback__ for error in self._inherited]
-        family.interceptor.open()
+        if self._child_cancellations:
+            self._tracebacks_before = [error.__traceback__ for error in self._child_cancellations]
+        interceptor.open()
         try:
-            self._awaited = resume(*args)
-        except BaseException as error:
+            self._awaited = send_or_throw(*args)
+        except BaseException as error:  # a normal return too, which is a `StopIteration`
             self.end(error)
             raise
         finally:
-            del args
-            family.interceptor.close()
-            if self._tracebacks and self.is_cancellation_pending:
-                self._tracebacks = []
+            del args  # as in `throw`
+            interceptor.close()
+            # Compare the tracebacks now. Later, another task may have raised the same exception.
+            if self._tracebacks_before and self.is_cancellation_pending:
+                self._tracebacks_before = []
         return self._awaited
 
     def bind(self, task: asyncio.Task[Any] | None) -> None:
-        """Note the task that runs the coroutine."""
+        """Record which asyncio task runs the coroutine."""
         self._task = task
-        self._family.by_task[task] = self
+        self._tasks.by_task[task] = self
 
     def end(self, error: BaseException | None) -> None:
-        """Note the end of the task."""
-        family, parent = self._family, self._parent
-        family.alive.pop(self, None)
-        family.by_task.pop(self._task, None)
-        if parent is not None and parent._is_cancellation_pending and error is not None and _is_cancellation(error):
-            parent._inherited.append(error)
-        self._parent = self._task = self._awaited = None
+        """Remove the task from its execution, and tell its parent if it has ended with the run's cancellation."""
+        self._tasks.alive.pop(self, None)
+        self._tasks.by_task.pop(self._task, None)
+        parent = self._parent
+        if parent is not None and parent._is_cancellation_pending and error is not None and _is_run_cancelled(error):
+            parent._child_cancellations.append(error)
+        self._parent = None
+        self._task = None
+        self._awaited = None
 
     def close(self) -> None:
         """Close the coroutine."""
@@ -164,107 +181,87 @@ class WorkflowTask(Generator[Any, Any, Any]):
         return self
 
     def __getattr__(self, name: str) -> Any:
-        """Show the frame and the name of the coroutine."""
+        """Show the coroutine's own attributes, such as its frame and name, to asyncio and to debuggers."""
         return getattr(self._coro, name)
 
-    # ---- what it waits for -----------------------------------------------------------------------
+    # ---- what it waits for ----
 
     @property
-    def is_joining(self) -> bool:
-        """Whether it is known to wait only for tasks or timers of the run. Others may share a lock or a queue."""
-        is_own, waiting = self._family.is_own, self._coro
-        if self._awaited is None or is_own(self._awaited):
-            return self._awaited is not None
-        while (frame := getattr(waiting, "cr_frame", None)) is not None:
-            if frame.f_globals.get("__name__") in _JOINING_MODULES:
-                return all(map(is_own, frame.f_locals.get("fs", ())))
-            waiting = waiting.cr_await
-        return False
+    def awaits_own_tasks(self) -> bool:
+        """Whether it is known to wait only for tasks or timers of the same workflow."""
+        return awaits_own_tasks(self._coro, self._awaited, self._tasks.by_task)
 
     @property
     def awaits_signal(self) -> bool:
         """Whether it waits for an event, a queue or other tasks, and not for a thread, a lock or a limiter."""
-        waiting, place = self._coro, ("", "")
-        while True:
-            if type(waiting).__name__ == "async_generator_asend":  # it has no attribute for its generator
-                waiting = next(one for one in gc.get_referents(waiting) if hasattr(one, "ag_frame"))
-            if (frame := getattr(waiting, "cr_frame", None) or getattr(waiting, "ag_frame", None)) is None:
-                return place in _SIGNALS or self._family.is_own(self._awaited)
-            place = frame.f_globals.get("__name__"), frame.f_code.co_name
-            if place[1].startswith("acquire"):
-                return False
-            if place[0] in _JOINING_MODULES:
-                return all(map(self._family.is_own, frame.f_locals.get("fs", ())))
-            waiting = getattr(waiting, "cr_await", None) or getattr(waiting, "ag_await", None)
+        return awaits_signal(self._coro, self._awaited, self._tasks.by_task)
 
 
 class WorkflowTasks:
-    """The living tasks of one pass.
+    """The living tasks of one execution.
 
     Attributes:
-        cancellations: How many the pass has got.
-        seed: Keeps the hashes of its tasks apart from those of other runs.
+        alive: All of them, oldest first. It is an ordered set.
+        by_task: Those that have started to run, by their asyncio tasks.
+        cancellations: How many cancellations of the run this execution has delivered.
+        self_contained_blocks: How many blocks of `CurrentRun.self_contained` are open. Inside one, the workflow has
+            declared that the events and queues which it waits for are its own.
+        hash_seed: Keeps the hashes of its tasks apart from those of other runs, with which they share asyncio's sets.
     """
 
-    def __init__(self, interceptor: LoopInterceptor, run: str) -> None:
-        """Start with none, for the run of this id."""
+    def __init__(self, interceptor: LoopInterceptor, run_id: str) -> None:
         start_coroutines_in_order()
-        self.interceptor, self.cancellations, self.seed = interceptor, 0, zlib.crc32(run.encode())
+        self.interceptor = interceptor
         self.alive: dict[WorkflowTask, None] = {}
-        self.containments = 0
-        """The open blocks of `CurrentRun.self_contained`."""
         self.by_task: dict[object, WorkflowTask] = {}
+        self.cancellations = 0
+        self.self_contained_blocks = 0
+        self.hash_seed = zlib.crc32(run_id.encode())
 
     def add(self, coro: Any) -> WorkflowTask:
-        """Return what to run instead of a coroutine that has not started."""
-        branch = WorkflowTask(self, coro, self.by_task.get(asyncio.current_task()))
-        self.alive[branch] = None
-        return branch
+        """Return the proxy that a new task must run instead of `coro`. The running task becomes its parent."""
+        workflow_task = WorkflowTask(self, coro, self.by_task.get(asyncio.current_task()))
+        self.alive[workflow_task] = None
+        return workflow_task
 
     def of(self, task: asyncio.Task[Any]) -> WorkflowTask:
-        """Return the branch of a task, also of one that was made without the loop's task factory."""
-        if (branch := self.by_task.get(task)) is None:
-            stranger = branch = self.add(task.get_coro())
-            stranger.set_cancellation_pending(
-                any(other.is_cancellation_pending for other in self.alive if other is not stranger)
-            )
-            stranger.bind(task)
-            task.add_done_callback(lambda _: stranger.end(None))
-        return branch
+        """Return what is known about an asyncio task of the workflow."""
+        return self.by_task.get(task) or self._adopt(task)
+
+    def _adopt(self, task: asyncio.Task[Any]) -> WorkflowTask:
+        """Start to track a running task that was created as ``asyncio.Task(…)``, without the loop's task factory."""
+        adopted = self.add(task.get_coro())
+        # Its parent is not known, so it shares a cancellation that is pending in any other task.
+        adopted.set_cancellation_pending(any(one.is_cancellation_pending for one in self.alive if one is not adopted))
+        adopted.bind(task)
+        task.add_done_callback(lambda _: adopted.end(None))  # nothing drives the proxy, so it would not see the end
+        return adopted
 
     def name_next(self, what: str) -> str:
-        """Return `WorkflowTask.name_next` of the running task. A callback counts as the oldest task."""
-        branch = self.by_task.get(asyncio.current_task()) or next(iter(self.alive), None)
-        return what if branch is None else branch.name_next(what)
+        """Return a name for the running task's next ``sleep`` or ``timeout``. A callback counts as the oldest task."""
+        owner = self.by_task.get(asyncio.current_task()) or next(iter(self.alive), None)
+        return what if owner is None else owner.name_next(what)
 
     def cancel(self) -> None:
-        """Have each owe a `RunCancelled`."""
+        """Make a `RunCancelled` pending in each task."""
         self.cancellations += 1
-        for branch in self.alive:
-            branch.set_cancellation_pending(True)
+        for workflow_task in self.alive:
+            workflow_task.set_cancellation_pending(True)
 
     @property
     def has_outside_wait(self) -> bool:
-        """Whether one may be waiting for something other than the run's steps, tasks and timers."""
-        return not all(branch.is_in_step or branch.is_joining for branch in self.alive)
+        """Whether a task may be waiting for something other than the workflow's own steps, tasks and timers."""
+        return not all(one.is_in_step or one.awaits_own_tasks for one in self.alive)
 
     @property
-    def are_at_rest(self) -> bool:
-        """Whether only a step or a timer can make one go on, as far as is known or declared."""
+    def wait_only_for_workflow(self) -> bool:
+        """Whether only a step or a timer can make any task continue, as far as is known or was declared."""
+        is_self_contained = self.self_contained_blocks > 0
         return all(
-            branch.is_in_step or branch.is_joining or (self.containments and branch.awaits_signal)
-            for branch in self.alive
+            one.is_in_step or one.awaits_own_tasks or (is_self_contained and one.awaits_signal) for one in self.alive
         )
 
-    def is_own(self, awaited: object) -> bool:
-        """Return whether a future needs nothing but the run's tasks to end."""
-        if not asyncio.isfuture(awaited):
-            return False
-        if awaited in self.by_task or awaited.done():
-            return True
-        gathered = cast("Iterator[object] | None", getattr(awaited, "_children", None))
-        return gathered is not None and all(map(self.is_own, gathered))
 
-
-def _is_cancellation(error: object) -> bool:
+def _is_run_cancelled(error: object) -> bool:
+    """Return whether `error` is a `RunCancelled`, or an exception group that holds one."""
     return isinstance(error, BaseException) and any(isinstance(leaf, RunCancelled) for leaf in leaves(error))

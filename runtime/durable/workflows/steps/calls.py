@@ -33,22 +33,21 @@ from ringcast.errors import (
 
 from .....actors.call_limits import LimitedCall, LimitedCalls, limited_calls
 from .....actors.messages import Message
-from .....actors.method_names import own_message
 from .....actors.ref import ActorRef, display
 from .....actors.run_handle import cancel_child
 from .....actors.step_policy import StepPolicy
-from .....actors.turn import AskingStep, Turn, running_turn, set_turn
+from .....actors.turn import AskingStep, Turn, running_turn
 from .....actors.verbs import using
-from ....activation import alongside
 from ....activation.delivery import Unanswered
 from ....activation.envelope import Envelope
-from ....activation.explicit_turn import ExplicitTurn
 from ...turn.step_receipts import StepAsk, is_parking
 from ...turn.stored_errors import is_final
-from ..history.event_feed import feed_of
-from ..history.records import StepRecord, StepStatus, call_key, cancellations, step_id
+from ..history.format import cancellations
+from ..history.records import StepRecord, StepStatus, call_key, step_id
 from ..replay.active_step import ActiveStep, StepWait
+from ..replay.as_turn import AsTurn
 from .argument_copies import ArgumentCopies
+from .waits import until_due
 
 if TYPE_CHECKING:
     from ..replay.execution import Execution
@@ -62,13 +61,13 @@ _AWAY = (CallTimeout, MailboxFull, NodeStopped, StoreError, Unreachable)
 class StepCall:
     """One step of one pass."""
 
-    __slots__ = ("_call", "_cell", "_execution", "_failing_calls", "_once", "_outages", "_policy")
+    __slots__ = ("_actor", "_call", "_execution", "_failing_calls", "_once", "_outages", "_policy")
 
     def __init__(self, execution: Execution, call: Callable[[], Any], policy: StepPolicy) -> None:
         """See `Context.step`. `call` has its arguments."""
-        self._execution, self._cell, self._call, self._policy, self._once = (
+        self._execution, self._actor, self._call, self._policy, self._once = (
             execution,
-            execution.cell,
+            execution.actor,
             call,
             policy,
             policy.once,
@@ -79,14 +78,14 @@ class StepCall:
 
     async def __call__(self, step: ActiveStep) -> None:
         """Take the step from its last record until its outcome is saved."""
-        execution, cell, record = self._execution, self._cell, step.record
+        execution, actor, record = self._execution, self._actor, step.record
         id, function = step_id(execution.run.id, record.name), _unwrapped(self._call)
         owner = getattr(function, "__self__", None)
-        is_turn = owner is cell.actor and not _holds_no_turn(own_message(cell.kind.actor, cell.actor, function))
+        is_turn = actor.is_turn_method(function)
         is_keyed = isinstance(owner, ActorRef) and self._takes_key(owner, function)
-        if (unsaved := execution.runner.node.unsaved_steps.take(id)) is not None:
+        if (unsaved := execution.run.unsaved_steps.take(id)) is not None:
             if unsaved[1]:
-                await (feed := feed_of(cell, execution.run)).begin_try(record.name)
+                await (feed := execution.run.feed()).begin_try(record.name)
                 for item in unsaved[1]:
                     feed.add(record.name, item)
             await execution.finish(step, unsaved[0])
@@ -95,17 +94,19 @@ class StepCall:
             self._once and record.status == StepStatus.ABANDONED and record.tries
         )
         if was_begun and (record.status == StepStatus.BEGUN or not is_keyed):
-            await execution.finish(step, execution.failed(record, self._interrupted("a crash or a move", record.name)))
+            await execution.finish(
+                step, execution.failed_record(record, self._interrupted("a crash or a move", record.name))
+            )
             return
         step.record = record if record.is_open else record._replace(status=StepStatus.WAITING)
         while True:
             if step.record.due is not None:
-                await execution.waits.until_due(step, None)
+                await until_due(execution, step, None)
             try:
                 if await self._try(step, id, is_turn, is_keyed):
                     return
             except _Ending:  # the try has let go of the actor, or the end would wait for it
-                await execution.stay()
+                await execution.wait_for_eviction()
 
     def _takes_key(self, ref: ActorRef, method: object) -> bool:
         """Return whether a message is saved with its reply, or changes nothing, so that it may be asked again."""
@@ -120,23 +121,23 @@ class StepCall:
             f"{self._execution.name}: its step {name!r} was cut off by {by}, and may have taken effect. "
             f"It has once=True, so it does not run again: find out what happened, in a further step"
         )
-        return self._cell.error(StepInterrupted, self._execution.message, what, MAYBE_EXECUTED)
+        return self._actor.error(StepInterrupted, self._execution.message, what, MAYBE_EXECUTED)
 
     async def _try(self, step: ActiveStep, id: str, is_turn: bool, is_keyed: bool) -> bool:
         """Make one try, and save what came of it. Return whether the step has ended."""
-        execution, cell = self._execution, self._cell
-        if not (cell.life.is_serving and cell.is_sound and cell.host.gate.is_open):
+        execution, actor = self._execution, self._actor
+        if not actor.is_ready:
             await self._may_call()
-        if execution.run.feed is not None or execution.run.metadata.events:
-            await feed_of(cell, execution.run).begin_try(step.record.name)
+        if execution.run.has_events:
+            await execution.run.feed().begin_try(step.record.name)
         execution.check_open(step)
         step.record = step.record.timed(unix_time(), is_over=False)
-        before, store_failures = step.record, cell.store.failures.count
+        before, store_failures = step.record, actor.store.failures.count
         record = before.tried()
         calling = _Calling(execution, step, record.tries, id, is_keyed=is_keyed)
         with calling:
             if self._once and not is_keyed:
-                await execution.save(step, record._replace(status=StepStatus.BEGUN))
+                await execution.save_open_step(step, record._replace(status=StepStatus.BEGUN))
                 execution.check_open(step)
             step.is_outside = not (is_turn or is_keyed)
             try:
@@ -147,9 +148,9 @@ class StepCall:
                     self._ask(step, id) if is_keyed else self._called(self._call), record, is_keyed
                 )
             except _Unstorable as unstorable:
-                ended = execution.failed(record, unstorable.args[0])
+                ended = execution.failed_record(record, unstorable.args[0])
             except Exception as error:
-                has_store_failed = cell.store.failures.count != store_failures
+                has_store_failed = actor.store.failures.count != store_failures
                 is_outage = not is_keyed and self._is_outage(error, has_store_failed=has_store_failed)
                 if is_outage and not self._has_exceeded_own_limit(error, calling.limited_calls):
                     if not self._once or self._has_done_nothing(error):
@@ -157,14 +158,14 @@ class StepCall:
                         return False
                     if is_turn:
                         error = self._interrupted(f"an outage ({error})", record.name)
-                record, usual = self._spent(step, error) if is_keyed else record, cell.kind.actor.options.supervision
+                record = self._spent(step, error) if is_keyed else record
                 try:
                     pause, ended = (
-                        self._policy.pause(error, record.tries, usual.backoff, cell.host.rng),
-                        execution.failed(record, error),
+                        self._policy.pause(error, record.tries, actor.default_backoff, actor.rng),
+                        execution.failed_record(record, error),
                     )
                 except Exception as of_policy:
-                    pause, ended = None, execution.failed(record, of_policy)
+                    pause, ended = None, execution.failed_record(record, of_policy)
                 if pause is not None:
                     if ended.attempt != before.attempt and self._is_child:
                         self._warn_of_new_child(ended)
@@ -172,9 +173,9 @@ class StepCall:
                     return False
             else:
                 try:
-                    ended = record.done(execution.packed(record, value))
+                    ended = record.done(execution.encode_result(record, value))
                 except CodecError as error:
-                    ended = execution.failed(record, error)
+                    ended = execution.failed_record(record, error)
             await execution.finish(step, ended)
             return True
 
@@ -198,14 +199,14 @@ class StepCall:
             f"{execution.name}: try {record.tries} of its step {record.name!r} has not ended "
             f"within its timeout of {seconds} s"
         )
-        raise self._cell.error(CallTimeout, execution.message, what, MAYBE_EXECUTED)
+        raise self._actor.error(CallTimeout, execution.message, what, MAYBE_EXECUTED)
 
     async def _called(self, call: Callable[[], Any]) -> Any:
         try:
             value = call()
             return await value if inspect.isawaitable(value) else value
         except asyncio.CancelledError as cancelled:
-            if self._execution.is_cut_off or (task := asyncio.current_task()) is None or task.cancelling():
+            if self._execution.is_shutting_down or (task := asyncio.current_task()) is None or task.cancelling():
                 raise
             # Otherwise the step would count as given up by its handler, and each later pass would wait at it.
             what = "a step raised CancelledError, although nobody has cancelled it: did it await a cancelled task?"
@@ -213,13 +214,7 @@ class StepCall:
 
     async def _may_call(self) -> None:
         """Wait for the lease. Raise `_Ending` if the run may not go on in this activation."""
-        cell = self._cell
-        if not cell.host.gate.is_open:
-            try:
-                await cell.host.lease_watch.permit()
-            except Unreachable:
-                cell.retire("moved")
-        if not (cell.is_sound and cell.host.gate.is_open and self._execution.may_continue):
+        if not (await self._actor.wait_for_lease() and self._execution.may_continue):
             raise _Ending
 
     # ---- another try -----------------------------------------------------------------------------
@@ -249,9 +244,9 @@ class StepCall:
 
     def _warn_of_new_child(self, failed: StepRecord) -> None:
         """Release 0.3 gave each further try the same failure, so a program from then may not expect a new child."""
-        self._cell.host.log.warning(
+        self._actor.log.warning(
             "a step's child has failed, and the next try starts a new child, which repeats all its steps",
-            actor=self._cell.name,
+            actor=self._actor.name,
             method=self._execution.message.name,
             step=failed.name,
             advice="if the child must not act twice, remove tries= here, and give it to the child's own steps",
@@ -265,16 +260,16 @@ class StepCall:
 
     async def _plan_repetition(self, step: ActiveStep, before: StepRecord, error: Exception) -> None:
         """Have a try made again without counting it. Saving that waits for this actor's store, if that is away."""
-        cell = self._cell
+        actor = self._actor
         self._outages += 1
         what = "a step has met an actor or a store that is away, and is called again"
-        cell.host.log.warning(what, actor=cell.name, step=before.name, error=str(error))
+        actor.log.warning(what, actor=actor.name, step=before.name, error=str(error))
         is_function = step.is_outside and not self._has_done_nothing(error)
         pause = _pause_after(self._outages, LONGEST_PAUSE_OF_FUNCTION if is_function else LONGEST_PAUSE)
         await self._save_pause(step, before, pause)
 
     async def _plan_try(self, step: ActiveStep, failed: StepRecord, pause: float) -> None:
-        cell = self._cell
+        actor = self._actor
         fields = {
             "method": self._execution.message.name,
             "step": failed.name,
@@ -282,15 +277,15 @@ class StepCall:
             "error": failed.error,
         }
         self._execution.check_open(step)
-        cell.host.log.warning("a step has failed, and is tried again", actor=cell.name, **fields)
+        actor.log.warning("a step has failed, and is tried again", actor=actor.name, **fields)
         await self._save_pause(step, failed, pause)
 
     async def _save_pause(self, step: ActiveStep, record: StepRecord, seconds: float) -> None:
         self._execution.check_open(step)
         step.is_outside = False
-        self._cell.wake()
-        now = self._cell.host.dates.now()
-        await self._execution.save(
+        self._actor.wake()
+        now = self._actor.now()
+        await self._execution.save_open_step(
             step, record._replace(status=StepStatus.WAITING, due=now + seconds).timed(now, is_over=True)
         )
 
@@ -298,33 +293,31 @@ class StepCall:
 
     async def _call_as_turn(self, step: ActiveStep, record: StepRecord) -> None:
         """Run a method of the actor in one transaction with its record."""
-        execution, cell = self._execution, self._cell
+        execution, actor = self._execution, self._actor
         try:
-            async with ExplicitTurn(cell):
+            async with actor.exclusive_turn():
                 execution.check_open(step)
-                if cell.life.fault is not None:
+                if actor.has_failed:
                     raise _Ending
-                copies = ArgumentCopies(self._call, cell.actor, cell.store.codec)
+                copies = ArgumentCopies(self._call, actor.instance, actor.store.codec)
                 value = await self._limited(self._called(copies.call), record, False)
                 if copies.has_lost_change(value):
                     self._warn_of_changed_copy(record)
                 try:
-                    execution.stage_finish(step, record.done(execution.packed(record, value)))
+                    execution.stage_finish(step, record.done(execution.encode_result(record, value)))
                 except CodecError as error:
                     raise _Unstorable(error) from None
         except Exception:
-            if not cell.is_sound:  # the next activation knows whether it was saved
+            if not actor.is_sound:  # the next activation knows whether it was saved
                 raise _Ending from None
             raise
 
     def _warn_of_changed_copy(self, record: StepRecord) -> None:
-        cell, warned = self._cell, self._execution.runner.node.warned_methods
-        method = cell.kind.name, getattr(_unwrapped(self._call), "__name__", "")
-        if method not in warned:
-            warned.add(method)
-            cell.host.log.warning(
+        actor = self._actor
+        if self._execution.run.is_first_warning(getattr(_unwrapped(self._call), "__name__", "")):
+            actor.log.warning(
                 "a step has changed an argument, but a method gets copies, so its workflow does not see the change",
-                actor=cell.name,
+                actor=actor.name,
                 method=self._execution.message.name,
                 step=record.name,
                 advice="return the changed value from the step, and use the step's result",
@@ -340,7 +333,7 @@ class StepCall:
 
     async def _ask(self, step: ActiveStep, id: str) -> Any:
         """Ask a durable actor under one key, again and again until its handler has answered."""
-        execution, cell, call, turn = self._execution, self._cell, self._call, running_turn()
+        execution, actor, call, turn = self._execution, self._actor, self._call, running_turn()
         assert isinstance(call, partial)
         assert turn is not None
         method: Any = call.func
@@ -350,21 +343,18 @@ class StepCall:
         has_own_key = bool(options and options.idempotency_key)
         keyed = ref if has_own_key else using(ref, idempotency_key=call_key(id, step.record.attempt))
         is_limited = bool(options and options.timeout) or bool(message.options.timeout and not is_child)
-        item, parents, repeats = (
-            execution.runner.table.item_of(execution.run, step.record.name),
-            execution.runner.node.parents,
-            0,
-        )
-        may_park = is_child and not is_limited and self._policy.timeout is None and parents.can_wake(cell)
+        item = execution.run.record_key(step.record.name)
+        repeats = 0
+        may_park = is_child and not is_limited and self._policy.timeout is None and execution.run.can_be_woken_by_child
         own_limit = LimitedCall(monotonic(), options.timeout) if options and options.timeout else None
         while True:
-            ask = StepAsk(cell.row.name, item, may_park, step.record.is_parked, self._once, is_limited)
+            ask = StepAsk(actor.row_name, item, may_park, step.record.is_parked, self._once, is_limited)
             turn.envelope.chain = () if has_own_key else ask.as_chain()
-            with parents.listening(item) as woken:  # before the ask, whose answer the wake may overtake
+            with execution.run.child_wakeup(item) as woken:  # before the ask, whose answer the wake may overtake
                 try:
                     if not is_child:
                         return await getattr(keyed, message.name)(*call.args, **call.keywords)
-                    with execution.waits.waiting(step, StepWait(is_child=True, outlasts_activation=False)):
+                    with execution.idle_tracker.waiting(step, StepWait(is_child=True, outlasts_activation=False)):
                         return await getattr(keyed, message.name)(*call.args, **call.keywords)
                 except _AWAY as error:
                     if is_parking(error):
@@ -376,7 +366,7 @@ class StepCall:
                         raise
                     if not (isinstance(error, CallTimeout) and is_child):
                         what = "a step has no answer from its actor, and asks again"
-                        cell.host.log.warning(what, actor=cell.name, target=target, error=str(error))
+                        actor.log.warning(what, actor=actor.name, target=target, error=str(error))
             await asyncio.sleep(_pause_after(repeats := repeats + 1, LONGEST_PAUSE))
             await self._may_call()
 
@@ -398,7 +388,7 @@ class StepCall:
                 pass
             except RingcastError as error:
                 what = "the child of a cancelled run could not be cancelled, and goes on"
-                self._cell.host.log.warning(what, actor=self._cell.name, step=step.record.name, error=str(error))
+                self._actor.log.warning(what, actor=self._actor.name, step=step.record.name, error=str(error))
 
         return cancel()
 
@@ -406,8 +396,8 @@ class StepCall:
         execution = self._execution
         execution.check_open(step)
         if not step.record.is_parked:
-            await execution.save(step, step.record.parked()._replace(due=None))
-        with execution.waits.waiting(step, StepWait(is_child=True), woken):
+            await execution.save_open_step(step, step.record.parked()._replace(due=None))
+        with execution.idle_tracker.waiting(step, StepWait(is_child=True), woken):
             await woken
         await self._may_call()
 
@@ -442,62 +432,39 @@ def _unwrapped(call: Callable[[], Any]) -> Any:
     return call.func if isinstance(call, partial) else call
 
 
-def _holds_no_turn(message: Message | None) -> bool:
-    return message is not None and (message.options.background or message.options.resumable)
-
-
-class AsTurn:
-    """Runs a block as the code of a turn."""
-
-    __slots__ = ("_outer", "_turn")
-
-    def __init__(self, turn: Turn) -> None:
-        """Prepare to replace the running turn."""
-        self._turn, self._outer = turn, running_turn()
-
-    def __enter__(self) -> None:
-        """Make the turn the running one."""
-        set_turn(self._turn)
-
-    def __exit__(self, *_: object) -> None:
-        """Go back to the outer turn."""
-        if running_turn() is self._turn:  # the garbage collector closes a coroutine in another context
-            set_turn(self._outer)
-
-
 class _Calling(AsTurn):
     """Runs a block as the code of a step. A move waits for it, unless it is an ask that can be made again."""
 
-    __slots__ = ("_execution", "_step", "limited_calls")
+    __slots__ = ("_actor", "_execution", "_step", "limited_calls")
 
     def __init__(self, execution: Execution, step: ActiveStep, tries: int, id: str, *, is_keyed: bool) -> None:
-        cell, run = execution.cell, execution.envelope
+        actor, run = execution.actor, execution.envelope
         assert isinstance(run.sink, Unanswered)
         sink = Unanswered(run.sink.peer, id, run.sink.caller, run.sink.run_id, tries, self._emit)
         envelope = Envelope(execution.message, sink=sink, trace=run.trace)
-        cell.number += 1
-        self._turn, self._outer = (AskingStep if is_keyed else Turn)(cell, cell.number, envelope), running_turn()
+        super().__init__(actor.new_turn(AskingStep if is_keyed else Turn, envelope))
+        self._actor = actor
         self._execution: Execution | None = execution
         self._step, step.calling = step, tries
         self.limited_calls: LimitedCalls = {}
         limited_calls.set(self.limited_calls)
         if not is_keyed:
-            alongside.add(cell, cell.number, envelope, step.task)
+            actor.begin_background_call(self._turn, step.task)
 
     def _emit(self, item: object) -> None:
         execution, name = self._execution, self._step.record.name
-        if execution is None or asyncio._get_running_loop() is not execution.cell.host.loop:
+        if execution is None or asyncio._get_running_loop() is not execution.actor.loop:
             raise RuntimeError(
                 f"emit() was called from another thread, or after the try of the step {name!r} has ended: let the "
                 f"step's own coroutine emit, or a task that it awaits"
             )
-        feed_of(execution.cell, execution.run).emit(name, item)
+        execution.run.feed().emit(name, item)
 
     def __exit__(self, *_: object) -> None:
         AsTurn.__exit__(self)
         execution, self._execution, self._step.calling = self._execution, None, 0
-        if execution is not None and not execution.cell.life.is_serving:
-            execution.runner.streams.release()
+        if execution is not None and not execution.actor.is_serving:
+            execution.run.release_streams()
         self._step.is_outside &= not self._step.record.is_open
         if type(self._turn) is Turn:
-            alongside.end(self._turn.cell, self._turn.number)
+            self._actor.end_background_call(self._turn)

@@ -10,31 +10,20 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from ...rows.printable import printable
-from ..history.records import INTERNAL, StepStatus
+from ..history.records import INTERNAL, LOCK, StepStatus
 from ..replay.active_step import ActiveStep
-from .calls import AsTurn
+from ..replay.as_turn import AsTurn
+from ..replay.lock_blocks import LockBlock
+from ..replay.step_driver import run_step
 
 if TYPE_CHECKING:
     from ..replay.execution import Execution
 
 RETRY = 1.0
 """Seconds between two tries to take a lock again whose ``timeout`` is short."""
-
-
-@dataclass(slots=True, eq=False)
-class _Block:
-    """The block of a lock. `is_lost` says that an earlier pass has lost the lock during it."""
-
-    what: str
-    name: str
-    task: asyncio.Task[Any]
-    is_held: bool = False
-    is_lost: bool = False
-    has_cancelled: bool = False
 
 
 class RunLocks:
@@ -45,13 +34,8 @@ class RunLocks:
     def __init__(self, execution: Execution) -> None:
         """Start outside any block."""
         self._execution = execution
-        self._blocks: list[_Block] = []
+        self._blocks = execution.lock_blocks
         self._entered: Counter[str] | None = None
-
-    @property
-    def held(self) -> bool:
-        """Whether the run holds a lock."""
-        return any(block.is_held for block in self._blocks)
 
     async def pay(self, what: str, enter: Callable[[], Awaitable[None]]) -> None:
         """Enter a limiter, unless an earlier pass has."""
@@ -61,7 +45,7 @@ class RunLocks:
         """Enter a lock, and return its fence. `release` must follow in any case."""
         execution, task = self._execution, asyncio.current_task()
         assert task is not None
-        self._blocks.append(block := _Block(what, self._name(what), task))
+        self._blocks.append(block := LockBlock(what, self._name(what), task))
 
         async def acquire() -> int:
             fence = await enter()
@@ -78,10 +62,10 @@ class RunLocks:
     async def _take_again(self, what: str, acquire: Callable[[], Awaitable[int]]) -> int:
         execution, scheduler = self._execution, self._execution.scheduler
         event = "a run takes its lock again after a move or a crash; another may have held it meanwhile"
-        execution.cell.host.log.warning(event, actor=execution.cell.name, method=execution.message.name, lock=what)
+        execution.actor.log.warning(event, actor=execution.actor.name, method=execution.message.name, lock=what)
         scheduler.locks_awaited += 1
         try:
-            with AsTurn(execution.turn):
+            with AsTurn(execution.engine_turn):
                 while True:
                     try:
                         return await acquire()
@@ -89,7 +73,7 @@ class RunLocks:
                         await asyncio.sleep(RETRY)
         finally:
             scheduler.locks_awaited -= 1
-            scheduler.ready_queue.check_soon()
+            scheduler.check_soon()
 
     async def release(self, what: str, leave: Callable[[], Awaitable[None]], *, has_entered: bool = True) -> None:
         """Leave the innermost block of a lock, or the one that `take` has failed to enter."""
@@ -106,32 +90,26 @@ class RunLocks:
             if block.has_cancelled:
                 block.task.uncancel()
             if has_entered:
-                await self._step(f"{block.name} end", let_go, is_sure=True)
+                await self._step(f"{block.name} end", let_go, must_run=True)
         finally:
-            with AsTurn(self._execution.turn):
+            with AsTurn(self._execution.engine_turn):
                 await let_go()
-
-    def repeat_loss(self) -> None:
-        """Cancel the block of a lock that an earlier pass has lost, as that loss did."""
-        for block in self._blocks:
-            if block.is_lost and not block.has_cancelled:
-                block.has_cancelled = block.task.cancel()
 
     def _name(self, what: str) -> str:
         entered = self._entered = self._entered or Counter[str]()
         entered[what] += 1
         return printable(f"{INTERNAL}{what} {entered[what]}")
 
-    def _step(self, name: str, call: Callable[[], Awaitable[Any]], *, is_sure: bool = False) -> Awaitable[Any]:
+    def _step(self, name: str, call: Callable[[], Awaitable[Any]], *, must_run: bool = False) -> Awaitable[Any]:
         execution = self._execution
 
         async def work(step: ActiveStep) -> None:
             try:
-                outcome = step.record.done(execution.packed(step.record, await call()))
+                outcome = step.record.done(execution.encode_result(step.record, await call()))
             except Exception as error:
-                if execution.is_cut_off or not execution.cell.is_sound:  # the node is going, which is no outcome
-                    await execution.stay()
-                outcome = execution.failed(step.record, error)
+                if execution.is_shutting_down or not execution.actor.is_sound:  # the node is going, which is no outcome
+                    await execution.wait_for_eviction()
+                outcome = execution.failed_record(step.record, error)
             await execution.finish(step, outcome)
 
-        return execution.visit(name, "lock", work, None, is_sure)
+        return run_step(execution, name, LOCK, work, must_run=must_run)

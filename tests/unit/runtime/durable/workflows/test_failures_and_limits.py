@@ -16,7 +16,8 @@ from ringcast import (
     using,
 )
 from ringcast.runtime.durable.workflows.handles import starter
-from ringcast.runtime.durable.workflows.history import run_table
+from ringcast.runtime.durable.workflows.history.format import encode_record
+from ringcast.runtime.durable.workflows.lifecycle import run_table
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.durable.workflows.jobs_with_accounts import (
     MODULE,
@@ -121,8 +122,8 @@ async def test_an_answered_failure_and_a_step_that_nobody_awaits_are_logged() ->
 
 @simulated()
 async def test_what_cannot_be_written_stops_its_own_run_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    real = run_table.to_value
-    monkeypatch.setattr(run_table, "to_value", lambda stored: real(object() if stored[0] == "ship" else stored))  # type: ignore[arg-type]
+    real = encode_record
+    monkeypatch.setattr(run_table, "encode_record", lambda stored: real(object() if stored[0] == "ship" else stored))  # type: ignore[arg-type]
     async with cluster(1, hosts=[MODULE]) as c:
         await tell(c.ref(Job, "one").run, late_failure)
         await asyncio.sleep(6)

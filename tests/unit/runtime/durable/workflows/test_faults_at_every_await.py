@@ -21,8 +21,7 @@ from typing import Any
 import pytest
 
 from ringcast import CallError, Context, DurableActor, StepInterrupted, StoreError, handler, tell, using
-from ringcast.runtime.durable.rows.row_items import decode
-from ringcast.runtime.durable.workflows.history.records import StepRecord
+from ringcast.runtime.durable.workflows.history.format import decode_record
 from ringcast.runtime.stores import Claim, Write
 from ringcast.testing import Cluster, ClusterNode, ProcessGone, cluster, simulated
 
@@ -68,7 +67,7 @@ class Trial:
         for key, value in write.items:
             if (found := re.fullmatch(r"p\w+:(\w+)(:\w+)?", key)) and not found[2]:
                 self.runs[found[1]] = value is not None
-            elif found and value is not None and not (record := StepRecord(*decode(value))).is_open:
+            elif found and value is not None and not (record := decode_record(value)).is_open:
                 self.recorded.add(record.name)
 
     @property

@@ -13,7 +13,7 @@ from ringcast import (
     tell,
     using,
 )
-from ringcast.runtime.durable.workflows.history.run_table import RunTable
+from ringcast.runtime.durable.workflows.lifecycle.run_table import RunTable
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.durable.workflows.chats import (
     Chat,

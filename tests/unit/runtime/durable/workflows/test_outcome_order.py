@@ -1,4 +1,4 @@
-"""The order in which a pass gets its outcomes."""
+"""The order in which an execution delivers its outcomes."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from ringcast.runtime.durable.workflows.replay.outcome_order import OutcomeOrder
 SAVED = [(1.0, "a"), (2.0, "b"), (4.0, "c")]
 
 
-def given(order: OutcomeOrder) -> list[str]:
+def delivered(order: OutcomeOrder) -> list[str]:
     names: list[str] = []
-    while (name := order.due) is not None:
-        order.give()
+    while (name := order.deliverable) is not None:
+        order.deliver()
         names.append(name)
     return names
 
@@ -23,32 +23,37 @@ def test_outcomes_come_by_their_numbers_however_they_are_reached() -> None:
         order.expect(*SAVED[2])
         for place in reached:
             order.offer(*place)
-            names += given(order)
-        assert (names, order.head, order.has_offers) == (["a", "b", "c"], None, False)
+            names += delivered(order)
+        assert (names, order.next_expected, order.has_offers) == (["a", "b", "c"], None, False)
 
 
-def test_an_outcome_that_was_passed_over_comes_when_it_is_reached() -> None:
+def test_an_outcome_that_was_skipped_comes_when_it_is_reached() -> None:
     order = OutcomeOrder(SAVED)
     order.offer(2, "b")
-    assert (given(order), order.head) == ([], (1, "a"))
-    order.pass_over()
-    assert given(order) == ["b"]
+    assert (delivered(order), order.next_expected) == ([], (1, "a"))
+    order.skip()
+    assert delivered(order) == ["b"]
     order.offer(1, "a")
-    assert (given(order), order.position) == (["a"], 2)
+    assert (delivered(order), order.position) == (["a"], 2)
 
 
 def test_a_lone_task_gets_an_outcome_at_once_only_in_its_turn() -> None:
     order = OutcomeOrder(SAVED)
-    assert [order.give_at_once(number) for number in (2, 1, 2)] == [False, True, True]
+    assert [order.deliver_directly(number) for number in (2, 1, 2)] == [False, True, True]
     order.offer(3, "cancellation")
-    assert not order.give_at_once(4)
-    assert given(order) == ["cancellation"]
-    assert (order.is_empty, order.give_at_once(4), order.give_at_once(1), order.is_empty) == (False, True, True, True)
+    assert not order.deliver_directly(4)
+    assert delivered(order) == ["cancellation"]
+    assert (order.is_empty, order.deliver_directly(4), order.deliver_directly(1), order.is_empty) == (
+        False,
+        True,
+        True,
+        True,
+    )
 
 
 def test_inserted_numbers_lie_between_the_position_and_the_next_outcome() -> None:
     order = OutcomeOrder(SAVED)
-    order.give_at_once(1)
-    first, second, timer = order.insert_step(), order.insert_step(), order.give_timer()
+    order.deliver_directly(1)
+    first, second, timer = order.number_inserted_step(), order.number_inserted_step(), order.deliver_timer()
     assert 1 < timer < first < second < 2, "a timer fires before what is still being saved"
     assert [is_inserted(number) for number in (timer, first, 2, 2.0)] == [True, True, False, False]

@@ -21,10 +21,10 @@ TABLE = """
             queued     running    waiting    blocked    failed
 resumed     queued 3   running 3  waiting 2  blocked 3  failed 2
 survived    queued 1   running 1  waiting 1  blocked 1  failed 2
-lived       queued 0   running 0  waiting 0  blocked 0  failed 2
-stirred     queued 2   running 2  running 2  blocked 2  failed 2
-progressed  queued 0   running 0  running 0  blocked 0  failed 2
-rested      waiting 0  waiting 0  waiting 0  blocked 0  failed 2
+cleared     queued 0   running 0  waiting 0  blocked 0  failed 2
+step_opened queued 2   running 2  running 2  blocked 2  failed 2
+step_ended  queued 0   running 0  running 0  blocked 0  failed 2
+suspended   waiting 0  waiting 0  waiting 0  blocked 0  failed 2
 cancelled   queued 2   running 2  running 2  blocked 2  failed 2
 raised      failed 0   failed 0   failed 0   failed 0   failed 2
 retried     queued 2   running 2  waiting 2  blocked 2  running 2

@@ -15,10 +15,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Generator
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 from ringcast.delays import delays
-from ringcast.errors import NOT_SENT, CallError, RingcastError
+from ringcast.errors import RingcastError
 
 from .....actors.ref import display
 from .....discovery.member import PARENTS
@@ -32,7 +32,6 @@ from ..history.records import INTERNAL, PARENT, StepRecord, StepStatus
 if TYPE_CHECKING:
     from ....activation.host import Host
     from ...access.node_store import NodeStore
-    from ...outbox.relay import Relay
     from ...turn.cell import TransactionalCell
 
 _RECORD = INTERNAL + PARENT
@@ -54,9 +53,9 @@ def parent_in(records: dict[str, StepRecord]) -> StepAsk | None:
 class ParentWakeups:
     """One node's steps that wait for children, and its wake-ups of others."""
 
-    def __init__(self, host: Host, store: NodeStore, relay: Relay) -> None:
+    def __init__(self, host: Host, store: NodeStore) -> None:
         """Start with no step."""
-        self._host, self._store, self._relay = host, store, relay
+        self._host, self._store = host, store
         self._listening: dict[str, asyncio.Future[None]] = {}
         self._has_seen_older = False
 
@@ -73,7 +72,7 @@ class ParentWakeups:
         """Return whether a poll must activate the parked parents. If so, have those in memory ask again."""
         must, self._has_seen_older = self._has_seen_older or not self.is_agreed, False
         for item in self._listening if must else ():
-            self._ring(item)
+            self.ring(item)
         return must
 
     # ---- the parent's side -----------------------------------------------------------------------
@@ -93,27 +92,10 @@ class ParentWakeups:
             if self._listening.get(item) is woken:
                 del self._listening[item]
 
-    def _ring(self, item: str) -> None:
+    def ring(self, item: str) -> None:
+        """Wake the step whose record is `item`, if it is listening in this process."""
         if (woken := self._listening.get(item)) is not None and not woken.done():
             woken.set_result(None)
-
-    async def answer(self, row: str, item: str) -> None:
-        """Have a step ask its child again, also if this node crashes right afterwards. Raise `CallError` if not."""
-        from ..lifecycle.runner import WorkflowRunner
-
-        name, key = actor_of_row(row) or ("", "")
-        kind = self._host.kinds.named(name)
-        cell = cast("TransactionalCell", self._relay.cell_of(kind, key)) if kind.is_durable else None
-
-        async def unsettle() -> None:
-            self._ring(item)
-            if cell is not None and (runner := cell.participant(WorkflowRunner)) is not None:
-                runner.wakeups.unsettle()
-
-        if (
-            why := "its class is not durable there" if cell is None else await cell.maintenance.run(unsettle)
-        ) is not None:
-            raise CallError(f"{display(name, key)} could not be woken: {why}", certainty=NOT_SENT)
 
     # ---- the child's side ------------------------------------------------------------------------
 

@@ -1,0 +1,63 @@
+"""`ActorWorkflows`: all that one activation has for its workflows. It is the engine's face towards the actor's cell."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from itertools import islice
+from typing import TYPE_CHECKING, Any
+
+from .handles.description import describe
+from .handles.starter import RunStarter
+from .handles.streams import RunStreams
+from .lifecycle.runner import WorkflowRunner
+
+if TYPE_CHECKING:
+    from ..turn.cell import TransactionalCell
+    from .lifecycle.node_services import NodeServices
+    from .lifecycle.run import WorkflowRun
+
+
+class ActorWorkflows(WorkflowRunner):
+    """The runner of an activation, together with the parts that serve callers and operators.
+
+    Attributes:
+        starter: Handles each call of a workflow, and each request of a handle that has one reply.
+        streams: Serves the handles that wait for a run's result, or follow its events.
+    """
+
+    def __init__(self, node: NodeServices, cell: TransactionalCell, index_id: str | None) -> None:
+        """`index_id` is the id of the index that lists the runs of the actor's class, if the store keeps indexes."""
+        super().__init__(node, cell, index_id)
+        self.starter = RunStarter(self)
+        self.streams = RunStreams(self)
+
+    def release_streams(self) -> None:
+        """End the streams of handles that would only keep the activation from ending. Those handles ask again."""
+        self.streams.release()
+
+    def describe(self, limit: int) -> list[dict[str, Any]]:
+        """Describe the `limit` oldest runs for an operator."""
+        return [_describe_live(run) for run in islice(self.table, limit)]
+
+    def stage_retry_or_drop(self, ids: Collection[str] | None, *, is_retry: bool) -> list[WorkflowRun]:
+        """Retry or drop the failed or blocked runs with these ids, or all, in the open transaction. Return them."""
+        if self.is_closed:
+            raise self.cell.failure("its activation has ended; try again")
+        chosen = [run for run in self.table if run.stop_reason is not None and (ids is None or run.id in ids)]
+        if is_retry:
+            # Only a deployment helps a blocked run.
+            chosen = [run for run in chosen if run.blocked_reason is None]
+        for run in chosen:
+            if is_retry:
+                self.stage_retry(run)
+            else:
+                self.finisher.stage_drop(run)
+        return chosen
+
+
+def _describe_live(run: WorkflowRun) -> dict[str, Any]:
+    """Describe a run, with what only its activation knows: the tries that are under way, and whether it is blocked."""
+    steps = {} if run.execution is None else run.execution.steps
+    running_tries = {name: step.calling for name, step in steps.items() if step.calling and not step.record.is_parked}
+    description = describe(run.id, run.header, run.records.values(), running_tries, run.metadata)
+    return description | {"status": run.status.value, "error": run.stop_reason}

@@ -1,0 +1,155 @@
+"""`CellHost`: implements `ActorHost` for the cell of a durable actor. The protocol documents each member."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Coroutine
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import Certainty, Unreachable
+
+from .....actors.method_names import own_message
+from .....actors.turn import Turn
+from ....activation import alongside
+from ....activation.conditions import Conditions, conditions_of
+from ....activation.explicit_turn import ExplicitTurn
+from ..actor_host import ActorHost, ErrorT, TurnT
+
+if TYPE_CHECKING:
+    from .....actors.messages import Message
+    from .....actors.supervision import Backoff
+    from ....activation.envelope import Envelope
+    from ...reminders.alarms import Alarms
+    from ...turn.cell import TransactionalCell
+
+
+class CellHost(ActorHost):
+    """Gives the engine its view of one activation."""
+
+    def __init__(self, cell: TransactionalCell, alarms: Alarms) -> None:
+        self._cell = cell
+        self._node = cell.host
+        self.loop = cell.host.loop
+        self.log = cell.host.log
+        self.rng = cell.host.rng
+        self.store = cell.store
+        self.alarms = alarms
+
+    def now(self) -> float:
+        """Return the wall-clock time, as a Unix time."""
+        return self._node.dates.now()
+
+    def background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Start a task that belongs to the node."""
+        return self._node.background(work)
+
+    @property
+    def name(self) -> str:
+        """The actor's class and key."""
+        return self._cell.name
+
+    @property
+    def instance(self) -> object:
+        """The actor object itself."""
+        return self._cell.actor
+
+    @property
+    def row_name(self) -> str:
+        """The id of the actor's row in the store."""
+        return self._cell.row.name
+
+    @property
+    def node_id(self) -> str:
+        """The id of the actor's node."""
+        return self._node.node_id
+
+    @property
+    def epoch(self) -> int:
+        """A number that is higher in each later activation."""
+        return self._cell.epoch
+
+    @property
+    def default_backoff(self) -> Backoff:
+        """The backoff of the class's ``supervision`` option."""
+        actor_type = self._cell.kind.actor
+        return actor_type.options.supervision.backoff
+
+    def is_turn_method(self, function: object) -> bool:
+        """Return whether `function` is a method of this actor that must run as a turn."""
+        cell = self._cell
+        if getattr(function, "__self__", None) is not cell.actor:
+            return False
+        handler = own_message(cell.kind.actor, cell.actor, function)
+        # Background handlers and workflows hold no turn. A method that is no handler at all does.
+        return handler is None or not (handler.options.background or handler.options.resumable)
+
+    def error(self, kind: type[ErrorT], handler: Message, text: str, certainty: Certainty) -> ErrorT:
+        """Return an error that names this actor, one of its handlers and its node."""
+        return self._cell.error(kind, handler, text, certainty)
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether the activation takes messages."""
+        return self._cell.life.is_serving
+
+    @property
+    def is_shutting_down(self) -> bool:
+        """Whether the activation or its whole node is ending."""
+        return not self._cell.life.is_serving or self._node.runners.is_closed
+
+    @property
+    def is_sound(self) -> bool:
+        """Whether the actor's state is known to match its row."""
+        return self._cell.is_sound
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether a handler has failed the actor."""
+        return self._cell.life.fault is not None
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the activation is serving and sound, and the node holds its lease."""
+        cell = self._cell
+        return cell.life.is_serving and cell.is_sound and self._node.gate.is_open
+
+    async def wait_for_lease(self) -> bool:
+        """Wait until the node holds its lease. Return False if this activation must not start a step any more."""
+        lease = self._node.gate
+        if not lease.is_open:
+            try:
+                await self._node.lease_watch.permit()
+            except Unreachable:
+                # The lease did not come back, so another node may own the actor by now.
+                self._cell.retire("moved")
+        return self._cell.is_sound and lease.is_open
+
+    def wake(self) -> None:
+        """Have the activation check again what it waits for."""
+        self._cell.wake()
+
+    def invoke(self, call: Envelope) -> Awaitable[Any]:
+        """Call a handler through the node's middleware."""
+        return self._node.invoke(self._cell, call)
+
+    def new_turn(self, kind: type[TurnT], envelope: Envelope, *fields: Any) -> TurnT:
+        """Return a `Turn` of this actor with a fresh number."""
+        cell = self._cell
+        cell.number += 1
+        return kind(cell, cell.number, envelope, *fields)
+
+    def exclusive_turn(self) -> ExplicitTurn:
+        """Return the block of ``async with context.turn()``."""
+        return ExplicitTurn(self._cell)
+
+    def begin_background_call(self, turn: Turn, task: asyncio.Task[Any]) -> None:
+        """Count `task` as a running call of the actor, for which a move waits."""
+        alongside.add(self._cell, turn.number, turn.envelope, task)
+
+    def end_background_call(self, turn: Turn) -> None:
+        """End what `begin_background_call` has begun."""
+        alongside.end(self._cell, turn.number)
+
+    def conditions(self) -> Conditions:
+        """Return the conditions that are evaluated after each turn of the actor."""
+        return conditions_of(self._cell)

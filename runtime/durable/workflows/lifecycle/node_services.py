@@ -1,0 +1,33 @@
+"""`NodeServices`: what the workflows of one actor need from their node. `NodeWorkflows` implements it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol
+
+from .failed_runs import FailedRunsOfNode
+
+if TYPE_CHECKING:
+    from ...outbox.relay import Relay
+    from ...reminders.alarms import Alarms
+    from ..history.unsaved_steps import UnsavedSteps
+    from .parent_wakeups import ParentWakeups
+
+
+class NodeServices(FailedRunsOfNode, Protocol):
+    """The parts that the workflows of all actors on a node share.
+
+    Attributes:
+        alarms: Calls functions at wall-clock times.
+        relay: Activates actors, and remembers which runs have ended here without a crash.
+        parents: Wakes the workflows that wait for a child.
+        unsaved_steps: The results that steps could not save.
+        warned: The class and the topic of each warning that is logged only once, and has been.
+        replays: Whether a test has asked for each run to be evicted and replayed after each step.
+    """
+
+    alarms: Alarms
+    relay: Relay
+    parents: ParentWakeups
+    unsaved_steps: UnsavedSteps
+    warned: set[tuple[str, str]]
+    replays: bool

@@ -1,0 +1,202 @@
+"""`RunResumer`: gets the stored runs of an actor going again when it is activated.
+
+Two things make that more than starting each run. A run may be what has crashed the previous process, so each resumption
+of a running run is counted first. And the actor's messages must wait until the runs are back at their conditions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextvars import Context
+from functools import partial
+from typing import TYPE_CHECKING, Protocol
+
+from ringcast.clock import monotonic
+
+from ....flow.slices import TASK, Job
+from ...outbox.batches import RECENT
+from ..history.records import CANCEL, UNTIL, StepStatus
+from ..history.status import RunEvent, RunStatus
+from ..replay.stall import REPLAY_TIMEOUT
+
+if TYPE_CHECKING:
+    from ...turn.cell import TransactionalCell
+    from .finisher import RunFinisher
+    from .history_writer import HistoryWriter
+    from .node_services import NodeServices
+    from .overlap_queues import OverlapQueues
+    from .run import WorkflowRun
+    from .run_table import RunTable
+
+CLEARED_AFTER = 120.0
+"""Seconds after which a resumed run has shown that it was not the cause of earlier crashes."""
+
+
+class Runner(Protocol):
+    """The `WorkflowRunner` of the activation, which documents these members."""
+
+    node: NodeServices
+    cell: TransactionalCell
+    table: RunTable
+    writer: HistoryWriter
+    queues: OverlapQueues
+    finisher: RunFinisher
+    is_closed: bool
+
+    def start_run(self, run: WorkflowRun) -> None:
+        """Give a run an execution."""
+        ...
+
+    def hold(self, run: WorkflowRun) -> None:
+        """Let a queued run wait for its turn."""
+        ...
+
+
+class RunResumer:
+    """Resumes the runs that one activation has loaded."""
+
+    def __init__(self, runner: Runner) -> None:
+        self._runner = runner
+        self._cell = runner.cell
+        self._table = runner.table
+        self._writer = runner.writer
+        self._survived = runner.node.relay.survived
+        """By run id: the true count of crashes of each run whose activation has ended in this process."""
+        self._delayed: set[WorkflowRun] = set()
+        """The runs that are suspected of crashes, and so are resumed only after a random pause."""
+        self._clearing_timer: asyncio.TimerHandle | None = None
+
+    async def resume_all(self) -> None:
+        """Resume each run that is neither failed nor blocked. Return when messages may change the state again."""
+        runs = [run for run in self._table if run.execution is None and run.stop_reason is None]
+        for run in self._table:
+            if run.stop_reason is not None:
+                self._list_if_unlisted(run)
+
+        def resume_each() -> Job:
+            for run in runs:
+                if not self._runner.is_closed:
+                    self._resume(run)
+                yield TASK  # what this has cost, so that 10,000 runs are spread over many iterations of the loop
+
+        self._cell.host.run_in_slices(resume_each())
+        await self._hold_messages([run for run in runs if _waits_for_condition(run)])
+
+    def _list_if_unlisted(self, run: WorkflowRun) -> None:
+        """Bring a run's entry in the index up to date, if release 0.3 or another deployment has changed its status."""
+        if not self._table.is_listed(run):
+            self._writer.save_soon(partial(self._table.stage_metadata, run), run)
+
+    def _resume(self, run: WorkflowRun) -> None:
+        """Resume one run in the way that its status needs."""
+        if run.metadata.is_queued:
+            self._runner.hold(run)
+            # A deployment may have removed the handler's `overlap`, or release 0.3 has ended the run ahead of it.
+            if self._runner.queues.is_next(run):
+                self._writer.save_soon(partial(self._table.stage_metadata, run, is_queued=False), run)
+        elif run.status is RunStatus.WAITING:
+            # It was only waiting, so it has crashed nothing, and waking it needs no write.
+            self._runner.start_run(run)
+            self._list_if_unlisted(run)
+        else:
+            self._resume_running(run)
+
+    # ---- counting crashes ----
+
+    def _resume_running(self, run: WorkflowRun) -> None:
+        """Count a crash against a run in advance, and start it once that is saved. Too many in a row fail it."""
+        node = self._cell.host
+        crashes = run.header.crashes
+        # If its previous activation has ended in this very process, the crash that was counted for it did not happen.
+        has_survived = self._survived.pop(run.id, crashes) < crashes
+
+        def start_if_saved(saved: asyncio.Future[None]) -> None:
+            if run.header.error is not None:
+                self._runner.finisher.log_put_aside(run, None)
+            elif not saved.cancelled():
+                self._runner.start_run(run)
+
+        def count_and_start() -> None:
+            saved = self._writer.save(partial(self._stage_resumption, run, has_survived), run)
+            saved.add_done_callback(start_if_saved, context=Context())
+
+        real_crashes = crashes - 1 if has_survived else crashes
+        if real_crashes > 1:
+            # All runs of a process share its crashes. Random pauses move them apart, so that the innocent ones record
+            # an outcome, which clears their count, before the guilty one ends the process again.
+            self._delayed.add(run)
+            node.loop.call_later(node.rng.uniform(0, 0.25 * 2**crashes), count_and_start, context=Context())
+        else:
+            count_and_start()
+        if self._clearing_timer is None:
+            self._clearing_timer = node.loop.call_later(CLEARED_AFTER, self._clear_crashes, context=Context())
+
+    def _stage_resumption(self, run: WorkflowRun, has_survived: bool) -> None:
+        """Count the resumption of a running run in the open transaction, and make up for what release 0.3 omits."""
+        table = self._table
+        if has_survived:
+            table.stage_event(run, RunEvent.SURVIVED)
+        table.stage_event(run, RunEvent.RESUMED)
+        table.stage_metadata(run)  # lists it in the index
+        self._runner.queues.stage_next(run.header.method)  # in case it has just failed for its crashes
+        # Release 0.3 marks a cancellation only in the header. Unless a step has raised it, it needs a record now.
+        if run.header.is_cancelled and not any(
+            record.kind == CANCEL or record.status == StepStatus.CANCELLED for record in table.records(run)
+        ):
+            table.stage_cancellation(run)
+
+    def _clear_crashes(self) -> None:
+        """Reset the count of crashes of each run, since the process has lived for `CLEARED_AFTER` with them."""
+        for run in self._table:
+            if run.header.crashes:
+                self._writer.save_soon(partial(self._table.stage_event, run, RunEvent.CLEARED), run)
+
+    def close(self) -> None:
+        """Remember on the node that this activation has ended without a crash, in case that cannot be saved."""
+        if self._clearing_timer is not None:
+            self._clearing_timer.cancel()
+        for run in self._table:
+            if run.header.crashes:
+                self._survived[run.id] = run.header.crashes - 1
+                if len(self._survived) > RECENT:
+                    self._survived.popitem(last=False)
+
+    # ---- holding messages back ----
+
+    async def _hold_messages(self, runs: list[WorkflowRun]) -> None:
+        """Return when each of these runs is back at its conditions, or no replay has progressed for some seconds.
+
+        The actor takes no message until then. Otherwise one message could make a condition true and the next one false
+        again, and the run would miss that. Turns that the runs themselves need are served meanwhile.
+        """
+        cell = self._cell
+        deadline = monotonic() + REPLAY_TIMEOUT
+        last_progress: tuple[WorkflowRun, float] | None = None
+        while runs and cell.life.is_serving and cell.is_sound:
+            run = runs[-1]
+            cell.current = None  # no turn is running, so a condition is evaluated as soon as it is reached
+            position = 0.0 if run.execution is None else run.execution.scheduler.order.position
+            if position and (run, position) != last_progress:
+                last_progress = (run, position)
+                deadline = monotonic() + REPLAY_TIMEOUT
+
+            if cell.requests:  # a write of the history, or a step that is a method
+                await cell.lend()
+                if cell.conditions is not None:
+                    cell.conditions.check()
+            elif self._is_catching_up(run) and monotonic() < deadline:
+                await cell.sleep(0.01)
+            else:
+                runs.pop()
+
+    def _is_catching_up(self, run: WorkflowRun) -> bool:
+        """Return whether a run is on its way back to a condition, or is just about to start on that way."""
+        if run.execution is not None:
+            return run.execution.idle_tracker.is_catching_up
+        starts_later = run in self._delayed or run.metadata.is_queued
+        return run in self._table and run.stop_reason is None and not starts_later
+
+
+def _waits_for_condition(run: WorkflowRun) -> bool:
+    """Return whether a run's history ends in a `Context.until` that has no outcome yet."""
+    return any(record.kind == UNTIL and record.is_open for record in run.records.values())

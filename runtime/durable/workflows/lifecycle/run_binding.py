@@ -1,0 +1,159 @@
+"""`RunBinding`: implements `RunHost`, by binding the parts of an activation to one run."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING, Any, Protocol
+
+if TYPE_CHECKING:
+    from ...turn.cell import TransactionalCell
+    from ..actor_host import ActorHost
+    from ..history.event_feed import EventFeed
+    from ..history.records import StepRecord
+    from ..replay.run_host import Change, Progress
+    from .finisher import RunFinisher
+    from .history_writer import HistoryWriter
+    from .node_services import NodeServices
+    from .run import WorkflowRun
+    from .run_table import RunTable
+    from .waiting_callers import WaitingCallers
+    from .wakeup_planner import WakeupPlanner
+
+
+class Runner(Protocol):
+    """The `WorkflowRunner` of the activation, which documents these members."""
+
+    node: NodeServices
+    cell: TransactionalCell
+    actor: ActorHost
+    table: RunTable
+    writer: HistoryWriter
+    wakeups: WakeupPlanner
+    callers: WaitingCallers
+    finisher: RunFinisher
+
+    def block(self, run: WorkflowRun, reason: str) -> None:
+        """Leave a run as it is stored, because the deployed code does not fit it."""
+        ...
+
+    def restart(self, run: WorkflowRun) -> None:
+        """Read a run's history again, and give it a new execution."""
+        ...
+
+    def release_streams(self) -> None:
+        """End the streams of handles that would only keep the activation from ending."""
+        ...
+
+
+class RunBinding:
+    """One run, as one execution of it sees it."""
+
+    __slots__ = ("_run", "_runner", "forces_replay", "id", "records", "unsaved_steps")
+
+    def __init__(self, runner: Runner, run: WorkflowRun) -> None:
+        self._runner = runner
+        self._run = run
+        self.id = run.id
+        self.records = run.records
+        self.unsaved_steps = runner.node.unsaved_steps
+        self.forces_replay = runner.node.replays
+
+    @property
+    def progress_before_replay(self) -> Progress | None:
+        """For ``cluster(replay=True)``: how far the previous execution had come."""
+        return self._run.progress_before_replay
+
+    @progress_before_replay.setter
+    def progress_before_replay(self, progress: Progress | None) -> None:
+        self._run.progress_before_replay = progress
+
+    @property
+    def may_continue(self) -> bool:
+        """Whether the handler may get further outcomes and start further steps in this activation."""
+        life = self._runner.cell.life
+        if life.is_serving:
+            return True
+        # A caller without an idempotency key could not find its run again at the next activation. So a graceful end,
+        # such as a move, lets that run continue, as it would let any other call finish.
+        return life.is_graceful and self._run.header.key is None and self._runner.callers.wait(self._run)
+
+    # ---- the history ----
+
+    @property
+    def last_order(self) -> int:
+        """The highest number that any record has been given."""
+        return self._run.last_order
+
+    def save_soon(self, change: Change) -> None:
+        """Have a change saved after all earlier ones."""
+        self._runner.writer.save_soon(change, self._run)
+
+    def save(self, change: Change) -> asyncio.Future[None]:
+        """Have a change saved after all earlier ones, and return a future for the write."""
+        return self._runner.writer.save(change, self._run)
+
+    def stage_record(self, record: StepRecord, order: float | None = None) -> None:
+        """Add a record to the open transaction, at the place `order` or else at the end of the history."""
+        self._runner.table.stage_record(self._run, record, order)
+
+    def record_key(self, name: str) -> str:
+        """Return the key in the actor's row of the record with this name."""
+        return self._runner.table.record_key(self._run, name)
+
+    # ---- emitted events ----
+
+    @property
+    def has_events(self) -> bool:
+        """Whether the run has emitted anything, or is followed."""
+        return self._run.feed is not None or self._run.metadata.events > 0
+
+    def feed(self) -> EventFeed:
+        """Return the feed that takes what its steps emit."""
+        return self._run.open_feed(self._runner.actor)
+
+    def emitted_items(self, step: str) -> list[bytes]:
+        """Return the encoded items that the latest try of a step has emitted."""
+        feed = self._run.feed
+        return [] if feed is None or feed.log is None else feed.log.items_of(step)
+
+    def release_streams(self) -> None:
+        """End the streams of followers that would only keep the activation from ending."""
+        self._runner.release_streams()
+
+    # ---- child workflows ----
+
+    @property
+    def can_be_woken_by_child(self) -> bool:
+        """Whether a child on any node could activate this run's actor."""
+        return self._runner.node.parents.can_wake(self._runner.cell)
+
+    def child_wakeup(self, record_key: str) -> AbstractContextManager[asyncio.Future[None]]:
+        """Return a block that gives a future for the next wake-up from the child of a step."""
+        return self._runner.node.parents.listening(record_key)
+
+    # ---- what the execution reports ----
+
+    def began_waiting(self) -> None:
+        """Have the activation check soon whether its runs are idle."""
+        self._runner.wakeups.run_began_waiting()
+
+    def finish(self, result: Any, error: BaseException | None) -> None:
+        """End the run with what its handler has returned or raised."""
+        self._runner.finisher.finish(self._run, result, error)
+
+    def block(self, reason: str) -> None:
+        """Evict the execution and leave the run as it is stored."""
+        self._runner.block(self._run, reason)
+
+    def restart(self) -> None:
+        """Start a new execution from the stored history."""
+        self._runner.restart(self._run)
+
+    def is_first_warning(self, topic: str) -> bool:
+        """Return True only the first time that this node is asked about a topic, for the actor's class."""
+        warned = self._runner.node.warned
+        warning = (self._runner.cell.kind.name, topic)
+        is_first = warning not in warned
+        warned.add(warning)
+        return is_first

@@ -1,0 +1,365 @@
+"""`RunTable`: the runs of one actor as they are saved, and the changes that the open transaction makes to them.
+
+Runs are written with the actor's row, in the same transaction as its state. A method whose name begins with ``stage``
+adds a change to that transaction. The `WorkflowRun` objects change only in `commit`, when the write has succeeded.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from ....stores import Write
+from ...rows.row_items import PAGE, RUNS, Extent, RowItems
+from ..history.format import METADATA_RECORD, cancellation_record, encode_header, encode_record, metadata_record
+from ..history.keys import EVENTS, IndexEntry, kept_item
+from ..history.reader import stored_runs
+from ..history.records import Cancellation, RunHeader, RunMetadata, StepRecord, keys_of, step_id
+from ..history.status import RunEvent, after, status_of
+from .run import WorkflowRun
+
+_LEAST_LARGEST_ITEM = 1024
+"""The row's head notes the size of the largest item. Starting from this, most records leave the head as it is."""
+
+_EVENT_PAGE_BYTES = 1 << 20
+"""More than the size of a usual page of emitted events."""
+
+
+@dataclass(slots=True)
+class StagedChanges:
+    """What the open transaction changes, beside the items themselves.
+
+    Attributes:
+        headers: The header of each run whose header or metadata changes. None ends the run.
+        metadata: The new metadata of runs.
+        records: The run, the name and the new value of each changed record, in order. None removes the record.
+        entries: The entries of the class's index that are added (True) or removed (False).
+    """
+
+    headers: dict[WorkflowRun, RunHeader | None] = field(default_factory=dict[WorkflowRun, RunHeader | None])
+    metadata: dict[WorkflowRun, RunMetadata] = field(default_factory=dict[WorkflowRun, RunMetadata])
+    records: list[tuple[WorkflowRun, str, StepRecord | None]] = field(default_factory=lambda: [])
+    entries: dict[str, bool] = field(default_factory=dict[str, bool])
+
+    def copy(self) -> StagedChanges:
+        """Return a copy that later changes do not affect."""
+        return StagedChanges(dict(self.headers), dict(self.metadata), list(self.records), dict(self.entries))
+
+
+class RunTable:
+    """The saved runs of one actor, oldest first.
+
+    Attributes:
+        staged_wakeup: The time at which the runs next need an activation, if the open transaction sets one. None means
+            at once, and staging a record goes back to that.
+        call_bytes: The total size of the saved runs' arguments.
+        has_archived: Whether this activation may have put an ended run into the archive.
+    """
+
+    def __init__(self, items: RowItems, index_id: str | None, *, is_keyed: bool) -> None:
+        """Start with no run.
+
+        Args:
+            items: The items of the actor's row.
+            index_id: The id of the index that lists the runs of the class; None if the store keeps no indexes.
+            is_keyed: False for a spawned actor. Its runs are not listed, since a write can change only one index, and
+                its first write has an entry for another.
+        """
+        self.staged_wakeup: float | None = None
+        self.call_bytes = 0
+        self.has_archived = False
+        self._items = items
+        self._prefix = (items.committed.get(RUNS) or Extent.new("p")).prefix
+        self._index_id = index_id
+        self._is_listed = is_keyed and index_id is not None
+        self._runs: dict[str, WorkflowRun] = {}
+        self._by_key: dict[str, dict[str, WorkflowRun]] = {}
+        """By idempotency key, and then by the name of the handler."""
+        self._last_began = -math.inf
+        self._staged = StagedChanges()
+
+    # ---- the saved runs ----
+
+    def __len__(self) -> int:
+        """Return the number of saved runs."""
+        return len(self._runs)
+
+    def __iter__(self) -> Iterator[WorkflowRun]:
+        """Iterate over the saved runs."""
+        return iter(self._runs.values())
+
+    def __contains__(self, run: WorkflowRun) -> bool:
+        """Return whether a run is saved, and has not ended."""
+        return run.id in self._runs
+
+    def get(self, run_id: str) -> WorkflowRun | None:
+        """Return the saved run with this random id."""
+        return self._runs.get(run_id)
+
+    def with_key(self, method: str | None, key: str) -> WorkflowRun | None:
+        """Return the run that a call with this idempotency key has started or joined. None stands for any handler."""
+        by_method = self._by_key.get(key, {})
+        return next(iter(by_method.values()), None) if method is None else by_method.get(method)
+
+    def next_began(self, now: float) -> float:
+        """Return the start time for a new run. It orders the runs, so it rises even if the wall clock does not."""
+        self._last_began = max(now, self._last_began + 2e-6)  # index entries keep whole microseconds
+        return self._last_began
+
+    def record_key(self, run: WorkflowRun, name: str) -> str:
+        """Return the key of the item that holds one of a run's records."""
+        return f"{self._prefix}{run.id}:{step_id(run.id, name)}"
+
+    def is_listed(self, run: WorkflowRun) -> bool:
+        """Return whether the index lists a run under its present status. Release 0.3 does not keep the index."""
+        return run.metadata.entry == self._index_entry(run, run.header, run.metadata)
+
+    async def load(self) -> None:
+        """Read the stored runs with their histories."""
+        for stored in await stored_runs(self._items):
+            run = WorkflowRun(stored.id, stored.header, stored.call, stored.records, stored.metadata)
+            run.blocked_reason = stored.damage
+            run.last_order = int(max((record.order for record in run.records.values()), default=0))
+            self._last_began = max(self._last_began, run.header.began, run.metadata.retried)
+            self._add(run)
+
+    async def reload(self, run: WorkflowRun) -> None:
+        """Read a run's call and records again, because an execution drops the arguments and results from memory."""
+        for stored in await stored_runs(self._items, run.id):
+            run.call = stored.call
+            run.records = stored.records
+
+    def _add(self, run: WorkflowRun) -> None:
+        self._runs[run.id] = run
+        run.call_bytes = len(run.call)
+        self.call_bytes += run.call_bytes
+        self._add_keys(run)
+
+    def _add_keys(self, run: WorkflowRun) -> None:
+        """Let `with_key` find a run by the idempotency key of each call that shares it."""
+        for key in keys_of(run.header, run.metadata):
+            self._by_key.setdefault(key, {})[run.header.method] = run
+
+    def _remove(self, run: WorkflowRun) -> None:
+        del self._runs[run.id]
+        self.call_bytes -= run.call_bytes
+        for key in keys_of(run.header, run.metadata):
+            by_method = self._by_key.get(key, {})
+            if by_method.get(run.header.method) is run:
+                del by_method[run.header.method]
+                if not by_method:
+                    del self._by_key[key]
+
+    # ---- the runs as the open transaction sees them ----
+
+    @property
+    def has_changes(self) -> bool:
+        """Whether the open transaction has anything to write about runs."""
+        return self.staged_wakeup is not None or bool(self._staged.headers or self._staged.records)
+
+    @property
+    def will_have_runs(self) -> bool:
+        """Whether the row has any run after the next write."""
+        return RUNS in self._items.extents
+
+    def header(self, run: WorkflowRun) -> RunHeader | None:
+        """Return a run's header with the staged changes, or None if the run has ended or is staged to end."""
+        saved = run.header if run.id in self._runs else None
+        return self._staged.headers.get(run, saved)
+
+    def metadata(self, run: WorkflowRun) -> RunMetadata:
+        """Return a run's metadata with the staged changes."""
+        return self._staged.metadata.get(run, run.metadata)
+
+    def records(self, run: WorkflowRun) -> list[StepRecord]:
+        """Return a run's records with the staged changes."""
+        staged = {name: record for owner, name, record in self._staged.records if owner is run}
+        return [record for record in {**run.records, **staged}.values() if record is not None]
+
+    def staged_runs(self) -> list[WorkflowRun]:
+        """Return the runs whose header or metadata the open transaction changes. New runs are among them."""
+        return list(self._staged.headers)
+
+    # ---- staging changes; all but `stage_new` do nothing to a run that has ended ----
+
+    def stage_new(self, run: WorkflowRun, **metadata: Any) -> None:
+        """Add a run. The keywords are fields of `RunMetadata`."""
+        self._staged.headers[run] = run.header
+        self._set_item(run.id, encode_header(run.header), added_runs=1)
+        self._set_item(f"{run.id}:", run.call)
+        self.stage_metadata(run, **metadata)
+
+    def stage_metadata(self, run: WorkflowRun, **changes: Any) -> None:
+        """Change some fields of a run's metadata, if any are given, and bring its entry in the index up to date."""
+        header = self.header(run)
+        if header is None:
+            return
+        old = self.metadata(run)
+        new = old._replace(**changes) if changes else old
+        entry = self._index_entry(run, header, new)
+        if entry != old.entry:
+            self._staged.entries[old.entry] = False
+            self._staged.entries[entry] = True
+            new = new._replace(entry=entry)
+        if new != old:
+            self._staged.headers[run] = header
+            self._staged.metadata[run] = new
+            self._set_record_item(run, METADATA_RECORD, encode_record(metadata_record(new)))
+
+    def _index_entry(self, run: WorkflowRun, header: RunHeader, metadata: RunMetadata) -> str:
+        """Return the key of the entry that lists a run under its status; empty if this actor's runs are not listed."""
+        if not self._is_listed:
+            return ""
+        status = status_of(header, has_begun=not metadata.is_queued, fits=run.blocked_reason is None)
+        return IndexEntry.of(status, header.began, run.id, header.key, self._prefix).entry
+
+    def stage_event(self, run: WorkflowRun, event: RunEvent, error: str = "", failure: list[Any] | None = None) -> None:
+        """Change a run's header as an event demands. `error` and `failure` describe the exception of ``RAISED``."""
+        old = self.header(run)
+        if old is None:
+            return
+        new = after(old, event, error, failure)
+        if new != old:
+            self._set_item(run.id, encode_header(new))
+            self._staged.headers[run] = new
+            self.stage_metadata(run)
+
+    def stage_record(self, run: WorkflowRun, record: StepRecord, order: float | None = None) -> None:
+        """Add or replace a record, at the place `order` or else at the end of the history."""
+        header = self.header(run)
+        if header is None:
+            return
+        if order is None:
+            run.last_order += 1
+            order = run.last_order
+        record = record.numbered(order)
+        self._set_record_item(run, record.name, encode_record(record))
+        self._staged.records.append((run, record.name, record))
+        self.staged_wakeup = None  # the run is active, so after a crash it must be resumed at once
+        if run.feed is not None:
+            self.stage_emitted(run)
+        if header.is_suspended or header.crashes:  # otherwise neither event would change the header
+            self.stage_event(run, RunEvent.STEP_OPENED if record.is_open else RunEvent.STEP_ENDED)
+
+    def stage_cancellation(self, run: WorkflowRun, request: Cancellation | None = None) -> None:
+        """Mark a run as cancelled, and add that to its history, so that each replay sees it at the same place."""
+        self.stage_event(run, RunEvent.CANCELLED)
+        self.stage_record(run, cancellation_record(run.last_order + 1, request))
+
+    def stage_removal(self, run: WorkflowRun, name: str) -> None:
+        """Remove one of a run's records."""
+        if self.header(run) is not None:
+            self._staged.records.append((run, name, None))
+            self._set_record_item(run, name, None)
+
+    def stage_emitted(self, run: WorkflowRun) -> None:
+        """Add the events that a run's steps have emitted since its last write."""
+        log = None if run.feed is None else run.feed.log
+        saved_count = self.metadata(run).events
+        if log is None or len(log.events) <= saved_count or self.header(run) is None:
+            return
+        for first, page in log.pages(saved_count):
+            self._items.changes[kept_item(run.id, EVENTS, first)] = page
+        self.stage_metadata(run, events=len(log.events))
+
+    def stage_archive_changes(self, items: Mapping[str, bytes | None], entries: Mapping[str, bool]) -> None:
+        """Write or remove (None) items of archived runs, and add (True) or remove their entries in the index."""
+        self.has_archived = True
+        self._items.changes |= items
+        self._staged.entries |= entries
+
+    def stage_end(self, run: WorkflowRun, *, is_archived: bool = False) -> None:
+        """Remove a run with its history. Its emitted events stay only if it `is_archived`."""
+        if self.header(run) is None:
+            return
+        items = self._items
+        metadata = self.metadata(run)
+        self._staged.headers[run] = None
+        self._staged.entries[metadata.entry] = False
+        if metadata.events and not is_archived:
+            items.discard(kept_item(run.id), f"{kept_item(run.id)};", _EVENT_PAGE_BYTES)
+
+        names = {METADATA_RECORD, *run.records, *(name for owner, name, _ in self._staged.records if owner is run)}
+        largest_item = items.extents[RUNS].largest  # read it first, because the extent goes with its last run
+        self._set_item(run.id, None, added_runs=-1)
+        header_key = self._prefix + run.id
+        if len(names) > PAGE or run.blocked_reason is not None:
+            # There are too many records for one write, or damaged ones whose names are not known. Later writes delete
+            # the whole range of keys. ";" sorts right after ":".
+            items.discard(header_key, f"{header_key};", largest_item)
+        else:
+            items.changes[f"{header_key}:"] = None
+            for name in sorted(names):
+                items.changes[self.record_key(run, name)] = None
+
+    def _set_record_item(self, run: WorkflowRun, name: str, value: bytes | None) -> None:
+        self._set_item(f"{run.id}:{step_id(run.id, name)}", value)
+
+    def _set_item(self, key: str, value: bytes | None, added_runs: int = 0) -> None:
+        """Write or remove (None) an item. Keep the number of runs and the largest size in the row's head true."""
+        items = self._items
+        items.changes[self._prefix + key] = value
+        extent = items.extents.get(RUNS) or Extent(self._prefix, largest=_LEAST_LARGEST_ITEM)
+        size = len(value or b"")
+        if added_runs or size > extent.largest:
+            items.resize(RUNS, Extent(self._prefix, end=extent.end + added_runs, largest=max(extent.largest, size)))
+
+    # ---- the end of the transaction ----
+
+    def with_entries(self, write: Write) -> Write:
+        """Return a write with the staged changes of the index added."""
+        # The empty key stands for "not listed", and is no entry.
+        if self._index_id is None or not any(self._staged.entries):
+            return write
+        entries = [(key, is_added) for key, is_added in self._staged.entries.items() if key]
+        return write._replace(index_id=self._index_id, entries=(*write.entries, *entries))
+
+    def commit(self) -> list[tuple[WorkflowRun, RunHeader | None]]:
+        """Apply the staged changes to the runs, now that they are saved, and give new outcomes to the executions.
+
+        Returns:
+            Each run whose header or metadata has changed, with its previous header. That is None for a new run.
+        """
+        staged = self._staged
+        self.roll_back()
+
+        for run, metadata in staged.metadata.items():
+            has_new_keys = metadata.joined is not run.metadata.joined
+            run.metadata = metadata
+            if has_new_keys and run in self:
+                self._add_keys(run)
+
+        for run, name, record in staged.records:
+            if record is None:
+                run.records.pop(name, None)
+                continue
+            run.records[name] = record
+            if run.execution is not None and not record.is_open:
+                run.execution.outcome_saved(record)
+
+        changed: list[tuple[WorkflowRun, RunHeader | None]] = []
+        for run, header in staged.headers.items():
+            previous = run.header if run in self else None
+            changed.append((run, previous))
+            if header is None:
+                self._remove(run)
+                continue
+            run.header = header
+            if previous is None:
+                self._add(run)
+        return changed
+
+    def roll_back(self) -> None:
+        """Forget the staged changes. The row's items undo their own."""
+        self._staged = StagedChanges({}, {}, [], {})
+        self.staged_wakeup = None
+
+    def draft(self) -> StagedChanges:
+        """Return a copy of the staged changes, for `restore`. Turns that share a commit use that as a savepoint."""
+        return self._staged.copy()
+
+    def restore(self, draft: StagedChanges | None) -> None:
+        """Replace the staged changes by a `draft`, or by none."""
+        self._staged = StagedChanges() if draft is None else draft.copy()

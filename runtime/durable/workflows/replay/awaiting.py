@@ -1,0 +1,78 @@
+"""Finds out what a suspended task of a workflow is waiting for, by looking at the frames of its coroutines.
+
+A workflow may leave memory only if nothing but its steps and timers can make it continue. asyncio has no way to ask
+that, so this module relies on the names of modules, functions and local variables in asyncio and anyio. If a new
+version changes them, a task counts as waiting for something outside, and its run stays in memory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+from collections.abc import Container, Iterable
+from types import FrameType
+from typing import Any, cast
+
+_JOINING_MODULES = ("asyncio.tasks", "asyncio.taskgroups")
+"""The modules in which `sleep`, `wait`, `as_completed` and task groups are suspended."""
+
+_SIGNAL_WAITS = {("asyncio.locks", "wait"), ("asyncio.queues", "get"), ("anyio._backends._asyncio", "__aexit__")}
+"""The modules and functions in which a task waits for an event, a queue, or a task group of anyio."""
+
+
+def needs_only(awaited: object, own_tasks: Container[object]) -> bool:
+    """Return whether `awaited` is a future that is done, is one of `own_tasks`, or is a `gather` of such futures."""
+    if not asyncio.isfuture(awaited):
+        return False
+    if awaited in own_tasks or awaited.done():
+        return True
+    gathered = cast("Iterable[object] | None", getattr(awaited, "_children", None))
+    return gathered is not None and all(needs_only(child, own_tasks) for child in gathered)
+
+
+def awaits_own_tasks(coroutine: Any, awaited: object, own_tasks: Container[object]) -> bool:
+    """Return whether a coroutine is known to wait only for `own_tasks` or for a timer.
+
+    `awaited` is the future that it has last yielded. None means that it is about to run.
+    """
+    if awaited is None:
+        return False
+    if needs_only(awaited, own_tasks):
+        return True
+    # Follow the chain of awaits inwards, until it enters asyncio.
+    while True:
+        frame: FrameType | None = getattr(coroutine, "cr_frame", None)
+        if frame is None:
+            return False
+        if frame.f_globals.get("__name__") in _JOINING_MODULES:
+            return _joins_only(frame, own_tasks)
+        coroutine = coroutine.cr_await
+
+
+def awaits_signal(coroutine: Any, awaited: object, own_tasks: Container[object]) -> bool:
+    """Return whether a coroutine waits for an event, a queue or `own_tasks`, and not for a thread or a lock.
+
+    `awaited` is the future that it has last yielded. Unlike `awaits_own_tasks`, this looks through async generators.
+    """
+    innermost: tuple[object, str] = ("", "")
+    while True:
+        if type(coroutine).__name__ == "async_generator_asend":
+            # Only the garbage collector can tell which generator this awaitable belongs to.
+            coroutine = next(held for held in gc.get_referents(coroutine) if hasattr(held, "ag_frame"))
+        frame: FrameType | None = getattr(coroutine, "cr_frame", None) or getattr(coroutine, "ag_frame", None)
+        if frame is None:
+            return innermost in _SIGNAL_WAITS or needs_only(awaited, own_tasks)
+        module = frame.f_globals.get("__name__")
+        function = frame.f_code.co_name
+        if function.startswith("acquire"):
+            return False  # a lock or a limiter may wait on an event inside, but other workflows may share it
+        if module in _JOINING_MODULES:
+            return _joins_only(frame, own_tasks)
+        innermost = (module, function)
+        coroutine = getattr(coroutine, "cr_await", None) or getattr(coroutine, "ag_await", None)
+
+
+def _joins_only(frame: FrameType, own_tasks: Container[object]) -> bool:
+    """Return whether a suspended function of asyncio waits for nothing but `own_tasks`."""
+    # `asyncio.wait` has its futures in the variable `fs`. The others have none, and need a timer or their own tasks.
+    return all(needs_only(future, own_tasks) for future in frame.f_locals.get("fs", ()))

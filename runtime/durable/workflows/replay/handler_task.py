@@ -1,0 +1,112 @@
+"""Runs a workflow's handler in a task of its own, and reports how it has ended."""
+
+from __future__ import annotations
+
+import asyncio
+from contextvars import Context
+from dataclasses import replace
+from functools import lru_cache, partial
+from typing import Any
+
+from .....actors.messages import Message
+from .....actors.turn import BetweenSteps, running_turn, set_turn
+from ...turn.stored_errors import explain_lost_attribute
+from ..history.records import INTERNAL, STEP
+from .active_step import HELD, OPEN, ActiveStep
+from .as_turn import AsTurn
+from .execution import EngineTurn, Execution
+from .replay_check import force_replay
+
+_NAMES_LOGGED = 20
+
+
+def start_handler(execution: Execution, workflow: object) -> None:
+    """Start the task that executes a run. `workflow` is the object through which the handler's code takes steps."""
+    execution.engine_turn.workflow = workflow
+    context = Context()  # empty, so that the run inherits nothing from the turn that happens to start it
+    context.run(set_turn, execution.engine_turn)
+    execution.task = execution.actor.loop.create_task(_run_handler(execution), context=context)
+
+
+async def _run_handler(execution: Execution) -> None:
+    """Call the handler through the node's middleware, and finish the run with its result or its exception."""
+    call = execution.envelope.copy()
+    call.message = _as_workflow(call.message)
+    result = None
+    error: BaseException | None = None
+    try:
+        result = await execution.actor.invoke(call)
+        if execution.awaited_calls.lack_await:
+            raise execution.unawaited_step_error()
+    except asyncio.CancelledError as cancelled:
+        if execution.is_shutting_down:
+            raise  # the next activation resumes the run
+        error = RuntimeError(f"{execution.name} was cancelled by something other than context.cancel()")
+        error.__cause__ = cancelled
+    except (Exception, SystemExit, BaseExceptionGroup) as raised:
+        error = raised
+        for failure in execution.step_failures.values():
+            explain_lost_attribute(error, failure)
+
+    if execution.is_evicted:
+        return  # the handler has caught its eviction, so this is not the run's real outcome
+    execution.task = None  # or the eviction below would cancel this very task
+    if execution.run.forces_replay and force_replay(execution):
+        return
+    _warn_of_unreached_records(execution)
+    if error is None:
+        _warn_of_unfinished_steps(execution)
+    execution.evict(has_ended=True)
+    execution.run.finish(result, error)
+
+
+@lru_cache(256)
+def _as_workflow(handler: Message) -> Message:
+    """Return a handler whose function runs as workflow code. Its timeout is dropped, since that is for each step."""
+    function = partial(_call_as_workflow_code, handler.function)
+    return replace(handler, function=function, options=replace(handler.options, timeout=None))
+
+
+async def _call_as_workflow_code(function: Any, /, *args: Any, **kwargs: Any) -> Any:
+    """Call the user's handler, inside the middleware. From here on, callbacks are intercepted."""
+    outer = running_turn()
+    if not isinstance(outer, EngineTurn):
+        raise RuntimeError(
+            "a middleware has called a resumable handler inside context.turn(), but a run holds no turn: "
+            "call the handler before or after that block"
+        )
+    turn = BetweenSteps(outer.cell, outer.number, outer.envelope, outer.workflow)
+    with AsTurn(turn):
+        return await turn.steps.add_task(function(*args, **kwargs))
+
+
+def _warn_of_unreached_records(execution: Execution) -> None:
+    """Log the recorded steps that the handler has ended without reaching."""
+    unreached = sorted(name for name in execution.run.records.keys() - execution.reached if name[0] != INTERNAL)
+    if unreached:
+        execution.actor.log.warning(
+            "a run has ended without steps that it had recorded: has a release dropped or renamed them?",
+            actor=execution.actor.name,
+            method=execution.message.name,
+            steps=unreached[:_NAMES_LOGGED],
+        )
+
+
+def _warn_of_unfinished_steps(execution: Execution) -> None:
+    """Log the calls that are cut off because the handler has returned without awaiting or cancelling their tasks."""
+    unfinished = [name for name, step in execution.steps.items() if _is_forgotten_call(step)]
+    if unfinished:
+        execution.actor.log.warning(
+            "a run has ended while steps of it were under way, which are cancelled",
+            actor=execution.actor.name,
+            method=execution.message.name,
+            steps=unfinished[:_NAMES_LOGGED],
+            advice="await or cancel each task that the handler starts",
+        )
+
+
+def _is_forgotten_call(step: ActiveStep) -> bool:
+    """Return whether a step is a call in its first attempt, which is under way in a task that nobody has cancelled."""
+    record = step.record
+    is_first_attempt = record.kind == STEP and not record.attempt and not record.is_parked
+    return is_first_attempt and step.phase in (HELD, OPEN) and not step.task.cancelling()

@@ -1,0 +1,45 @@
+"""The ``async with`` blocks of cluster locks that a workflow is in. `steps.locks` enters and leaves them."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from typing import Any
+
+
+@dataclass(slots=True, eq=False)
+class LockBlock:
+    """The block of one lock or semaphore.
+
+    Attributes:
+        what: Describes the lock, as in ``lock 'stock'``.
+        name: The name of the record of entering it.
+        task: The task that is in the block.
+        is_held: Whether this execution holds the lock. It does not while it replays a block that has ended.
+        is_lost: Whether the history says that the lock was lost during the block.
+        has_cancelled: Whether `LockBlocks.repeat_losses` has cancelled the task.
+    """
+
+    what: str
+    name: str
+    task: asyncio.Task[Any]
+    is_held: bool = False
+    is_lost: bool = False
+    has_cancelled: bool = False
+
+
+class LockBlocks(list[LockBlock]):
+    """The open blocks of one execution, the latest last."""
+
+    __slots__ = ()
+
+    @property
+    def holds_lock(self) -> bool:
+        """Whether the execution holds any lock, and so must stay in memory."""
+        return any(block.is_held for block in self)
+
+    def repeat_losses(self) -> None:
+        """Cancel each block whose lock an earlier execution has lost, just as that loss had cancelled it."""
+        for block in self:
+            if block.is_lost and not block.has_cancelled:
+                block.has_cancelled = block.task.cancel()

@@ -1,0 +1,121 @@
+"""`RunHost`: what an execution needs from the stored run that it executes. `lifecycle.run_binding` implements it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+if TYPE_CHECKING:
+    from ..history.event_feed import EventFeed
+    from ..history.records import StepRecord
+    from ..history.unsaved_steps import UnsavedSteps
+
+Change = Callable[[], object]
+"""A function that adds something to the actor's open transaction. After a failed write it is called again."""
+
+
+class Progress(NamedTuple):
+    """How far an execution has come: the names of the steps that it has reached, and the end of the history."""
+
+    steps: frozenset[str]
+    last_order: int
+
+
+class RunHost(Protocol):
+    """One run, as its execution sees it.
+
+    Attributes:
+        id: The run's random id.
+        records: Its history as of the last write, by name.
+        unsaved_steps: The results that steps on this node could not save.
+        forces_replay: Whether a test has asked for each run to be evicted and replayed after each step.
+        progress_before_replay: In such a test, how far the previous execution had come.
+    """
+
+    id: str
+    records: dict[str, StepRecord]
+    unsaved_steps: UnsavedSteps
+    forces_replay: bool
+    progress_before_replay: Progress | None
+
+    @property
+    def may_continue(self) -> bool:
+        """Whether the handler may get further outcomes and start further steps in this activation."""
+        ...
+
+    # ---- the history ----
+
+    @property
+    def last_order(self) -> int:
+        """The highest number that any record has been given."""
+        ...
+
+    def save_soon(self, change: Change) -> None:
+        """Have a change saved after all earlier ones, however long the store is unavailable."""
+        ...
+
+    def save(self, change: Change) -> asyncio.Future[None]:
+        """Do the same, and return a future for the write. It is cancelled if the activation ends first."""
+        ...
+
+    def stage_record(self, record: StepRecord, order: float | None = None) -> None:
+        """Add a record to the open transaction, at the place `order` or else at the end of the history."""
+        ...
+
+    def record_key(self, name: str) -> str:
+        """Return the key in the actor's row of the record with this name."""
+        ...
+
+    # ---- emitted events ----
+
+    @property
+    def has_events(self) -> bool:
+        """Whether the run has emitted anything, or is followed."""
+        ...
+
+    def feed(self) -> EventFeed:
+        """Return the feed that takes what its steps emit."""
+        ...
+
+    def emitted_items(self, step: str) -> list[bytes]:
+        """Return the encoded items that the latest try of a step has emitted."""
+        ...
+
+    def release_streams(self) -> None:
+        """End the streams of followers that would only keep the activation from ending."""
+        ...
+
+    # ---- child workflows ----
+
+    @property
+    def can_be_woken_by_child(self) -> bool:
+        """Whether a child on any node could activate this run's actor."""
+        ...
+
+    def child_wakeup(self, record_key: str) -> AbstractContextManager[asyncio.Future[None]]:
+        """Return a block that gives a future for the next wake-up from the child of a step."""
+        ...
+
+    # ---- what the execution reports ----
+
+    def began_waiting(self) -> None:
+        """Report that a step has begun to wait, so that the run may soon be suspended."""
+        ...
+
+    def finish(self, result: Any, error: BaseException | None) -> None:
+        """Report that the handler has returned `result`, or has raised `error`."""
+        ...
+
+    def block(self, reason: str) -> None:
+        """Evict the execution and leave the run as it is stored, because the deployed code does not fit it."""
+        ...
+
+    def restart(self) -> None:
+        """Start a new execution from the stored history. The present one must have been evicted."""
+        ...
+
+    def is_first_warning(self, topic: str) -> bool:
+        """Return True only the first time that this node is asked about a topic, for the actor's class."""
+        ...

@@ -1,0 +1,233 @@
+"""The rules for a replay that has stalled. No I/O and no clock.
+
+A replay *stalls* when all tasks of the workflow are waiting, but none waits for the outcome that comes next in the
+history. Unchanged code stalls only for a moment, while it awaits something outside the workflow. Otherwise a deployment
+has changed the handler, and the engine must infer how. It tries these explanations in turn:
+
+1. *Steps were added* in front of that outcome. They are started, and their outcomes are inserted into the history.
+2. *The handler is on its way*, through a new `asyncio.sleep` or a wait for something outside. It gets some seconds.
+3. *A timeout has changed* its delay, or its number within its task. The new timeout fires in the place of the old one.
+   This can happen without a deployment, if the delay is computed from a deadline.
+4. *The step was removed.* Its outcome is skipped.
+
+`StallRules.decide` picks one of these, and the scheduler carries it out.
+"""
+
+from __future__ import annotations
+
+import enum
+import math
+from typing import NamedTuple, Protocol
+
+REPLAY_TIMEOUT = 5.0
+"""Seconds that a replay waits for a task which awaits something outside the workflow, such as a thread."""
+
+STALL_MAX = 30.0
+"""Seconds for which inserted steps, and sleeps without a record, may keep the recorded outcomes waiting."""
+
+
+class StallState(enum.Enum):
+    """What a stalled replay does next."""
+
+    HARMLESS = "harmless"
+    """Nothing: no step, outcome or timer is kept waiting, so the handler may take as long as it likes."""
+    INSERTING_OWN_STEPS = "inserting own steps"
+    """Start the new steps of the task that the missing outcome belongs to."""
+    INSERTING_ALL_STEPS = "inserting all steps"
+    """Start the new steps of all tasks."""
+    AWAITING_INSERTED_STEPS = "awaiting inserted steps"
+    """Wait for inserted steps to end, since their tasks may then reach the missing outcome."""
+    AWAITING_NEW_SLEEP = "awaiting new sleep"
+    """Wait for an `asyncio.sleep` of which the history knows nothing."""
+    AWAITING_OUTSIDE = "awaiting outside"
+    """Wait for a task that awaits something outside the workflow."""
+    FIRING_CHANGED_TIMEOUT = "firing changed timeout"
+    """The missing outcome is a timeout that has fired. Fire the one that the code has set in its place."""
+    SKIPPING = "skipping"
+    """Give up on the missing outcome, and continue with the next one."""
+
+
+class Decision(NamedTuple):
+    """The answer of `StallRules.decide`.
+
+    Attributes:
+        state: What to do.
+        until: For a wait with a time limit, the monotonic time at which to decide again.
+    """
+
+    state: StallState
+    until: float | None = None
+
+
+class Situation(Protocol):
+    """What is known about a stalled replay. Some answers take a scan of all tasks, so the rules ask only as needed.
+
+    The *missing outcome* is the next one in the history, and its *own task* is the task that had recorded it. A *new
+    step* has been reached, has no record of its own, and waits to start.
+    """
+
+    @property
+    def has_new_steps(self) -> bool:
+        """Whether any task waits to start a new step."""
+        ...
+
+    @property
+    def has_unreached_later_step(self) -> bool:
+        """Whether the history has a step after the missing outcome that this replay has not reached either."""
+        ...
+
+    @property
+    def has_later_step(self) -> bool:
+        """Whether the history has any step after the missing outcome."""
+        ...
+
+    @property
+    def has_later_cancellation(self) -> bool:
+        """Whether the run was cancelled after the missing outcome."""
+        ...
+
+    @property
+    def was_abandoned(self) -> bool:
+        """Whether the missing outcome is that of a step which the handler had cancelled."""
+        ...
+
+    @property
+    def own_task_has_new_step(self) -> bool:
+        """Whether the own task waits to start a new step."""
+        ...
+
+    @property
+    def own_task_runs_inserted_step(self) -> bool:
+        """Whether the own task is executing an inserted step."""
+        ...
+
+    @property
+    def own_task_has_moved_on(self) -> bool:
+        """Whether the own task already waits for a later outcome."""
+        ...
+
+    @property
+    def has_inserted_steps(self) -> bool:
+        """Whether any inserted step has started and not ended."""
+        ...
+
+    @property
+    def runs_inserted_step(self) -> bool:
+        """Whether one of those is executing, as opposed to waiting for a time, a condition or a child."""
+        ...
+
+    @property
+    def keeps_anything_waiting(self) -> bool:
+        """Whether a step, a later outcome or a timer that is due is held back by the stall."""
+        ...
+
+    @property
+    def has_new_sleep(self) -> bool:
+        """Whether a task is in an `asyncio.sleep` that has no record."""
+        ...
+
+    @property
+    def has_outside_wait(self) -> bool:
+        """Whether a task may be waiting for something other than the workflow's steps, tasks and timers."""
+        ...
+
+    @property
+    def has_changed_timeout(self) -> bool:
+        """Whether the missing outcome is a timeout, and the code has set another timeout in its place."""
+        ...
+
+
+class StallRules:
+    """Decides about the stalls of one execution, and remembers how long they have lasted."""
+
+    __slots__ = ("_first_stalled_at", "_has_given_up_waiting", "_stalled_at")
+
+    def __init__(self) -> None:
+        self._stalled_at = math.inf
+        """When the present stall began. Infinite while the replay is not stalled."""
+        self._first_stalled_at = math.inf
+        """When the first stall of this execution began."""
+        self._has_given_up_waiting = False
+
+    def end_stall(self) -> None:
+        """Record that the replay has moved on, so that the next stall gets its full time again."""
+        self._stalled_at = math.inf
+
+    def is_overdue(self, now: float) -> bool:
+        """Return whether the present stall has lasted for more than `STALL_MAX`."""
+        return now > self._stalled_at + STALL_MAX
+
+    def decide(self, situation: Situation, now: float) -> Decision:
+        """Return what a replay that is stalled at the monotonic time `now` does next."""
+        self._stalled_at = min(self._stalled_at, now)
+        self._first_stalled_at = min(self._first_stalled_at, now)
+
+        inserting = self._choose_insertion(situation, now)
+        if inserting is not None:
+            return Decision(inserting)
+
+        if not situation.keeps_anything_waiting:
+            if not situation.has_inserted_steps:
+                self.end_stall()
+            return Decision(StallState.HARMLESS)
+
+        waiting, seconds = self._choose_wait(situation)
+        deadline = self._stalled_at + seconds
+        if now < deadline:
+            return Decision(waiting, until=deadline)
+        if situation.runs_inserted_step:
+            # A step that executes will end, so it has no time limit. Only one that waits may do so for days.
+            return Decision(StallState.AWAITING_INSERTED_STEPS)
+
+        if not situation.has_inserted_steps:
+            if situation.has_changed_timeout:
+                self.end_stall()
+                return Decision(StallState.FIRING_CHANGED_TIMEOUT)
+            if now > self._stalled_at + REPLAY_TIMEOUT:
+                # Waiting was in vain. If many steps were removed, it must not be repeated for each of them.
+                self._has_given_up_waiting = True
+        return Decision(StallState.SKIPPING)
+
+    def _choose_insertion(self, situation: Situation, now: float) -> StallState | None:
+        """Return which new steps are to start ahead of the missing outcome, or None if none are."""
+        if not situation.has_new_steps or now >= self._stalled_at + STALL_MAX:
+            return None
+        if not _may_be_in_the_past(situation):
+            return None
+        if now >= self._first_stalled_at + STALL_MAX:
+            # The careful rules below insert steps for one task at a time, which is too slow for very many tasks.
+            return StallState.INSERTING_ALL_STEPS
+
+        # The own task goes first. A new step of another task may merely follow a step that was removed. It then lies
+        # in the run's future, and if it ran now, it could win a race that it has lost.
+        if situation.own_task_runs_inserted_step:
+            return None
+        if situation.own_task_has_new_step:
+            return StallState.INSERTING_OWN_STEPS
+        if situation.own_task_has_moved_on:
+            return None  # so the missing step was removed, and no other task is in its way
+        if situation.was_abandoned:
+            return None  # its task may have been cancelled one step sooner this time, and will never reach it
+        return StallState.INSERTING_ALL_STEPS
+
+    def _choose_wait(self, situation: Situation) -> tuple[StallState, float]:
+        """Return what the replay would wait for, and for how many seconds from the beginning of the stall."""
+        if situation.has_inserted_steps:
+            return StallState.AWAITING_INSERTED_STEPS, STALL_MAX
+        if not self._has_given_up_waiting:
+            if situation.has_new_sleep:
+                return StallState.AWAITING_NEW_SLEEP, STALL_MAX
+            if situation.has_outside_wait:
+                return StallState.AWAITING_OUTSIDE, REPLAY_TIMEOUT
+        return StallState.SKIPPING, 0.0
+
+
+def _may_be_in_the_past(situation: Situation) -> bool:
+    """Return whether the new steps may lie before the missing outcome.
+
+    They do not if the missing step was removed and they are simply the next ones. That is assumed if the history ends
+    with it. Before a cancellation more proof is needed, because the next step of a cancelled run must not start.
+    """
+    if situation.has_unreached_later_step:
+        return True
+    return situation.has_later_step and not situation.has_later_cancellation

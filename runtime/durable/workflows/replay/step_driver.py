@@ -1,0 +1,283 @@
+"""Takes one step of a workflow from the moment the handler reaches it until the handler gets its outcome.
+
+Every kind of step goes the same way:
+
+1. If the history has no outcome for it, wait until the scheduler lets it start, do its work, and save the outcome.
+2. Wait until it is the turn of that outcome.
+3. Return the recorded result, or raise the recorded exception.
+
+Nothing else ends a step. Even when the handler cancels it, as a timeout does, that is first saved as the outcome
+``ABANDONED``, and the `CancelledError` is raised in its turn. So a replay sees everything in the same order.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextvars import Context
+from typing import Any
+
+from ringcast.clock import monotonic, unix_time
+from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled
+
+from .....actors.turn import running_turn, set_turn
+from ...turn.stored_errors import has_lost_its_class, raised_again
+from ..history.records import INTERNAL, StepRecord, StepStatus
+from .active_step import ENDING, HELD, INTERRUPTED, OPEN, SAVED, ActiveStep, CallWork
+from .execution import Execution
+from .interruption import Interrupted, Interruptible
+from .outcome_order import is_inserted
+from .replay_check import force_replay
+from .stall import REPLAY_TIMEOUT, STALL_MAX
+
+Work = Callable[[ActiveStep], Awaitable[None]]
+"""What a kind of step does: it continues from the step's last record, and returns when the outcome is saved."""
+
+# Looking up a member of an enum is slow.
+_DONE = StepStatus.DONE
+_ABANDONED = StepStatus.ABANDONED
+
+
+async def run_step(
+    execution: Execution,
+    name: str,
+    kind: str,
+    work: Work,
+    *,
+    seconds: float | None = None,
+    call: CallWork | None = None,
+    must_run: bool = False,
+) -> Any:
+    """Return a step's result or raise its exception, either from the history or by doing its work first.
+
+    Args:
+        execution: The execution whose handler has reached the step.
+        name: The name of the step's record.
+        kind: The kind of that record.
+        work: Does what the step stands for.
+        seconds: For a wait with a time limit, its length. A deadline that is recorded already stays.
+        call: For a step that calls something, the object that makes its tries.
+        must_run: Start at once, and let no cancellation interrupt the work. Releasing a lock needs that.
+    """
+    if execution.is_evicted:
+        raise asyncio.CancelledError
+    scheduler = execution.scheduler
+    records = execution.run.records
+    task = asyncio.current_task(execution.actor.loop)
+    assert task is not None, "a step is awaited in a task"
+    workflow_task = scheduler.tasks.of(task)
+
+    record = records.get(name)
+    has_record = record is not None
+    if record is None:
+        due = None if seconds is None else execution.actor.now() + seconds
+        record = StepRecord(name, kind, due=due, task=workflow_task.path)
+    # A step that an earlier execution had inserted, and has not finished, must be inserted again.
+    is_new = not has_record or is_inserted(record.order)
+    step = ActiveStep(record, len(execution.reached), task, workflow_task, call)
+    execution.steps[name] = step
+    execution.acted_until = scheduler.order.position
+    workflow_task.is_in_step = True
+    try:
+        while True:
+            # 1. Get an outcome into the history.
+            if step.phase is HELD:
+                if not has_record:
+                    execution.unrecorded[step] = None
+                if must_run or scheduler.may_start(step, is_new=is_new):
+                    step.phase = OPEN
+                else:
+                    await execution.wait_until(step, step.take_release)
+                await _work_until_saved(execution, step, work, must_run)
+
+            # 2. Wait for the turn of that outcome.
+            if not scheduler.may_deliver(step):
+                await execution.wait_until(step, step.take_release)
+            if step.record.status != _ABANDONED or await _is_abandoned_again(execution, step):
+                break
+            # The history says that the handler has cancelled this step, but this time it wants the result.
+            is_new = True
+            step.phase = HELD
+
+        # 3. Hand the outcome over.
+        record = step.record
+        if record.status != _DONE or step.cancellation is not None:
+            await _raise_unless_succeeded(execution, step)
+        try:
+            result = execution.decode_result(record.outcome)
+        except (CodecError, TypeError, ValueError, LookupError) as error:
+            await execution.block(f"the result of its step {name!r} does not load: {error}")
+        records[name] = record.done(None)  # the handler has the result now, so the history in memory can drop it
+        return result
+    finally:
+        del execution.steps[name]
+        execution.unrecorded.pop(step, None)
+        execution.idle_tracker.last_active = monotonic()
+        workflow_task.is_in_step = False
+
+
+async def _work_until_saved(execution: Execution, step: ActiveStep, work: Work, must_run: bool) -> None:
+    """Do the work of a step that may start, and return when an outcome is saved, whatever has ended the work."""
+    if execution.run.forces_replay and not must_run and force_replay(execution):
+        await execution.wait_for_eviction()
+    began = monotonic()
+    if step.call is None:  # a call records the time of each try itself
+        step.record = step.record.timed(unix_time(), is_over=False)
+
+    # From here on the code is the engine's or the step's, so its callbacks and timers must not be intercepted.
+    handler_turn = running_turn()
+    set_turn(execution.engine_turn)
+    try:
+        if not must_run and step.workflow_task.is_cancellation_pending:
+            step.phase = INTERRUPTED
+            if step.workflow_task.has_cancelled_child:
+                _warn_of_skipped_step(execution, step)
+        elif must_run or (step.phase is OPEN and step.cancellation is None):
+            step.scope = Interruptible(step.task)
+            step.phase = ENDING if must_run else OPEN  # only an open step can be interrupted
+            try:
+                with step.scope:
+                    await work(step)
+            except Interrupted:
+                pass  # the run was cancelled, which is saved below
+            except asyncio.CancelledError as cancelled:
+                execution.defer_cancellation(step, cancelled)
+
+        if step.phase is not SAVED:
+            await _save_early_end(execution, step, began)
+        elif step.cancellation is None and step.was_cancelled and not step.record.has_seen_cancel:
+            await _receive_postponed_cancellation(execution, step)
+    finally:
+        # The garbage collector may close an abandoned coroutine inside some other task, whose turn must stay as it is.
+        if running_turn() is execution.engine_turn:
+            set_turn(handler_turn)
+
+
+def _warn_of_skipped_step(execution: Execution, step: ActiveStep) -> None:
+    """In release 0.3 the first task that got `RunCancelled` used the cancellation up, and this step ran."""
+    execution.actor.log.warning(
+        "a step of a cancelled run does not run, because only the tasks that it waited for have got RunCancelled",
+        actor=execution.actor.name,
+        method=execution.message.name,
+        step=step.record.name,
+        advice="let those tasks raise it, and take this step in an `except RunCancelled` or a `finally`",
+    )
+
+
+async def _save_early_end(execution: Execution, step: ActiveStep, began: float) -> None:
+    """Save that a step was cut off, by the run's cancellation or by the handler, and wait for the write.
+
+    `began` is the monotonic time at which its work started. An outcome that is being saved already stands.
+    """
+    is_saving_outcome = step.phase is ENDING and not step.record.is_open
+    if not is_saving_outcome:
+        if step.phase is INTERRUPTED and step.call is not None:
+            await _cancel_child(execution, step, step.call)
+        status = StepStatus.CANCELLED if step.phase is INTERRUPTED else _ABANDONED
+        execution.save_outcome(step, step.record.cut_off(status, ran_for=monotonic() - began))
+    await execution.wait_until(step, lambda: step.phase is SAVED)
+
+
+async def _cancel_child(execution: Execution, step: ActiveStep, call: CallWork) -> None:
+    """Pass the run's cancellation on to the step's child workflow, if it has one and the caller has asked for that.
+
+    This comes before the step's outcome is saved, so that a replay after a crash would do it again.
+    """
+    cancelling = call.cancel_child(step)
+    if cancelling is None:
+        return
+    task = execution.actor.background(cancelling)
+    task.add_done_callback(lambda _: step.wake(), context=Context())
+    try:
+        await execution.wait_until(step, task.done)
+    finally:
+        task.cancel()
+
+
+async def _receive_postponed_cancellation(execution: Execution, step: ActiveStep) -> None:
+    """Catch the handler's cancellation of a method step that came while the method's turn was being saved.
+
+    A save cannot be stopped, so the turn cancels the task again in a later iteration of the event loop. That must not
+    hit the handler at some later await, where a replay would not repeat it.
+    """
+    step.cancellation = asyncio.CancelledError()
+    try:
+        await asyncio.sleep(0)  # the turn's callback cancels the task
+        await asyncio.sleep(0)  # the task gets the exception
+    except asyncio.CancelledError as cancelled:
+        execution.defer_cancellation(step, cancelled)
+
+
+async def _is_abandoned_again(execution: Execution, step: ActiveStep) -> bool:
+    """Return whether the handler cancels a step in this execution too, which the history shows as abandoned.
+
+    Usually it has done so already, since the cause comes earlier in the history. But the cause may have no record, like
+    a timer that release 0.3 has fired or one whose delay has changed. So the replay pauses to give it a chance.
+    """
+    if step.cancellation is not None:
+        return True
+    if step.record.is_reopened:
+        return False  # an operator's retry wants it to run
+
+    scheduler = execution.scheduler
+    execution.lock_blocks.repeat_losses()
+    alarm = execution.actor.loop.call_at(_latest_cancellation_time(execution, step), step.release, context=Context())
+    scheduler.holds += 1
+    try:
+        await execution.wait_until(step, lambda: step.cancellation is not None or step.take_release())
+    finally:
+        alarm.cancel()
+        scheduler.holds -= 1
+        scheduler.check_soon()
+
+    if step.cancellation is None:
+        execution.actor.log.warning(
+            "a step runs after all, although an earlier pass has cancelled it: has a release changed that?",
+            actor=execution.actor.name,
+            method=execution.message.name,
+            step=step.record.name,
+        )
+    return step.cancellation is not None
+
+
+def _latest_cancellation_time(execution: Execution, step: ActiveStep) -> float:
+    """Return the loop time by which the handler should have cancelled an abandoned step again, if it is going to."""
+    scheduler = execution.scheduler
+    now = execution.actor.loop.time()
+    ran_for = step.record.ran_for
+    latest = now
+    if scheduler.tasks.has_outside_wait:
+        latest = now + ran_for + REPLAY_TIMEOUT  # something outside the workflow may take as long as it did before
+    for timer in scheduler.timers.all:
+        # A timer that fires much later than the step was cut off cannot have been the cause.
+        if timer.when() < now + ran_for + 2 * STALL_MAX:
+            latest = max(latest, timer.when())
+    return latest + 0.01
+
+
+async def _raise_unless_succeeded(execution: Execution, step: ActiveStep) -> None:
+    """Raise what a step has ended with. Return only if it has a result that stands despite a cancellation."""
+    record = step.record
+    actor = execution.actor
+    # As in plain asyncio, a function that catches the handler's cancellation and ends normally has the last word.
+    outcome_stands = record.has_seen_cancel and record.status in (_DONE, StepStatus.FAILED)
+    if step.cancellation is not None and not outcome_stands:
+        cancellation = step.cancellation
+        step.cancellation = None
+        raise cancellation
+
+    if record.status == StepStatus.CANCELLED:
+        step.workflow_task.set_cancellation_pending(False)
+        text = f"{execution.name} was cancelled by its actor, at the {record.noun} {record.name.lstrip(INTERNAL)!r}"
+        raise actor.error(RunCancelled, execution.message, text, MAYBE_EXECUTED)
+
+    if record.status == StepStatus.FAILED:
+        failure = raised_again(record.outcome, actor.store.codec)
+        if has_lost_its_class(record.outcome, failure):
+            # A stand-in would miss the `except` clause that the run has taken before.
+            await execution.block(
+                f"the class {record.outcome[0]} of the exception of its step {record.name!r} is not there; "
+                f"import it when the node starts, or keep its old name with @named"
+            )
+        execution.remember_failure(record.name, failure)
+        raise failure

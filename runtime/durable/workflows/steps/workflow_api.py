@@ -1,0 +1,78 @@
+"""`WorkflowApi`: what a workflow's code reaches when it calls ``context.step``, ``until`` or ``sleep``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from ...rows.printable import printable
+from ..history.records import SLEEP, STEP, UNTIL
+from ..replay.step_driver import run_step
+from .calls import StepCall
+from .locks import RunLocks
+from .waits import perform_wait
+
+if TYPE_CHECKING:
+    from .....actors.step_policy import StepPolicy
+    from ....activation.conditions import Condition
+    from ..replay.execution import Execution
+    from ..replay.tasks import WorkflowTask
+
+NAME_MAX = 1000
+"""The most characters in the name of a step."""
+
+
+class WorkflowApi:
+    """The engine's side of the `Context` of one execution. The running turn has it as `BetweenSteps.steps`.
+
+    Attributes:
+        scheduler: Takes the callbacks and timers of the workflow's code.
+        locks: Enters and leaves the cluster's locks and limiters as steps.
+        counts: How often `CurrentRun.numbered` has been given each name.
+    """
+
+    __slots__ = ("_execution", "counts", "locks", "scheduler")
+
+    def __init__(self, execution: Execution) -> None:
+        self._execution = execution
+        self.scheduler = execution.scheduler
+        self.locks = RunLocks(execution)
+        self.counts: dict[str, int] = {}
+
+    def step(self, name: str, call: Callable[[], Any], policy: StepPolicy) -> Coroutine[Any, Any, Any]:
+        """Return the coroutine of a step that calls `call`, which is bound to its arguments."""
+        execution = self._execution
+        work = StepCall(execution, call, policy)
+        step = run_step(execution, self._claim_name(name, STEP), STEP, work, call=work)
+        execution.awaited_calls.add(step)
+        return step
+
+    def wait(self, name: str, seconds: float | None, condition: Condition | None) -> Coroutine[Any, Any, Any]:
+        """Return the coroutine of a step that waits for a condition for at most `seconds`, or else only sleeps."""
+        execution = self._execution
+        kind = SLEEP if condition is None else UNTIL
+        work = partial(perform_wait, execution, condition)
+        step = run_step(execution, self._claim_name(name, kind), kind, work, seconds=seconds)
+        execution.awaited_calls.add(step)
+        return step
+
+    def add_task(self, coro: Any) -> WorkflowTask:
+        """Return the proxy that a new task of the workflow must run instead of its coroutine."""
+        return self.scheduler.tasks.add(coro)
+
+    def _claim_name(self, name: str, kind: str) -> str:
+        """Mark a step as reached, and return the name of its record. Raise if the handler has made a mistake."""
+        execution = self._execution
+        if not isinstance(name, str) or not 0 < len(name) <= NAME_MAX:
+            raise TypeError(f"{execution.name}: a {kind} takes a name of 1 to {NAME_MAX} characters, not {name!r:.100}")
+        name = printable(name)
+        if name in execution.reached:
+            raise RuntimeError(
+                f"{execution.name} uses the name {name!r} twice, and a step is found by its name: in a loop, add the "
+                f'item or the round, as in f"{name} {{n}}"'
+            )
+        if execution.awaited_calls.has_dropped_call:
+            raise execution.unawaited_step_error()
+        execution.reached.add(name)
+        return name
