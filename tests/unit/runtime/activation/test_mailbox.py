@@ -1,12 +1,16 @@
-"""A mailbox holds exactly as many messages of local senders as its class says, also while it drains."""
+"""A mailbox takes exactly as many messages as its class says, also while it drains."""
 
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
 from ringcast import Actor, handler, tell
+from ringcast.runtime.activation.envelope import Envelope
+from ringcast.runtime.activation.mailbox import Mailbox
 from ringcast.testing import cluster, simulated
 
 BOUND = 3
@@ -46,3 +50,20 @@ async def test_no_more_background_calls_run_than_the_mailbox_holds() -> None:
     async with cluster(1) as c:
         clerk = c.ref(Clerk, 1)
         assert max(await asyncio.gather(*(clerk.work_aside() for _ in range(BOUND + 2)))) == BOUND
+
+
+def test_a_peer_gets_credit_back_only_for_the_messages_that_have_room() -> None:
+    class Undrained(Mailbox):
+        def start(self) -> None:
+            """Leave the messages where they are."""
+
+    class Link:
+        def grant(self, message: Any, key: Any, count: int) -> None:
+            raise AssertionError("credit is granted in larger batches")
+
+    stub: Any = SimpleNamespace(bound=BOUND)  # stands for the host, the class and the message
+    mailbox, link = Undrained(stub, stub, key=1), Link()
+    for _ in range(BOUND + 2):
+        mailbox.put(Envelope(stub), link)
+    assert mailbox.debts == {link: BOUND}
+    assert list(mailbox.deferred or ()) == [link, link]

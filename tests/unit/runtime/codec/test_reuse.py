@@ -317,6 +317,7 @@ register(Pause, name="reuse.Pause", dump=_dump_pause, load=lambda _: Pause())
 def test_a_change_of_a_record_that_is_already_packed_is_seen_by_the_next_packing() -> None:
     plain, kept, record = new_codec(), KeptRecords(), Plain()
     reusing, state = plain.like(ReusingCodec), [record, Pause()]
+    reusing.pack_with(KeptRecords(), lambda codec: codec.pack(state))  # it keeps only records of classes that it knows
     interruptions.append(lambda: setattr(record, "a", 2))
     assert reusing.pack_with(kept, lambda codec: codec.pack(state)) != plain.pack(state)
     assert reusing.pack_with(kept, lambda codec: codec.pack(state)) == plain.pack(state)
