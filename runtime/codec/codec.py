@@ -35,7 +35,7 @@ from ringcast.logger import get_logger
 from ...actors.naming import adopted_names
 from ...actors.props import Props
 from ...discovery.msgpack_check import LEVELS
-from . import constants, extensions, pickles, whole_values
+from . import constants, extensions, pickles
 from .adapters import DumpedField, adapter_of, declares_fields, with_dumped_fields
 from .bounds import Bounds
 from .buffers import (
@@ -62,6 +62,7 @@ from .records import RECORD_CODES, kind_of, name_in_messages, take_apart_record
 from .registered import registered
 from .scripts import Selection, definition_of, script_name
 from .unknown_fields import HiddenName, Undecoded, undecoded_in
+from .whole_values import WholeValueCheck
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 _Packer, _ExtType, _packb = _msgpack.Packer, _msgpack.ExtType, _msgpack.packb
@@ -142,7 +143,9 @@ class Codec(Decoder):
         self._with_scripts: dict[bool, Codec] = {}
         self._copier = Copier(self._take_apart, self._repacked, self.explain, ref_type)
         self.copy = self._copier.copy
-        self._pack = self._packer()
+        self._whole_values = WholeValueCheck()
+        self._may_be_torn = False  # whether a stored frame ran Python code, and so other threads, while it was packed
+        self._pack = self._frame_packer()
         self._packers: list[Callable[[object], bytes]] = []  # for the payloads of extensions, by depth
         self._depth = 0
         self._markers: int = 0  # at most the number of `_BIN_8` in the finished extensions of the open payload
@@ -218,7 +221,7 @@ class Codec(Decoder):
         pack = self._pack
         try:
             data = pack(frame)
-            if _BIN_8 in data or len(data) > 255:
+            if _BIN_8 in data or len(data) > 255 or self._may_be_torn:
                 return self._checked(frame, data)
             return data
         except _LargeBuffer:
@@ -229,10 +232,11 @@ class Codec(Decoder):
     def _checked(self, frame: object, data: bytes) -> bytes:
         """Finish a frame that is long or may contain bytes, as does every frame with a script's definition."""
         self._defined.clear()
+        self._refuse_torn(data)
         if len(data) > LEVELS:
             self._check_large(frame, data)
             if len(data) > _PACKER_BUFFER_MAX:
-                self._pack = self._packer()  # a Packer keeps the largest buffer that it ever needed
+                self._pack = self._frame_packer()  # a Packer keeps the largest buffer that it ever needed
         if (_BIN_8 in data or _BIN_16 in data or _BIN_32 in data) and has_view(frame):
             return self._pack_plain(self._plain(frame))
         return data
@@ -243,9 +247,16 @@ class Codec(Decoder):
             data = self._pack(plain)
         finally:
             self._defined.clear()
+        self._refuse_torn(data)
         if len(data) > LEVELS:
             self._check_large(plain, data)
         return data
+
+    def _refuse_torn(self, data: bytes) -> None:
+        """Raise `CodecError` if a thread has resized a list in a stored frame; see `whole_values`."""
+        if self._may_be_torn:
+            self._may_be_torn = False
+            self._whole_values.checked(data)
 
     def _check_large(self, value: object, data: bytes) -> None:
         if self._stops_at_large and len(data) >= OUT_OF_BAND and _BIN_32 in data and has_large_bytes(value):
@@ -467,9 +478,20 @@ class Codec(Decoder):
             return str(error)
         return None
 
+    def _frame_packer(self) -> Callable[[object], bytes]:
+        """Return a packer for the outermost level. A frame of plain values runs no Python code, and needs no check."""
+
+        def encode_for_store(value: object) -> object:
+            extension = self._encode(value)
+            self._may_be_torn = True
+            return extension
+
+        return _new_packer(encode_for_store if self._is_for_store else self._encode)
+
     def _packer(self) -> Callable[[object], bytes]:
-        pack = _new_packer(self._encode)
-        return whole_values.checking(pack) if self._is_for_store else pack
+        """Return a packer for the payloads of extensions."""
+        pack, checked = _new_packer(self._encode), self._whole_values.checked
+        return (lambda parts: checked(pack(parts))) if self._is_for_store else pack
 
     def _encode(self, value: object) -> object:
         """Return the extension for a value that msgpack lacks."""

@@ -7,7 +7,6 @@ read it again. A message like that fails one call, but a stored state would be l
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, cast
 
 import msgpack
@@ -20,14 +19,17 @@ _REUSED_BYTES = 4096
 """The most bytes for which one reader is used again. A reader keeps the largest buffer that it ever needed."""
 
 
-def checking(pack: Callable[[object], bytes]) -> Callable[[object], bytes]:
-    """Return a function like `pack`, which raises `CodecError` unless its result is exactly one value."""
-    reused_reader = _reader(_REUSED_BYTES)
+class WholeValueCheck:
+    """Checks the output of one codec's packers."""
 
-    def pack_and_check(value: object) -> bytes:
-        nonlocal reused_reader
-        data = pack(value)
-        reader = reused_reader if len(data) <= _REUSED_BYTES else _reader(len(data))
+    __slots__ = ("_reused_reader",)
+
+    def __init__(self) -> None:
+        self._reused_reader = _reader(_REUSED_BYTES)
+
+    def checked(self, data: bytes) -> bytes:
+        """Return `data`, or raise `CodecError` unless it is exactly one value."""
+        reader = self._reused_reader if len(data) <= _REUSED_BYTES else _reader(len(data))
         end = reader.tell() + len(data)
         reader.feed(data)
         try:
@@ -36,14 +38,12 @@ def checking(pack: Callable[[object], bytes]) -> Callable[[object], bytes]:
         except _msgpack.OutOfData:
             is_whole = False
         except _msgpack.StackError:  # the codec's own check of the depth gives the better reason
-            reused_reader = _reader(_REUSED_BYTES)
+            self._reused_reader = _reader(_REUSED_BYTES)
             return data
         if not is_whole:
-            reused_reader = _reader(_REUSED_BYTES)  # it has stopped in the middle of these bytes
+            self._reused_reader = _reader(_REUSED_BYTES)  # it has stopped in the middle of these bytes
             raise CodecError("a thread has changed a list while it was encoded")
         return data
-
-    return pack_and_check
 
 
 def _reader(size: int) -> Any:
