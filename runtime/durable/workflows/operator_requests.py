@@ -1,13 +1,14 @@
-"""Answers `ringcast runs` and the dashboard at a host of a class. Only a cancellation and a retry activate an actor.
+"""Answers the requests of ``ringcast runs`` and the dashboard, at a node that hosts the class.
 
-A run is named by the ``class``, the ``row`` and the ``unique_id`` that a listing gives.
+Requests and answers are plain dicts. A request names a run by the ``row`` and the ``unique_id`` that a listing has
+given. Listing and showing read the store, and only cancelling and retrying activate the run's actor.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from ringcast.errors import NOT_SENT, CallError, UnknownRun
 
@@ -20,11 +21,11 @@ from ..rows.row_names import actor_of_row
 from .handles.description import describe_steps
 from .handles.listing import PAGE, STATUSES, FoundRun
 from .handles.requests import stage_cancel, steps_of
-from .history.archive import ArchivedRun, find_ended, items_under, stored_records
-from .history.keys import CALL, OUTCOME, STEPS, IndexEntry, id_of, is_unique_id, kept_item
+from .handles.retries import stage_retry_of_archived, stage_retry_of_failed
+from .history.archive import ArchivedRun, find_ended, stored_records
+from .history.keys import IndexEntry, id_of, is_unique_id, kept_item
 from .history.reader import stored_runs
-from .history.records import CANCEL, PARENT, Cancellation, RunHeader, StepRecord
-from .history.rewind import for_restart
+from .history.records import Cancellation, RunHeader, StoredRun
 from .history.status import status_of
 from .lifecycle.run import WorkflowRun
 
@@ -39,7 +40,20 @@ if TYPE_CHECKING:
 STEPS_SHOWN = 5000
 """The most steps of one run that an operator sees: the latest."""
 
+_PLACE = re.compile("([0-9a-f]{46})?")
+"""The position of a run in a listing, or nothing for its beginning."""
+
 Answer = dict[str, Any]
+
+
+class _RunDetails(NamedTuple):
+    """What is known of one run. `error` says why it has failed or is blocked, and `ended` is a Unix time."""
+
+    header: RunHeader
+    status: str
+    steps: list[Answer]
+    error: str | None
+    ended: float | None = None
 
 
 class OperatorRequests:
@@ -49,30 +63,39 @@ class OperatorRequests:
         """Raise `ValueError` unless `kind` is a durable class that this node has."""
         if not kind.is_durable:
             raise ValueError(f"{kind.name} is not a durable class on node {host.node_id}")
-        self._host, self._store, self._node, self._kind = host, store, node, kind
+        self._host = host
+        self._store = store
+        self._node = node
+        self._kind = kind
+
+    # ---- listing ----
 
     async def listed(self, request: Mapping[str, Any]) -> Answer:
-        """Return the runs of a ``status`` behind the place ``after``, or search a part of them for an ``id``."""
-        index, actor, after, status = (
-            self._node.index,
-            self._kind.actor,
-            request.get("after") or "",
-            request.get("status"),
-        )
-        if not re.fullmatch("([0-9a-f]{46})?", after) or (status is not None and status not in STATUSES):
+        """Return up to ``limit`` runs, of one ``status`` or of all, that follow the place ``after``.
+
+        With an ``id``, search the next part of the index for that instead. The answer's ``after`` then says from where
+        to search on, if anything is left.
+        """
+        index = self._node.index
+        actor = self._kind.actor
+        after = request.get("after") or ""
+        status = request.get("status")
+        if not _PLACE.fullmatch(after) or (status is not None and status not in STATUSES):
             raise ValueError(f"the status must be one of {', '.join(STATUSES)}, and the cursor one from a listing")
-        if (id := request.get("id")) is not None:
-            found, after = await index.search(actor, str(id), after)
-            return {"runs": list(map(self._row, found)), "after": after}
-        page = index.behind(actor, status, after, min(max(int(request["limit"]), 1), PAGE))
-        return {"runs": [self._row(one) async for one in page]}
+        if request.get("id") is not None:
+            matches, next_place = await index.search(actor, str(request["id"]), after)
+            return {"runs": [self._listing_row(run) for run in matches], "after": next_place}
+        limit = min(max(int(request["limit"]), 1), PAGE)
+        return {"runs": [self._listing_row(run) async for run in index.after(actor, status, after, limit)]}
 
-    def _row(self, found: FoundRun) -> Answer:
-        place = IndexEntry.of(found.status, found.began, found.unique_id, None, "").place
-        described = self._described(found.key, found.unique_id, found.id, found.method, found.status)
-        return described | {"began": found.began, "ended": found.ended, "error": found.error, "place": place}
+    def _listing_row(self, run: FoundRun) -> Answer:
+        """Describe a run in a listing. By its ``place``, the listings of several classes can be merged in order."""
+        place = IndexEntry.of(run.status, run.began, run.unique_id, None, "").place
+        fields = self._common_fields(run.key, run.unique_id, run.id, run.method, run.status)
+        return fields | {"began": run.began, "ended": run.ended, "error": run.error, "place": place}
 
-    def _described(self, key: Any, unique_id: str, id: str, method: str, status: str) -> Answer:
+    def _common_fields(self, key: Any, unique_id: str, id: str, method: str, status: str) -> Answer:
+        """Return the fields that name a run of the actor `key`, and the node that further requests must go to."""
         kind = self._kind
         return {
             "class": kind.name,
@@ -85,110 +108,111 @@ class OperatorRequests:
             "status": str(status),
         }
 
-    async def _named(self, request: Mapping[str, Any]) -> tuple[Any, str]:
-        """Return the actor's key and the run's unique id."""
-        row, id = str(request["row"]), str(request["unique_id"])
-        if (actor_of_row(row) or ("",))[0] != stored_name(self._kind.actor) or not is_unique_id(id):
-            raise ValueError(f"it names no run of {self._kind.name}")
-        await self._store.index_store_for(self._kind.actor)
-        return (await self._store.keys_in(self._kind.actor, [row]))[0], id
+    # ---- one run ----
 
-    def _unknown(self, key: Any, id: str) -> UnknownRun:
+    async def _key_and_id(self, request: Mapping[str, Any]) -> tuple[Any, str]:
+        """Return the actor's key and the unique id of the run that a request names, or raise `ValueError`."""
+        actor = self._kind.actor
+        row = str(request["row"])
+        id = str(request["unique_id"])
+        class_name, _ = actor_of_row(row) or ("", "")
+        if class_name != stored_name(actor) or not is_unique_id(id):
+            raise ValueError(f"it names no run of {self._kind.name}")
+        await self._store.index_store_for(actor)  # This raises if the store cannot list runs.
+        keys = await self._store.keys_in(actor, [row])
+        return keys[0], id
+
+    def _unknown_run(self, key: Any, id: str) -> UnknownRun:
         return UnknownRun(f"{display(self._kind.name, key)} has no run {id}, or not any more", certainty=NOT_SENT)
 
     async def shown(self, request: Mapping[str, Any]) -> Answer:
-        """Describe a run with its steps. Only its actor's activation knows of those that are being called."""
-        (key, id), store, now = await self._named(request), self._store, self._host.dates.now()
+        """Describe one run with its steps, without activating its actor. Raise `UnknownRun` if there is none."""
+        key, id = await self._key_and_id(request)
+        now = self._host.dates.now()
+        run = await self._details_from_memory(key, id) or await self._details_from_store(key, id, now)
+        if run is None:
+            raise self._unknown_run(key, id)
+        return self._common_fields(key, id, id_of(id, run.header.key), run.header.method, run.status) | {
+            "began": run.header.began,
+            "ended": run.ended,
+            "now": now,
+            "failure": run.error,
+            "step_count": len(run.steps),
+            "steps": run.steps[-STEPS_SHOWN:],
+        }
 
-        def answer(
-            header: RunHeader, status: str, steps: list[Answer], error: str | None, ended: float | None = None
-        ) -> Answer:
-            described = self._described(key, id, id_of(id, header.key), header.method, status)
-            times = {"began": header.began, "ended": ended, "now": now}
-            return described | times | {"failure": error, "step_count": len(steps), "steps": steps[-STEPS_SHOWN:]}
-
+    async def _details_from_memory(self, key: Any, id: str) -> _RunDetails | None:
+        """Describe a live run whose actor is active on this node. Only there are the steps known that run just now."""
         cell = cast("TransactionalCell | None", self._kind.cells.get(key))
-        runner = None if cell is None or not cell.is_sound else self._node.of(cell)
-        if runner is not None and (run := runner.table.get(id)) is not None:
-            return answer(run.header, run.status, await steps_of(runner, run), run.stop_reason)
-        for row in await store.index_store().read_rows(await store.rows_of(self._kind.actor, key), kept_item(id)):
-            header = split_head(row.payload)[1]
-            for one in [] if header is None else await stored_runs(RowItems(store, row.id, header), id):
-                is_blocked = one.damage or getattr(IndexEntry.read(one.metadata.entry), "status", "") == "blocked"
-                status = status_of(one.header, has_begun=not one.metadata.is_queued, fits=not is_blocked)
-                steps = describe_steps(one.records.values(), one.metadata, has_ended=one.header.error is not None)
-                return answer(one.header, status, steps, one.header.error or one.damage)
-            if row.item is not None and (ended := ArchivedRun.read(id, row.item)).expires > now:
-                steps = describe_steps(await stored_records(store, row.id, id), ended.metadata, has_ended=True)
-                return answer(ended.header, ended.status, steps, ended.header.error, ended.ended)
-        raise self._unknown(key, id)
+        runner = self._node.of(cell) if cell is not None and cell.is_sound else None
+        run = None if runner is None else runner.table.get(id)
+        if runner is None or run is None:
+            return None
+        return _RunDetails(run.header, run.status, await steps_of(runner, run), run.stop_reason)
+
+    async def _details_from_store(self, key: Any, id: str, now: float) -> _RunDetails | None:
+        """Describe a run as it is stored, live or archived. None means that it is gone, or has expired by `now`."""
+        store = self._store
+        # An actor may have several rows, as after a renaming of its class. Each is read with the run's summary, if any.
+        row_names = await store.rows_of(self._kind.actor, key)
+        for row in await store.index_store().read_rows(row_names, kept_item(id)):
+            _, head = split_head(row.payload)
+            live = [] if head is None else await stored_runs(RowItems(store, row.id, head), id)
+            if live:
+                return _details_of_live(live[0])
+            archived = None if row.item is None else ArchivedRun.read(id, row.item)
+            if archived is not None and archived.expires > now:
+                steps = describe_steps(await stored_records(store, row.id, id), archived.metadata, has_ended=True)
+                return _RunDetails(archived.header, archived.status, steps, archived.header.error, archived.ended)
+        return None
 
     async def act(self, request: Mapping[str, Any], *, is_retry: bool) -> Answer:
-        """Cancel a run, perhaps with its ``children``, or retry it, perhaps ``from`` a step. Ask its actor's owner."""
-        key, id = await self._named(request)
+        """Retry a run, perhaps ``from`` a step, or cancel it, perhaps with its ``children``, in a turn of its actor.
+
+        Raises:
+            CallError: With the reason, if this node does not own the actor, or if nothing was saved.
+        """
+        key, id = await self._key_and_id(request)
         cell = cast("TransactionalCell", self._node.relay.cell_of(self._kind, key))
 
         async def stage() -> None:
-            runner, step = self._node.open(cell), request.get("from")
-            run = runner.table.get(id)
-            kept = (
-                [] if run else await find_ended(self._store, cell.row.name, [kept_item(id)], cell.host.dates.latest())
-            )
+            runner = self._node.open(cell)
+            run = runner.table.get(id) or await self._archived(cell, id)
             if runner.is_closed:
                 raise ValueError("its activation has ended; try again")
-            if run is None and not kept:
-                raise self._unknown(key, id)
-            if is_retry:
-                _retry(runner, run, step) if run is not None else await _revive(runner, kept[0][1], step)
-            elif run is None or not stage_cancel(runner, run, Cancellation(bool(request.get("children")))):
-                raise ValueError("the run has ended" + f"; `ringcast state drop {id}` removes it" * (run is not None))
+            if run is None:
+                raise self._unknown_run(key, id)
+            if not is_retry:
+                _stage_cancel(runner, run, Cancellation(children=bool(request.get("children"))))
+            elif isinstance(run, WorkflowRun):
+                stage_retry_of_failed(runner, run, request.get("from"))
+            else:
+                await stage_retry_of_archived(runner, run, request.get("from"))
 
-        if (why := await cell.maintenance.run(stage)) is not None:
-            raise CallError(f"{cell.name}: {why}", certainty=NOT_SENT)
+        why_not_saved = await cell.maintenance.run(stage)
+        if why_not_saved is not None:
+            raise CallError(f"{cell.name}: {why_not_saved}", certainty=NOT_SENT)
         return {}
 
-
-def _changes(records: list[StepRecord], steps: list[Answer], step: str | None) -> dict[str, StepRecord | None]:
-    if step is not None and all(one["name"] != step for one in steps):
-        raise ValueError(f"the run has no step {step!r:.100}; `ringcast runs show` lists them")
-    return {} if step is None else for_restart(records, step)
-
-
-def _retry(runner: WorkflowRunner, run: WorkflowRun, step: str | None) -> None:
-    """Have the open transaction resume a run that is put aside. A cancellation of it stands."""
-    if run.header.error is None or run.blocked_reason is not None or runner.finisher.is_ending(run):
-        raise ValueError(f"the run is {run.status}; only one that has failed or ended can be retried")
-    records = list(run.records.values())
-    for name, record in _changes(records, describe_steps(records, run.metadata), step).items():
-        if record is not None:
-            runner.table.stage_record(run, record)
-        elif run.records[name].kind != CANCEL:
-            runner.table.stage_removal(run, name)
-    runner.stage_retry(run)
+    async def _archived(self, cell: TransactionalCell, id: str) -> ArchivedRun | None:
+        """Return an actor's archived run, unless it may have expired, so that a sweep could be removing it."""
+        found = await find_ended(self._store, cell.row.name, [kept_item(id)], cell.host.dates.latest())
+        return found[0][1] if found else None
 
 
-async def _revive(runner: WorkflowRunner, ended: ArchivedRun, step: str | None) -> None:
-    """Have the open transaction take a run out of the archive, and resume it. Its parent has had its outcome."""
-    store, row, table, id = runner.cell.store, runner.cell.row.name, runner.table, ended.id
-    if step is None and ended.status != "failed":
-        raise ValueError(f"the run is {ended.status}; to repeat a part of it, name a step with --from")
-    if not ended.is_whole:
-        raise ValueError("its arguments and results are not kept: they were too large, or its handler has no keep=")
-    if runner.cell.open_items().has_garbage:  # which may have the keys that the run would get
-        raise ValueError("its former records are still being deleted; try again")
-    records = [one for one in await stored_records(store, row, id) if one.kind != PARENT]
-    changes = _changes(records, describe_steps(records, ended.metadata), step)
-    records = [one for one in records if one.name not in changes]
-    pages = [item async for item, _ in items_under(store, row, kept_item(id, STEPS))]
-    call = (await store.find_items(row, [kept_item(id, CALL)]))[kept_item(id, CALL)]
-    is_cancelled = any(one.kind == CANCEL for one in records)
-    header = RunHeader(*ended.header[:4], is_cancelled=is_cancelled)
-    run = WorkflowRun(id, header, call, last_order=int(max((one.order for one in records), default=0)))
-    gone = [kept_item(id), kept_item(id, OUTCOME), kept_item(id, CALL), *pages, *ended.key_items]
-    table.stage_archive_changes(dict.fromkeys(gone), dict.fromkeys(ended.entries, False))
-    table.stage_new(run, is_started=True, events=ended.metadata.events, joined=ended.metadata.joined)
-    runner.queues.stage_return(run)
-    for record in records:
-        table.stage_record(run, record, record.order)
-    for record in filter(None, changes.values()):
-        table.stage_record(run, record)
+def _details_of_live(run: StoredRun) -> _RunDetails:
+    """Describe a live run from what is stored of it."""
+    # Whether it is blocked depends on the deployed code. Its entry in the index says what its last activation found.
+    entry = IndexEntry.read(run.metadata.entry)
+    is_blocked = run.damage is not None or (entry is not None and entry.status == "blocked")
+    status = status_of(run.header, has_begun=not run.metadata.is_queued, fits=not is_blocked)
+    steps = describe_steps(run.records.values(), run.metadata, has_ended=run.header.error is not None)
+    return _RunDetails(run.header, status, steps, run.header.error or run.damage)
+
+
+def _stage_cancel(runner: WorkflowRunner, run: WorkflowRun | ArchivedRun, request: Cancellation) -> None:
+    """Add the cancellation of a run to the open transaction, or raise `ValueError` if it has ended or failed."""
+    if isinstance(run, ArchivedRun):
+        raise ValueError("the run has ended")
+    if not stage_cancel(runner, run, request):
+        raise ValueError(f"the run has ended; `ringcast state drop {run.id}` removes it")

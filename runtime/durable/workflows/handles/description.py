@@ -1,4 +1,4 @@
-"""Describes a run for operators. No I/O and no clock."""
+"""Describes a run and its steps as plain data, for handles and operators. No I/O and no clock."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from itertools import zip_longest
 from typing import Any
 
 from ..history.format import decode_record
-from ..history.records import INTERNAL, NO_METADATA, RunHeader, RunMetadata, StepRecord, StepStatus
+from ..history.records import NO_METADATA, STEP, RunHeader, RunMetadata, StepRecord, StepStatus
 from ..history.status import status_of
 
 SHOWN = 20
-"""The most steps of one run that an operator sees: the latest."""
+"""The most steps of one run that `describe` shows."""
 
 
 def describe(
@@ -21,16 +21,18 @@ def describe(
     calling: Mapping[str, int] | None = None,
     metadata: RunMetadata = NO_METADATA,
 ) -> dict[str, Any]:
-    """Describe a run with its open steps, and the latest of the others.
+    """Describe a run briefly, as part of its actor. Of many steps, the unfinished and the latest ones are shown.
 
-    `calling` has the steps that are making a try, with its number. Only the run's activation knows of those.
+    `calling` has the number of the try for each step that is making one now. Only the run's execution knows those.
     """
+    # The steps that matter most come last: first the finished ones, then those that wait, then those that run.
     ordered = sorted(records, key=lambda record: (record.is_open, record.order))
-    steps = {record.name: record for record in ordered if not record.name.startswith(INTERNAL)}
-    running = [
-        _step(steps.pop(name, StepRecord(name, "step"))) | {"status": "running", "tries": tries, "due": None}
-        for name, tries in (calling or {}).items()
-    ]
+    not_running = {record.name: record for record in ordered if not record.is_internal}
+    running: list[dict[str, Any]] = []
+    for name, try_number in (calling or {}).items():
+        record = not_running.pop(name, StepRecord(name, STEP))  # A step has no record during its first try.
+        running.append(_basic_fields(record) | {"status": "running", "tries": try_number, "due": None})
+    latest = [_basic_fields(record) for record in list(not_running.values())[-SHOWN:]]
     return {
         "id": id,
         "method": header.method,
@@ -38,40 +40,40 @@ def describe(
         "began": header.began,
         "is_cancelled": header.is_cancelled,
         "error": header.error,
-        "step_count": len(steps) + len(running),
-        "steps": [*map(_step, list(steps.values())[-SHOWN:]), *running][-SHOWN:],
+        "step_count": len(not_running) + len(running),
+        "steps": [*latest, *running][-SHOWN:],
     }
 
 
 def describe_steps(
     records: Iterable[StepRecord], metadata: RunMetadata, calling: Iterable[StepRecord] = (), *, has_ended: bool = False
 ) -> list[dict[str, Any]]:
-    """Return the fields of a `RunStep` for each step, in the order in which they began.
+    """Return the fields of a `RunStep` for each step of a run, in the order in which they began.
 
-    `calling` has the records of the steps that are making a try. Those that were open when the run ended are abandoned.
+    Args:
+        records: The run's history.
+        metadata: Its metadata, which has the steps that made it fail. Those are taken out of the history for a retry.
+        calling: The records of the steps that are making a try now.
+        has_ended: Whether the run has ended or failed. A step without an outcome is then shown as abandoned.
     """
-    known = {record.name: record for record in (*records, *(decode_record(value) for value in metadata.failed))}
-    running = {record.name: record.tried() for record in calling}
+    by_name = {record.name: record for record in records}
+    by_name |= {record.name: record for record in map(decode_record, metadata.failed)}
+    running = {record.name: record.tried() for record in calling}  # A record does not count the present try yet.
+    by_name |= running
 
-    def described(record: StepRecord) -> dict[str, Any]:
-        step, times = _step(record), [time / 1000 for time in record.times]
-        if record.name in running:
-            step |= {"status": "running", "due": None}
-        elif record.is_open:
-            step |= {"status": "abandoned", "due": None} if has_ended else {"status": "waiting"}
-        tries = list(zip_longest(times[::2], times[1::2]))
-        began, ended = tries[0][0] if tries else None, tries[-1][1] if tries and not record.is_open else None
-        return step | {"began": began, "ended": ended, "times": tries}
-
-    steps = [
-        one
-        for one in (known | running).values()
-        if one.name[0] != INTERNAL and (one.times or not one.is_open or one.due)
-    ]
-    return list(map(described, sorted(steps, key=lambda one: (one.times[:1], one.name in running, one.order))))
+    steps = [record for record in by_name.values() if not record.is_internal and _has_begun(record)]
+    # Sort by the beginning of the first try. The records of release 0.3 have no times, and go by the history's order.
+    steps.sort(key=lambda record: (record.times[:1], record.name in running, record.order))
+    return [_all_fields(record, is_running=record.name in running, has_run_ended=has_ended) for record in steps]
 
 
-def _step(record: StepRecord) -> dict[str, Any]:
+def _has_begun(record: StepRecord) -> bool:
+    """Return whether a step has begun. An operator's retry leaves blank records of the steps that are to run again."""
+    return bool(record.times or record.due) or not record.is_open
+
+
+def _basic_fields(record: StepRecord) -> dict[str, Any]:
+    """Describe a step as its record shows it, without its times."""
     return {
         "name": record.name,
         "kind": "child" if record.is_parked and record.is_open else record.kind,
@@ -80,3 +82,22 @@ def _step(record: StepRecord) -> dict[str, Any]:
         "due": record.due if record.is_open else None,
         "error": record.error,
     }
+
+
+def _all_fields(record: StepRecord, *, is_running: bool, has_run_ended: bool) -> dict[str, Any]:
+    """Describe a step with its present status, and with the Unix times at which it and its tries began and ended."""
+    fields = _basic_fields(record)
+    if is_running:
+        fields |= {"status": "running", "due": None}
+    elif record.is_open and has_run_ended:
+        fields |= {"status": "abandoned", "due": None}
+    elif record.is_open:
+        fields["status"] = "waiting"
+
+    # The record has milliseconds: begin, end, begin, and so on. A try that is under way gets None as its end.
+    seconds = [milliseconds / 1000 for milliseconds in record.times]
+    tries = list(zip_longest(seconds[::2], seconds[1::2]))
+    fields["began"] = tries[0][0] if tries else None
+    fields["ended"] = tries[-1][1] if tries and not record.is_open else None
+    fields["times"] = tries
+    return fields

@@ -1,7 +1,7 @@
-"""`RunIndex`: lists the runs of a class across its actors, and removes the ended ones that have expired.
+"""`RunIndex`: lists the runs of a class across its actors, without activating any.
 
-A run's entry changes in the write that changes its status; see `names`. Release 0.3 changes runs without their entries,
-so each page is checked against the runs themselves.
+Each run has an entry in an index of its class, under its status. The entry changes in the same write as the status.
+But release 0.3 changes and ends runs without their entries, so each page of entries is checked against the stored runs.
 """
 
 from __future__ import annotations
@@ -10,10 +10,10 @@ import asyncio
 import contextlib
 import zlib
 from collections import defaultdict, deque
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Iterable, Sequence
 from contextvars import Context
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, cast, get_args
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast, get_args
 
 from ringcast.errors import ConfigError, StoreError
 
@@ -22,36 +22,44 @@ from .....actors.props import unsubscripted
 from .....actors.ref import is_spawned
 from .....actors.run_handle import RunStatus
 from ....stores import with_removal
-from ...access import scan
 from ...indexes.entries import index_id
 from ...indexes.keys import END, brief, cursor_of, key_of_cursor
 from ...rows.class_names import stored_name
 from ...rows.row_names import actor_of_row
-from ..history.archive import ArchivedRun, remove_all, remove_ended
-from ..history.format import decode_header
-from ..history.keys import EXPIRIES, IndexEntry, digest, id_of, kept_item, listed_after, read_expiry
+from ..history.archive import ArchivedRun, remove_all
+from ..history.format import UNREADABLE_HEADER, decode_header
+from ..history.keys import IndexEntry, digest, id_of, kept_item, listed_after
 from ..history.records import RunHeader
 from ..history.status import status_of
+from .expiry import ExpirySweep
 
 if TYPE_CHECKING:
     from ....activation.host import Host
     from ....stores import RemovingStore
     from ...access.node_store import NodeStore
 
+T = TypeVar("T")
+
 STATUSES: tuple[RunStatus, ...] = get_args(RunStatus)
 
 PAGE = 200
+"""The most runs that are read and checked at a time."""
 
 SEARCHED = 2000
-"""The entries that one request searches for an id."""
+"""How many entries one request of an operator searches for an id."""
 
-REMOVED_AT_ONCE = 8
 
-GRACE = 60.0
-"""Seconds after its expiry for which a run is not removed, so that no node whose date is behind still uses it."""
+class _Listed(NamedTuple):
+    """An entry of the index, and the row of its run's actor, which is the entry's value."""
 
-Entry = tuple[IndexEntry, str]
-"""An entry, and the row of its run."""
+    entry: IndexEntry
+    row: str
+
+    @property
+    def item_keys(self) -> list[str]:
+        """The keys in the row under which the run may be by now: that of its archived summary, and of its header."""
+        id = self.entry.unique_id
+        return [kept_item(id), self.entry.extent + id] if self.entry.extent else [kept_item(id)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +73,7 @@ class FoundRun:
         unique_id: The random text that logs show. It also serves as an id, where two clients have used one key.
         status: Its status as of its last save.
         began: The Unix time of its start.
-        ended: That of its end, if it has ended and is not put aside.
+        ended: The Unix time of its end, if it has ended and is not put aside.
         error: The exception that has ended it, as text.
         cursor: Pass it as ``after=`` to continue behind this result.
     """
@@ -82,187 +90,225 @@ class FoundRun:
 
 
 class RunIndex:
-    """One node's access to the entries of runs."""
+    """One node's access to the indexes of runs. A *place* is a run's position in the order from newest to oldest."""
 
     def __init__(self, host: Host, store: NodeStore) -> None:
-        """Work on a node's store."""
-        self._host, self._store = host, store
+        self._host = host
+        self._store = store
         self._ids: dict[ActorType, str | None] = {}
 
     def id_of(self, actor: ActorType) -> str | None:
-        """Return the id under which a class's entries are items; None if the open store keeps no indexes."""
+        """Return the id in the store of the index of a class's runs, or None if the store keeps no indexes."""
         if actor not in self._ids:
-            self._ids[actor] = None
-            with contextlib.suppress(ConfigError):
+            try:
                 self._store.index_store()
                 self._ids[actor] = index_id(stored_name(actor))
+            except ConfigError:
+                self._ids[actor] = None
         return self._ids[actor]
 
-    # ---- listing ---------------------------------------------------------------------------------
+    # ---- listing ----
 
     def runs(self, cls: type[Any], status: object, after: object, limit: object) -> AsyncIterator[FoundRun]:
-        """See `Node.runs`. Wrong arguments raise at once."""
+        """Check the arguments of `Node.runs`, and return its iterator. So wrong ones raise before any iteration."""
         actor = actor_type(unsubscripted(cls))
-        what = f"runs({actor.cls.__qualname__}"
+        call = f"runs({actor.cls.__qualname__}"
         if not actor.cls.__is_durable__:
-            raise TypeError(f"{what}): only a DurableActor has runs")
+            raise TypeError(f"{call}): only a DurableActor has runs")
         if status is not None and status not in STATUSES:
-            raise ValueError(f"{what}, status={brief(status)}): it takes None, or one of {', '.join(STATUSES)}")
+            raise ValueError(f"{call}, status={brief(status)}): it takes None, or one of {', '.join(STATUSES)}")
         if limit is not None and (not isinstance(limit, int) or limit < 0):
-            raise ValueError(f"{what}, limit={brief(limit)}): it takes a whole number, at least 0, or None")
-        if (place := END if after is None else key_of_cursor(after, _salt(actor))) is None:
-            raise ValueError(f"{what}, after={brief(after)}): that is not a cursor of this class's runs")
-        return self.behind(actor, None if status is None else str(status), place.removesuffix(END), limit)
+            raise ValueError(f"{call}, limit={brief(limit)}): it takes a whole number, at least 0, or None")
+        key = END if after is None else key_of_cursor(after, _cursor_salt(actor))
+        if key is None:
+            raise ValueError(f"{call}, after={brief(after)}): that is not a cursor of this class's runs")
+        # Cursors have the form of those of other indexes, whose keys have this terminator.
+        return self.after(actor, None if status is None else str(status), key.removesuffix(END), limit)
 
-    async def behind(
-        self, actor: ActorType, status: str | None, place: str, left: int | None
+    async def after(
+        self, actor: ActorType, status: str | None, place: str, limit: int | None
     ) -> AsyncIterator[FoundRun]:
-        """Yield at most `left` runs behind a `IndexEntry.place`."""
+        """Yield at most `limit` runs of a `status`, or of any, that are older than `place`. "" is before all runs."""
         try:
-            await self._store.index_store_for(actor)
-            entries = self._entries(actor, STATUSES if status is None else [status], place, min(left or PAGE, PAGE))
-            last = None
-            while left != 0 and (page := await _taken(entries, min(left or PAGE, PAGE))):
-                for found in await self._checked(actor, page):
-                    if status in (None, found.status) and found.unique_id != last:  # it may have changed its entry
-                        last, left = found.unique_id, left and left - 1
-                        yield found
+            await self._store.index_store_for(actor)  # This raises if the store cannot list runs.
+            statuses = STATUSES if status is None else [status]
+            entries = self._merged_entries(actor, statuses, place, min(limit or PAGE, PAGE))
+            count = 0
+            last_id = None
+            while count != limit:
+                page = await _take(entries, PAGE if limit is None else min(limit - count, PAGE))
+                if not page:
+                    return
+                for run in await self._read_runs(actor, page):
+                    # A run that changes its status during the listing may have left the wanted one, or be met under
+                    # both. Its place stays the same, so the two entries are neighbours.
+                    if status in (None, run.status) and run.unique_id != last_id:
+                        last_id = run.unique_id
+                        count += 1
+                        yield run
         except StoreError as error:
-            error.is_transient = True
+            error.is_transient = True  # A listing changes nothing, so it can always be tried again.
             raise
 
     async def search(self, actor: ActorType, id: str, place: str) -> tuple[list[FoundRun], str | None]:
-        """Return the runs with an id or a unique id among some behind a place, and the place to go on from, if any."""
+        """Look for runs with this id or unique id, among the next `SEARCHED` entries after `place`.
+
+        Returns:
+            Those runs, and the place from which to continue the search, or None if it has reached the end.
+        """
         await self._store.index_store_for(actor)
-        page, wanted = await _taken(self._entries(actor, STATUSES, place, SEARCHED), SEARCHED), digest(id, 8)
-        likely = [(listed, row) for listed, row in page if listed.id_digest == wanted or listed.unique_id == id]
-        found = {
-            one.unique_id: one for one in await self._checked(actor, likely[:PAGE]) if id in (one.id, one.unique_id)
-        }
-        return list(found.values()), page[-1][0].place if len(page) == SEARCHED else None
+        page = await _take(self._merged_entries(actor, STATUSES, place, SEARCHED), SEARCHED)
+        # An entry has only a short digest of its run's id, so each match is checked against the run itself.
+        wanted_digest = digest(id, 8)
+        candidates = [one for one in page if one.entry.id_digest == wanted_digest or one.entry.unique_id == id]
+        runs = await self._read_runs(actor, candidates[:PAGE])
+        matches = {run.unique_id: run for run in runs if id in (run.id, run.unique_id)}
+        next_place = page[-1].entry.place if len(page) == SEARCHED else None
+        return list(matches.values()), next_place
 
-    async def _entries(self, actor: ActorType, statuses: Sequence[str], place: str, size: int) -> AsyncIterator[Entry]:
-        """Yield the entries of some statuses behind a place, in the order of their places."""
-        afters = {status: listed_after(status, place) for status in statuses}
-        pages: dict[str, deque[Entry]] = {status: deque() for status in statuses}
+    async def _merged_entries(
+        self, actor: ActorType, statuses: Sequence[str], place: str, page_size: int
+    ) -> AsyncIterator[_Listed]:
+        """Yield the entries of some statuses after a place, the newest run first.
 
-        async def read(status: str) -> None:
-            items = await self._store.items(index_id(stored_name(actor)), afters.pop(status), size)
-            page = [(IndexEntry.read(key), row.decode()) for key, row in items]
-            pages[status] += [(listed, row) for listed, row in page if listed is not None and listed.status == status]
-            if len(pages[status]) == size:
-                afters[status] = items[-1][0]
+        Each status has its own sorted range in the index. This merges them, and reads each range a page at a time.
+        """
+        index = index_id(stored_name(actor))
+        buffers: dict[str, deque[_Listed]] = {status: deque() for status in statuses}
+        # For each status that may have more entries, the key after which to read on.
+        unread = {status: listed_after(status, place) for status in statuses}
+
+        async def refill(status: str) -> None:
+            items = await self._store.items(index, unread.pop(status), page_size)
+            for key, row in items:
+                entry = IndexEntry.read(key)
+                if entry is not None and entry.status == status:  # A page may run on into the next range.
+                    buffers[status].append(_Listed(entry, row.decode()))
+            if len(buffers[status]) == page_size:
+                unread[status] = items[-1][0]
 
         while True:
-            if empty := [status for status in afters if not pages[status]]:
-                await Context().run(asyncio.gather, *map(read, empty))  # the tasks must not belong to a running turn
-            if (first := min(filter(None, pages.values()), key=lambda page: page[0][0].place, default=None)) is None:
+            empty = [status for status in unread if not buffers[status]]
+            if empty:
+                await _gather_outside_turn(map(refill, empty))
+            filled = [buffer for buffer in buffers.values() if buffer]
+            if not filled:
                 return
-            yield first.popleft()
+            with_newest = min(filled, key=lambda buffer: buffer[0].entry.place)
+            yield with_newest.popleft()
 
-    async def _checked(self, actor: ActorType, page: list[Entry]) -> list[FoundRun]:
-        """Return the runs of some entries as they are stored now."""
-        by_row: defaultdict[str, list[str]] = defaultdict(list)
-        for listed, row in page:
-            if (named := actor_of_row(row)) is not None and not is_spawned(named[1]):
-                by_row[row] += [
-                    kept_item(listed.unique_id),
-                    *([listed.extent + listed.unique_id] if listed.extent else []),
-                ]
-        reads = (self._store.find_items(row, items) for row, items in by_row.items())
-        stored = dict(zip(by_row, await Context().run(asyncio.gather, *reads), strict=True)) if by_row else {}
-        keys = dict(zip(by_row, await self._store.keys_in(actor, list(by_row)), strict=True))
+    async def _read_runs(self, actor: ActorType, page: list[_Listed]) -> list[FoundRun]:
+        """Return the runs of some entries as they are stored now. Those that are gone or have expired are left out."""
+        item_keys: defaultdict[str, list[str]] = defaultdict(list)
+        for listed in page:
+            class_and_key = actor_of_row(listed.row)
+            if class_and_key is not None and not is_spawned(class_and_key[1]):  # Only keyed actors are listed.
+                item_keys[listed.row] += listed.item_keys
+        rows = list(item_keys)
+        reads = [self._store.find_items(row, item_keys[row]) for row in rows]
+        items = dict(zip(rows, await _gather_outside_turn(reads), strict=True)) if rows else {}
+        actor_keys = dict(zip(rows, await self._store.keys_in(actor, rows), strict=True))
+
         runs: list[FoundRun] = []
-        salt, now = _salt(actor), self._host.dates.earliest()
-        for listed, row in page:
-            if row in stored and (found := _condition(listed, stored[row], now)) is not None:
-                header, status, ended = found
-                id, cursor = listed.unique_id, cursor_of(listed.place + END, salt)
-                described = cast("RunStatus", status), header.began, ended, header.error, cursor
-                runs.append(FoundRun(keys[row], header.method, id_of(id, header.key), id, *described))
-        await self._remove_stale(
-            actor, [(one, row) for one, row in page if one.extent and _is_gone(one, stored.get(row))]
-        )
+        stale: list[_Listed] = []
+        now = self._host.dates.earliest()
+        salt = _cursor_salt(actor)
+        for listed in page:
+            entry, row = listed
+            if row not in items:
+                continue
+            # The entry says that its run is live, but the run is nowhere.
+            if entry.extent and items[row].keys().isdisjoint(listed.item_keys):
+                stale.append(listed)
+            state = _stored_state(entry, items[row], now)
+            if state is not None:
+                header, status, ended = state
+                run = FoundRun(
+                    key=actor_keys[row],
+                    method=header.method,
+                    id=id_of(entry.unique_id, header.key),
+                    unique_id=entry.unique_id,
+                    status=cast("RunStatus", status),
+                    began=header.began,
+                    ended=ended,
+                    error=header.error,
+                    cursor=cursor_of(entry.place + END, salt),
+                )
+                runs.append(run)
+        if stale:
+            await self._remove_stale(actor, stale)
         return runs
 
-    # ---- removing --------------------------------------------------------------------------------
+    # ---- removing ----
 
-    async def _remove_stale(self, actor: ActorType, stale: list[Entry]) -> None:
-        """Remove the entries of runs that release 0.3 has ended, or each listing would read them again."""
+    async def _remove_stale(self, actor: ActorType, stale: list[_Listed]) -> None:
+        """Remove the entries of runs that release 0.3 has ended, or each later listing would read them again."""
         index = index_id(stored_name(actor))
-        if stale:
-            with contextlib.suppress(ConfigError, StoreError):
-                store = with_removal(self._store.item_store())
-                await store.remove_items([(index, listed.entry, row.encode()) for listed, row in stale])
+        with contextlib.suppress(ConfigError, StoreError):  # The listing is right without this.
+            store = with_removal(self._store.item_store())
+            await store.remove_items([(index, listed.entry.entry, listed.row.encode()) for listed in stale])
 
     async def forget(self, row: str, header: bytes | None) -> bool:
-        """See `archive.remove_all`."""
-        named = actor_of_row(row)  # an actor whose key is too long has no runs
-        return named is not None and await remove_all(self._store, index_id(named[0]), row, header)
+        """Remove the archived runs and the index entries of an actor that is being erased. Return if it had any.
+
+        `header` is the head of the actor's `row`, which says where its live runs are stored.
+        """
+        class_and_key = actor_of_row(row)
+        if class_and_key is None:
+            return False  # Its key is too long to be read from the row's name, and such an actor has no runs.
+        return await remove_all(self._store, index_id(class_and_key[0]), row, header)
 
     async def sweep(self, store: RemovingStore) -> None:
-        """Remove the expired runs of the actors that this node owns."""
+        """Remove the expired runs of all actors that this node owns. If the store fails, a later sweep does it."""
+        classes = sorted({*self._store.hosted, *self._ids}, key=lambda actor: actor.name)
         try:
-            for actor in sorted({*self._store.hosted, *self._ids}, key=lambda actor: actor.name):
-                if actor.verbs and not self._store.is_other and (index := self.id_of(actor)) is not None:
-                    await self._sweep(store, actor, index)
+            for actor in classes:
+                has_workflows = bool(actor.verbs)
+                # `is_other` says that the rest of the cluster uses another store than this node has opened.
+                index = self.id_of(actor) if has_workflows and not self._store.is_other else None
+                if index is not None:
+                    await ExpirySweep(self._host, self._store, store, actor, index).run()
         except StoreError as error:
             self._host.log.info("the removal of expired runs is put off", error=str(error))
 
-    async def _sweep(self, store: RemovingStore, actor: ActorType, index: str) -> None:
-        host, kind = self._host, self._host.kinds.of(actor)
-        before = host.dates.earliest() - GRACE
 
-        def is_own(row: str) -> bool:
-            key = (actor_of_row(row) or ("", row))[1]
-            return is_spawned(key) or host.kinds.owner_or_none(kind, key) == host.node_id
-
-        async def remove(entry: str, row: str, expires: int, listed: IndexEntry) -> None:
-            found = await self._store.find_items(row, [kept_item(id := listed.unique_id)])
-            if not found:  # release 0.3 has erased its actor, whose key both entries still hold
-                await store.remove_items([(index, one, row.encode()) for one in (listed.entry, entry)])
-            elif (ended := ArchivedRun.read(id, found[kept_item(id)])).expires == expires:
-                await remove_ended(self._store, store, index, row, ended, found[kept_item(id)])
-            else:
-                await store.remove_items([(index, entry, row.encode())])
-
-        async for page in scan.items(self._store, index, EXPIRIES, REMOVED_AT_ONCE * len(host.kinds.members)):
-            due = [(key, row.decode(), *at) for key, row in page if (at := read_expiry(key)) and at[0] < before]
-            await asyncio.gather(*(remove(*one) for one in due if is_own(one[1])))
-            if len(due) < len(page):
-                return
+async def _gather_outside_turn(reads: Iterable[Awaitable[T]]) -> list[T]:
+    """Await some reads side by side. Their tasks get an empty context, so they do not count as the calling turn's."""
+    return await Context().run(asyncio.gather, *reads)
 
 
-async def _taken(entries: AsyncIterator[Entry], count: int) -> list[Entry]:
-    page: list[Entry] = []
-    while len(page) < count and (entry := await anext(entries, None)) is not None:
-        page.append(entry)
+async def _take(entries: AsyncIterator[_Listed], count: int) -> list[_Listed]:
+    """Return the next `count` entries of an iterator, or all that are left."""
+    page: list[_Listed] = []
+    while len(page) < count:
+        listed = await anext(entries, None)
+        if listed is None:
+            break
+        page.append(listed)
     return page
 
 
-def _is_gone(listed: IndexEntry, items: dict[str, bytes] | None) -> bool:
-    return items is not None and items.keys().isdisjoint(
-        (listed.extent + listed.unique_id, kept_item(listed.unique_id))
-    )
+def _stored_state(entry: IndexEntry, items: dict[str, bytes], now: float) -> tuple[RunHeader, str, float | None] | None:
+    """Return the header, the status and the end time of an entry's run, from the `items` that were read of its row.
 
-
-def _condition(listed: IndexEntry, items: dict[str, bytes], now: float) -> tuple[RunHeader, str, float | None] | None:
-    """Return the head, the status and the end of an entry's run, given its items; None if it is gone."""
-    id = listed.unique_id
-    if (value := items.get(listed.extent + id)) is not None:
+    None means that the run is gone, or has expired by the Unix time `now`.
+    """
+    live_header = items.get(entry.extent + entry.unique_id)
+    if live_header is not None:
         try:
-            header = decode_header(value)
+            header = decode_header(live_header)
         except ValueError:
-            header = RunHeader("?", 0.0)
-        return (
-            header,
-            status_of(header, has_begun=listed.status != "queued", fits=listed.status != "blocked").value,
-            None,
-        )
-    if (value := items.get(kept_item(id))) is not None and (ended := ArchivedRun.read(id, value)).expires > now:
-        return ended.header, ended.status, ended.ended
-    return None
+            header = UNREADABLE_HEADER
+        # The header does not tell whether the run is queued or blocked, so that is taken from the entry.
+        status = status_of(header, has_begun=entry.status != "queued", fits=entry.status != "blocked")
+        return header, status.value, None
+    summary = items.get(kept_item(entry.unique_id))
+    if summary is None:
+        return None
+    archived = ArchivedRun.read(entry.unique_id, summary)
+    return (archived.header, archived.status, archived.ended) if archived.expires > now else None
 
 
-def _salt(actor: ActorType) -> int:
+def _cursor_salt(actor: ActorType) -> int:
+    """Return the number that goes into the checksum of a class's cursors, so that those of others are refused."""
     return zlib.crc32(f"runs of {stored_name(actor)}".encode())

@@ -1,8 +1,15 @@
-"""Finds the run that a caller means by an id, whether it goes on or has ended.
+"""Finds the run that a caller means by an id, whether it is live or has ended.
 
-A unique id serves everybody who may call the handler. A client or a limited node finds the runs of its own keys, and
-those that members have started for a handle; never those of another client's keys. A member finds all. An HTTP
-user finds those that members have started for a handle, or the client on which the gateway runs.
+An id is either a run's random unique id, or the idempotency key of its call. A unique id cannot be guessed, so it works
+for everybody who may call the workflow. Idempotency keys can, so it depends on the caller which of them are searched:
+
+=========================  ==========================================================================================
+a full member              all keys
+a client, a limited node   its own keys, and those with which a member has started a run that has a handle
+an HTTP user               the keys of such runs of members, and of the client on which the gateway runs
+=========================  ==========================================================================================
+
+A run *has a handle* if it was begun with ``start``, or if its workflow has ``keep=``.
 """
 
 from __future__ import annotations
@@ -13,6 +20,7 @@ from ringcast.errors import NOT_SENT, RunCancelled, UnknownRun
 
 from .....actors.messages import Message, run_options
 from .....actors.run_handle import ID_MAX
+from .....security.identity import HTTP_SIGNER
 from ....activation.context import caller_of
 from ....activation.envelope import Envelope
 from ....activation.idempotency import Remembered
@@ -27,93 +35,189 @@ if TYPE_CHECKING:
     from ...turn.cell import TransactionalCell
     from ..lifecycle.runner import WorkflowRunner
 
+MEMBER = ""
+"""The prefix of the stored idempotency keys of full members: they have none."""
 
-class Replied(NamedTuple):
-    """A run of which only the reply under its idempotency key is left."""
+
+class StoredReply(NamedTuple):
+    """What is left of a run that has ended and was not archived: the reply under its idempotency key.
+
+    Attributes:
+        value: Its result.
+        failure: Or else its exception, in wire form.
+        stored_status: With a failure, the run's status. Release 0.3 does not store that.
+    """
 
     value: Any
     failure: list[Any] | None = None
     stored_status: str | None = None
-    """It comes with a failure, except from release 0.3."""
 
     @property
     def status(self) -> str:
-        """How it has ended."""
+        """How the run has ended: ``done``, ``failed`` or ``cancelled``."""
         if self.failure is None:
             return "done"
         if self.stored_status is not None:
             return self.stored_status
-        return "cancelled" if self.failure[0] == f"{RunCancelled.__module__}:{RunCancelled.__name__}" else "failed"
+        class_name = self.failure[0]
+        return "cancelled" if class_name == f"{RunCancelled.__module__}:{RunCancelled.__name__}" else "failed"
 
 
-Found = WorkflowRun | ArchivedRun | Replied
+Found = WorkflowRun | ArchivedRun | StoredReply
+"""A run that is live, one that is archived, or one of which only the reply is left."""
 
 
 def names_of(cell: TransactionalCell, handler: Message) -> list[str]:
-    """Return a handler's name and its aliases."""
-    others = (name for name, one in cell.kind.actor.messages.items() if one.function is handler.function)
-    return list(dict.fromkeys([handler.name, *others]))
+    """Return a workflow's name, and then its aliases. A run that began before a renaming is stored under one."""
+    handlers = cell.kind.actor.messages
+    aliases = [name for name, other in handlers.items() if other.function is handler.function]
+    return list(dict.fromkeys([handler.name, *aliases]))
+
+
+def key_prefix_of(envelope: Envelope) -> str | None:
+    """Return the prefix with which the idempotency keys of a message's sender are stored.
+
+    That is `MEMBER` for a full member. An HTTP user gets None, because only digests of their keys are stored.
+    """
+    client = caller_of(envelope)
+    if client is not None:
+        return None if client.signed_by == HTTP_SIGNER else f"client {client.name}: "
+    sink = envelope.sink.first if isinstance(envelope.sink, Remembered) else envelope.sink
+    node = getattr(sink, "identity", None)  # Only the link to another node has one.
+    is_limited_node = node is not None and node.allow is not None
+    return f"node {node.name}: " if node is not None and is_limited_node else MEMBER
 
 
 async def find_run(runner: WorkflowRunner, handler: Message, id: object, envelope: Envelope) -> Found | None:
-    """Return a handler's run of an id, as the sender of `envelope` may see it. Raise `StoreError` if that is away."""
+    """Return the run of a workflow that has this id, among those that the sender of `envelope` may find by it.
+
+    Raises:
+        StoreError: If the archive has to be searched, and the store is unavailable.
+    """
     if not isinstance(id, str) or len(id.removeprefix(FOR_HTTP_USER)) > ID_MAX:
         return None
-    cell, methods, owner = runner.cell, names_of(runner.cell, handler), _owner(envelope)
-    sharers = [""]
-    if id.startswith(FOR_HTTP_USER):
-        id, sharers, owner = id.removeprefix(FOR_HTTP_USER), [owner, ""] if owner else sharers, None
-    own = None if owner is None else owner + id
-    shared = [sharer + id for sharer in sharers if owner != "" and is_of_member(id)]
+    return await _Search(runner, handler, id, key_prefix_of(envelope)).find()
 
-    def has_handle(metadata: RunMetadata) -> bool:
-        return metadata.is_started or run_options(handler).keep is not None
 
-    def with_key(key: str | None) -> WorkflowRun | None:
-        found = (runner.table.with_key(method, key) for method in methods) if key is not None else ()
-        return next(filter(None, found), None)
+class _Search:
+    """One caller's search for one id."""
 
-    def among_others() -> WorkflowRun | None:
-        if owner != "":
-            return next((run for run in map(with_key, shared) if run is not None and has_handle(run.metadata)), None)
-        found = (run for run in runner.table if run.header.method in methods)
-        return next((run for run in found if id in map(bare_key, keys_of(run.header, run.metadata))), None)
+    def __init__(self, runner: WorkflowRunner, handler: Message, id: str, prefix: str | None) -> None:
+        """`prefix` is that of the caller's stored idempotency keys, or None if it cannot search its own."""
+        self._cell = runner.cell
+        self._table = runner.table
+        self._handler = handler
+        self._names = names_of(runner.cell, handler)
 
-    if (run := runner.table.get(id) or with_key(own)) is not None:
-        return run if run.header.method in methods else None
-    other = among_others()
-    items = [kept_item(id)] if is_unique_id(id) else []
-    items += [key_item(method, own) for method in methods if own is not None]
-    count = len(items)  # a caller's own run counts first, also if it has ended
-    if other is None:
-        items += [key_item(method, key) for key in shared for method in methods]
-        items += [key_item(method, id, is_bare=True) for method in methods if owner == ""]
-    kept = await find_ended(cell.store, cell.row.name, items, cell.host.dates.earliest()) if items else []
-    kept = [(item, ended) for item, ended in kept if ended.header.method in methods]
-    if kept and kept[0][0] in items[:count]:
-        return kept[0][1]
-    if own is not None and (reply := await cell.store.reply(cell.row.name, reply_key(handler.name, own))) is not None:
-        return Replied(*cell.store.codec.unpack_stored(reply, value_at=1)[1:4])
-    return other or next((ended for _, ended in kept if owner == "" or has_handle(ended.metadata)), None)
+        sharing_prefixes = [MEMBER]
+        if id.startswith(FOR_HTTP_USER):
+            # A gateway asks for an HTTP user. If it runs on a client, that client's keys count as shared with its
+            # users, and not as their own.
+            id = id.removeprefix(FOR_HTTP_USER)
+            if prefix:
+                sharing_prefixes = [prefix, MEMBER]
+            prefix = None
+        self._id = id
+        self._is_member = prefix == MEMBER
+        self._own_key = None if prefix is None else prefix + id
+        """The id as a stored idempotency key of the caller's own."""
+        self._shared_keys: list[str] = []
+        """The id as the keys of others, by which a caller that is no member may find a run that has a handle."""
+        # An id that carries an owner's prefix itself would otherwise reach that owner's runs.
+        if not self._is_member and is_of_member(id):
+            self._shared_keys = [sharer + id for sharer in sharing_prefixes]
+
+    async def find(self) -> Found | None:
+        """Return the run. The unique id and the caller's own key count first, even if their run has ended."""
+        live = self._table.get(self._id) or self._live_with_key(self._own_key)
+        if live is not None:
+            return live if live.header.method in self._names else None
+
+        # The archive is read once, for the caller's own run and for those of others.
+        live_of_other = self._live_of_other()
+        own_items = self._own_archive_items()
+        other_items = self._other_archive_items() if live_of_other is None else []
+        archived = await self._read_archive(own_items + other_items)
+        for item, run in archived:
+            if item in own_items:
+                return run
+        reply = await self._own_reply()
+        if reply is not None:
+            return reply
+        if live_of_other is not None:
+            return live_of_other
+        return next((run for _, run in archived if self._is_member or self._has_handle(run.metadata)), None)
+
+    def _has_handle(self, metadata: RunMetadata) -> bool:
+        """Return whether a run is meant to be found by others: it was begun with ``start``, or has ``keep=``."""
+        return metadata.is_started or run_options(self._handler).keep is not None
+
+    def _live_with_key(self, key: str | None) -> WorkflowRun | None:
+        """Return the live run that has a stored idempotency key, under any of the workflow's names."""
+        if key is None:
+            return None
+        runs = (self._table.with_key(name, key) for name in self._names)
+        return next((run for run in runs if run is not None), None)
+
+    def _live_of_other(self) -> WorkflowRun | None:
+        """Return a live run that somebody else has begun with the id as their key, if this caller may find it."""
+        if self._is_member:
+            for run in self._table:
+                if run.header.method in self._names and self._id in map(bare_key, keys_of(run.header, run.metadata)):
+                    return run
+            return None
+        for key in self._shared_keys:
+            shared = self._live_with_key(key)
+            if shared is not None and self._has_handle(shared.metadata):
+                return shared
+        return None
+
+    def _own_archive_items(self) -> list[str]:
+        """Return the keys of the items that would lead to an archived run by its unique id or the caller's own key."""
+        items = [kept_item(self._id)] if is_unique_id(self._id) else []
+        if self._own_key is not None:
+            items += [key_item(name, self._own_key) for name in self._names]
+        return items
+
+    def _other_archive_items(self) -> list[str]:
+        """Return the keys of the items that would lead to an archived run by the idempotency key of somebody else."""
+        if self._is_member:
+            return [key_item(name, self._id, is_bare=True) for name in self._names]
+        return [key_item(name, key) for key in self._shared_keys for name in self._names]
+
+    async def _read_archive(self, items: list[str]) -> list[tuple[str, ArchivedRun]]:
+        """Return this workflow's archived runs that `items` lead to, in their order, each with its item."""
+        if not items:
+            return []
+        cell = self._cell
+        found = await find_ended(cell.store, cell.row.name, items, cell.host.dates.earliest())
+        return [(item, run) for item, run in found if run.header.method in self._names]
+
+    async def _own_reply(self) -> StoredReply | None:
+        """Read the reply that is stored under the caller's own idempotency key, if there is one."""
+        if self._own_key is None:
+            return None
+        store = self._cell.store
+        reply = await store.reply(self._cell.row.name, reply_key(self._handler.name, self._own_key))
+        if reply is None:
+            return None
+        _arguments_digest, *outcome = store.codec.unpack_stored(reply, value_at=1)
+        return StoredReply(*outcome[:3])
 
 
 def id_for(envelope: Envelope, unique_id: str, key: str | None) -> str:
-    """Return a run's id for the sender of `envelope`. One that has joined it learns no key of another client."""
-    owner = _owner(envelope)
-    is_shown = key is not None and (is_of_member(key) or (owner is not None and key.startswith(owner)))
-    return id_of(unique_id, key if is_shown else None)
+    """Return the id to tell the sender of `envelope` for a run whose stored idempotency key is `key`.
 
-
-def _owner(envelope: Envelope) -> str | None:
-    """Return what the stored keys of a message's sender begin with. None for an HTTP user, whose keys are digests."""
-    if (client := caller_of(envelope)) is not None:
-        return None if client.signed_by == "http" else f"client {client.name}: "
-    node = getattr(envelope.sink.first if isinstance(envelope.sink, Remembered) else envelope.sink, "identity", None)
-    return "" if node is None or node.allow is None else f"node {node.name}: "
+    With ``overlap="skip"`` a caller can join the run of another client, whose key it must not learn. It then gets the
+    unique id.
+    """
+    prefix = key_prefix_of(envelope)
+    may_know_key = key is not None and (is_of_member(key) or (prefix is not None and key.startswith(prefix)))
+    return id_of(unique_id, key if may_know_key else None)
 
 
 def unknown_run(cell: TransactionalCell, handler: Message, id: object) -> BaseException:
-    """Return the error for an id that `find_run` has not found."""
+    """Return the `UnknownRun` for an id that finds nothing. It is marked as final, so a handle does not ask again."""
     what = (
         f"{cell.name}.{handler.name} has no run {id!r:.100}: none has begun with that id, or it has ended and is not "
         f"kept any more. @handler(keep=…) keeps runs for longer"
@@ -122,14 +226,19 @@ def unknown_run(cell: TransactionalCell, handler: Message, id: object) -> BaseEx
 
 
 async def outcome_of(
-    cell: TransactionalCell, handler: Message, found: ArchivedRun | Replied
+    cell: TransactionalCell, handler: Message, found: ArchivedRun | StoredReply
 ) -> tuple[Any, BaseException | None]:
-    """Return the result of an ended run, or its exception."""
+    """Return ``(result, None)`` or ``(None, exception)`` for a run that has ended."""
     codec = cell.store.codec
-    if isinstance(found, ArchivedRun):
-        if (outcome := await stored_outcome(cell.store, cell.row.name, found.id)) is None:
+    if isinstance(found, StoredReply):
+        if found.failure is None:
+            return found.value, None
+        failure = found.failure
+    else:
+        outcome = await stored_outcome(cell.store, cell.row.name, found.id)
+        if outcome is None:  # It has expired and was removed, just after its summary was read.
             return None, unknown_run(cell, handler, found.id)
         if isinstance(outcome, bytes):
             return codec.unpack_stored(outcome, value_at=0)[0], None
-        found = Replied(None, outcome)
-    return found.value, None if found.failure is None else mark_final(raised_again(found.failure, codec))
+        failure = outcome
+    return None, mark_final(raised_again(failure, codec))

@@ -1,4 +1,4 @@
-"""Answers the verbs of a `RunHandle` that have one reply: ``status``, ``steps`` and ``cancel``. Each is a turn."""
+"""Answers the requests of a `RunHandle` that have one reply: ``status``, ``steps`` and ``cancel``. Each is a turn."""
 
 from __future__ import annotations
 
@@ -20,49 +20,70 @@ if TYPE_CHECKING:
     from ..lifecycle.runner import WorkflowRunner
 
 TOKEN_MAX = 100
+"""The most characters in the token of a cancellation. It comes from the caller, and is stored."""
 
 
 async def answer(runner: WorkflowRunner, verb: RunVerb, call: Envelope) -> Any:
-    """Answer a verb. `call` has the run's handler as its message."""
-    cell, cancellation = runner.cell, None
+    """Answer one request of a handle. `call` has the request's arguments, and the run's workflow as its message.
+
+    The arguments may come from any client, so their form is checked here.
+    """
     match verb, call.args:
-        case "status" | "steps", [id]:
-            pass
+        case "status", [id]:
+            found = await find_run(runner, call.message, id, call)
+            return None if found is None else str(found.status)
+        case "steps", [id]:
+            return await steps_of(runner, await _require_run(runner, id, call))
         case "cancel", [id, bool(children), str(token)] if len(token) <= TOKEN_MAX:
-            cancellation = Cancellation(children, token)
+            return await _cancel(runner, id, Cancellation(children, token), call)
         case _:
+            cell = runner.cell
             raise cell.error(WrongArguments, call.message, f"{cell.name}.{call.message.name}: a malformed {verb}")
+
+
+async def _require_run(runner: WorkflowRunner, id: object, call: Envelope) -> Found:
+    """Return the run that a request names, or raise `UnknownRun`."""
     found = await find_run(runner, call.message, id, call)
-    if verb == "status":
-        return None if found is None else str(found.status)
     if found is None:
-        raise unknown_run(cell, call.message, id)
-    if cancellation is None:
-        return await steps_of(runner, found)
-
-    async def cancel(run: WorkflowRun, cancellation: Cancellation) -> bool:
-        return stage_cancel(runner, run, cancellation)
-
-    return isinstance(found, WorkflowRun) and await transact(cell, cancel(found, cancellation), call)
+        raise unknown_run(runner.cell, call.message, id)
+    return found
 
 
-def stage_cancel(runner: WorkflowRunner, run: WorkflowRun, cancellation: Cancellation) -> bool:
-    """Have the open transaction cancel a run, unless that has ended. Return whether it had not."""
-    if cancellation.token and cancellation in cancellations(run.records.values()):  # its reply was lost
-        return True
-    if runner.table.header(run) is None or run.header.error is not None or runner.finisher.is_ending(run):
+async def _cancel(runner: WorkflowRunner, id: object, request: Cancellation, call: Envelope) -> bool:
+    """Save the cancellation of a run, and return True. Return False if the run has ended."""
+    run = await _require_run(runner, id, call)
+    if not isinstance(run, WorkflowRun):
         return False
-    runner.table.stage_cancellation(run, cancellation)
+
+    async def stage() -> bool:
+        return stage_cancel(runner, run, request)
+
+    is_cancelled: bool = await transact(runner.cell, stage(), call)
+    return is_cancelled
+
+
+def stage_cancel(runner: WorkflowRunner, run: WorkflowRun, request: Cancellation) -> bool:
+    """Add the cancellation of a run to the open transaction. Return False instead if it has ended or failed."""
+    # A handle sends its request again if the reply was lost. That must not count as a second cancellation.
+    if request.token and request in cancellations(run.records.values()):
+        return True
+    has_ended = runner.table.header(run) is None or runner.finisher.is_ending(run)
+    if has_ended or run.header.error is not None:
+        return False
+    runner.table.stage_cancellation(run, request)
     return True
 
 
 async def steps_of(runner: WorkflowRunner, found: Found) -> list[dict[str, Any]]:
-    """Describe all steps of a run, also those that it is calling."""
+    """Return the fields of a `RunStep` for each step of a run, in the order in which they began."""
     if isinstance(found, WorkflowRun):
-        steps = () if found.execution is None else found.execution.steps.values()
-        calling = [step.record for step in steps if step.calling and not step.record.is_parked]
-        return describe_steps(found.records.values(), found.metadata, calling, has_ended=found.header.error is not None)
+        # A try that is under way is not in the history. Only the execution knows of it.
+        active_steps = () if found.execution is None else found.execution.steps.values()
+        running = [step.record for step in active_steps if step.calling and not step.record.is_parked]
+        has_failed = found.header.error is not None
+        return describe_steps(found.records.values(), found.metadata, running, has_ended=has_failed)
     if isinstance(found, ArchivedRun):
-        records = await stored_records(runner.cell.store, runner.cell.row.name, found.id)
+        cell = runner.cell
+        records = await stored_records(cell.store, cell.row.name, found.id)
         return describe_steps(records, found.metadata, has_ended=True)
-    return []
+    return []  # Only its reply is left.

@@ -1,20 +1,21 @@
-"""`RunStarter`: the turn of a message to a resumable handler, which saves a new run or finds the one that it means."""
+"""`RunStarter`: handles each message to a workflow, in a turn of its actor.
+
+That turn does not run the workflow. It saves the call as a new run, or finds the run that the call's idempotency key
+already has. The run gets its execution once the write has succeeded, and the actor is free for its next message.
+"""
 
 from __future__ import annotations
 
 import math
 import os
-from dataclasses import astuple
 from typing import TYPE_CHECKING, Any
 
-from ringcast.errors import MAYBE_EXECUTED, CodecError, MailboxFull, RunCancelled, WrongArguments
+from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled
 
 from .....actors.messages import run_options
 from .....actors.run_verbs import split_verb
-from .....actors.signatures import why_not_bound
-from ....activation.context import caller_of
 from ....activation.delivery import Delivery
-from ....activation.envelope import ClientSink, Envelope
+from ....activation.envelope import ClientSink, Envelope, Sink
 from ....activation.idempotency import Remembered
 from ...outbox.outbox import Outbox
 from ...turn.keyed_calls import require_retry, stored_reply
@@ -26,199 +27,260 @@ from ..history.keys import bare_key, key_item
 from ..history.records import RunHeader, keys_of
 from ..lifecycle.parent_wakeups import parent_in, parent_record
 from ..lifecycle.run import WorkflowRun
+from .admission import RunAdmission
 from .lookup import id_for, names_of, outcome_of
 from .requests import answer
 
 if TYPE_CHECKING:
     from ..lifecycle.runner import WorkflowRunner
 
-RUNS_MAX, BYTES_MAX = 10_000, 64 << 20
-"""The most runs of one actor, and the bytes of their arguments beyond which clients are refused. While the actor is
-active, all are in memory."""
-
 JOINED_MAX = 100
-"""The most idempotency keys that a run remembers of the calls that ``overlap="skip"`` has made join it."""
+"""The most idempotency keys that a run remembers of the calls that have joined it under ``overlap="skip"``."""
 
 
 class RunStarter:
-    """Begins the runs of one activation."""
+    """Starts the runs of one activation.
+
+    Throughout, a message has an idempotency key if its sink is a `Remembered`, which holds the key and the digest of
+    the arguments. A message from ``context.send`` has a `Delivery` as its sink, and a tell has none.
+    """
 
     def __init__(self, runner: WorkflowRunner) -> None:
-        """Work on an activation's runs."""
-        self._runner, self._cell, self._table = runner, runner.cell, runner.table
-        self._has_warned_of_size = False
+        self._runner = runner
+        self._cell = runner.cell
+        self._table = runner.table
+        self._admission = RunAdmission(runner.cell, runner.table)
 
     async def call(self, envelope: Envelope) -> Any:
-        """Run the turn of an ask, a tell, or a verb of a `RunHandle`."""
+        """Handle an ask or a tell of a workflow, or a request of a handle, whose name is like ``place#status``."""
         name, verb = split_verb(envelope.message.name)
-        if isinstance(envelope.sink, Remembered) and verb is not None:
-            envelope.sink.forget()
         if verb is None:
-            return await self._ask(envelope)
+            return await self._ask_or_tell(envelope)
+        if isinstance(envelope.sink, Remembered):
+            envelope.sink.forget()  # The activation must not answer a retry from its cache, since runs change.
         call = envelope.copy()
         call.message = self._cell.kind.actor.messages[name]
-        return await (self._start(call) if verb == "start" else answer(self._runner, verb, call))
+        if verb == "start":
+            return await self._start_for_handle(call)
+        return await answer(self._runner, verb, call)
 
-    async def _ask(self, envelope: Envelope) -> Any:
-        """Start a call's run or find it, and let an ask wait for the end."""
-        runner, cell, sink, step, run = self._runner, self._cell, envelope.sink, StepAsk.of(envelope), None
+    # ---- asks and tells ----
+
+    async def _ask_or_tell(self, envelope: Envelope) -> Any:
+        """Start a run for a plain call, or find the one that its idempotency key has.
+
+        If that run has ended, return or raise its outcome. Otherwise return None, and leave an ask waiting for the run.
+        """
+        sink = envelope.sink
+        parent_step = StepAsk.of(envelope)
+        run = None
         if isinstance(sink, Remembered):
-            if (run := self._table.with_key(None if step else envelope.message.name, sink.key)) is not None:
-                require_retry(cell, keys_of(run.header, run.metadata)[sink.key], sink, envelope)
-                if step is not None and run.header.key == sink.key:  # one that has only joined it is not its parent
-                    await self._adopt(run, step, envelope)
-            elif (found := await stored_reply(cell, sink, envelope)) is not None:
-                sink.forget()  # the store knows when it expires
-                return found[0]
-            elif step is not None and step.is_parked:
-                what = f"{cell.name}.{envelope.message.name} has no outcome: an operator has dropped or erased its run"
-                raise mark_final(cell.error(RunCancelled, envelope.message, what, MAYBE_EXECUTED))
-            elif run_options(envelope.message).keep and (ended := await self._kept(sink, envelope)) is not None:
-                sink.forget()
-                value, error = await outcome_of(cell, envelope.message, ended)
-                if error is not None:
-                    raise error
-                return value
-        is_new, run = run is None, run or await transact(cell, self.begin(envelope), envelope)
-        if sink is not None and envelope.deadline != math.inf and not (isinstance(sink, ClientSink) and sink.is_told):
-            if isinstance(sink, Remembered):
-                sink.forget()  # each further ask comes here, with its own deadline
-            runner.callers.add(run, envelope.copy())
-            envelope.sink = None
-            if run.header.failure is not None:
-                runner.finisher.finish(run, None, raised_again(run.header.failure, cell.store.codec))
-            elif step is not None:
-                runner.finisher.parent_has_asked(run, is_new=is_new)
+            # The key of a parent's step finds its child under any name, because a deployment may have changed the step.
+            run = self._live_run(None if parent_step else envelope.message.name, sink, envelope)
+            if run is None:
+                ended = await self._outcome_if_ended(sink, envelope, parent_step)
+                if ended is not None:
+                    return ended[0]
+            elif parent_step is not None and run.header.key == sink.key:  # A step that has only joined is no parent.
+                await self._update_parent(run, parent_step, envelope)
+
+        is_new = run is None
+        if run is None:
+            run = await transact(self._cell, self.begin(envelope), envelope)
+            assert run is not None
+        if _waits_for_result(envelope):
+            self._leave_waiting(envelope, run, is_from_parent=parent_step is not None, is_new=is_new)
         return None
 
-    async def _start(self, envelope: Envelope) -> tuple[str, str | None]:
-        """Start a run for a handle, or find it. Return its id, and its unique id if that will go on finding it."""
-        cell, sink, run = self._cell, envelope.sink, None
-        if isinstance(sink, Remembered):
-            if (run := self._table.with_key(envelope.message.name, sink.key)) is not None:
-                require_retry(cell, keys_of(run.header, run.metadata)[sink.key], sink, envelope)
-            elif (ended := await self._kept(sink, envelope)) is not None:
-                return id_for(envelope, ended.id, ended.header.key), ended.id
-            elif await self._has_reply(sink, envelope):
-                return bare_key(sink.key), None
+    def _live_run(self, method: str | None, sink: Remembered, envelope: Envelope) -> WorkflowRun | None:
+        """Return the live run that has a call's idempotency key, at the workflow `method` or with None at any.
 
-        async def stage() -> WorkflowRun:
-            started = run or await self.begin(envelope, is_started=True)
-            if not (self._table.metadata(started).is_started or self._runner.finisher.is_ending(started)):
-                self._table.stage_metadata(started, is_started=True)
-            return started
+        Raises:
+            WrongArguments: If the key was first used with other arguments.
+        """
+        run = self._table.with_key(method, sink.key)
+        if run is not None:
+            require_retry(self._cell, keys_of(run.header, run.metadata)[sink.key], sink, envelope)
+        return run
 
-        if run is None or not run.metadata.is_started:
-            run = await transact(cell, stage(), envelope)
-        assert run is not None
-        return id_for(envelope, run.id, run.header.key), run.id if run.metadata.is_started else None
+    async def _outcome_if_ended(
+        self, sink: Remembered, envelope: Envelope, parent_step: StepAsk | None
+    ) -> tuple[Any] | None:
+        """If the run of an ask's idempotency key has ended, return ``(result,)`` or raise its exception.
 
-    async def _kept(self, sink: Remembered, envelope: Envelope) -> ArchivedRun | None:
-        """Return the ended run of a call's key, if that is kept."""
+        None means that the key has had no run, so that one must be started.
+        """
+        cell = self._cell
+        handler = envelope.message
+        reply = await stored_reply(cell, sink, envelope)
+        if reply is not None:
+            sink.forget()  # The activation's cache of replies could outlast the stored one.
+            return reply
+        if parent_step is not None and parent_step.is_parked:
+            # The child has existed, since it parked this step, but has left no reply. It must not run a second time.
+            what = f"{cell.name}.{handler.name} has no outcome: an operator has dropped or erased its run"
+            raise mark_final(cell.error(RunCancelled, handler, what, MAYBE_EXECUTED))
+
+        # A stored reply lasts for a day at most. Only with ``keep=`` can the archive remember a key for longer.
+        archived = await self._archived_run(sink, envelope) if run_options(handler).keep else None
+        if archived is None:
+            return None
+        sink.forget()
+        result, error = await outcome_of(cell, handler, archived)
+        if error is not None:
+            raise error
+        return (result,)
+
+    async def _archived_run(self, sink: Remembered, envelope: Envelope) -> ArchivedRun | None:
+        """Return the archived run that has a call's idempotency key. Raise `WrongArguments` if the key is reused."""
         cell = self._cell
         if cell.row.is_new and not self._table.has_archived:
+            return None  # This saves a read for an actor that was never stored before.
+        items = [key_item(name, sink.key) for name in names_of(cell, envelope.message)]
+        found = await find_ended(cell.store, cell.row.name, items, cell.host.dates.earliest())
+        if not found:
             return None
-        items = [key_item(method, sink.key) for method in names_of(cell, envelope.message)]
-        for _, ended in await find_ended(cell.store, cell.row.name, items, cell.host.dates.earliest()):
-            require_retry(cell, keys_of(ended.header, ended.metadata).get(sink.key), sink, envelope)
-            return ended
-        return None
+        _, archived = found[0]
+        require_retry(cell, keys_of(archived.header, archived.metadata).get(sink.key), sink, envelope)
+        return archived
 
-    async def _has_reply(self, sink: Remembered, envelope: Envelope) -> bool:
-        """Return whether an ask with a call's key has had its run, which is not kept."""
-        try:
-            return await stored_reply(self._cell, sink, envelope, raises=False) is not None
-        except CodecError:  # its result does not load
-            return True
+    async def _update_parent(self, run: WorkflowRun, step: StepAsk, envelope: Envelope) -> None:
+        """Save which step of another workflow waits for a live run, unless the run's history says so already.
 
-    async def _adopt(self, run: WorkflowRun, step: StepAsk, envelope: Envelope) -> None:
-        """Record the parent of a run that release 0.3 has begun, or whose step a release has changed."""
+        It does not if release 0.3 has begun the run, or if a deployment has changed the step's options.
+        """
+        recorded = parent_in(run.records)
+        if recorded == StepAsk(step.row, step.item, step.may_park):
+            return
 
         async def stage() -> None:
-            may_park = step.may_park or bool(known and known.may_park)
+            # A parent that could be parked before may still be, and is then still owed a wake-up.
+            may_park = step.may_park or (recorded is not None and recorded.may_park)
             self._table.stage_record(run, parent_record(step._replace(may_park=may_park)))
 
-        if (known := parent_in(run.records)) != StepAsk(*step[:3]):
-            await transact(self._cell, stage(), envelope)
+        await transact(self._cell, stage(), envelope)
+
+    def _leave_waiting(self, envelope: Envelope, run: WorkflowRun, *, is_from_parent: bool, is_new: bool) -> None:
+        """Have an ask answered when its run ends, and not when this turn does. `is_new`: the ask has begun the run."""
+        runner = self._runner
+        if isinstance(envelope.sink, Remembered):
+            envelope.sink.forget()  # A retry must get a turn of its own, so that it waits with its own deadline.
+        runner.callers.add(run, envelope.copy())
+        envelope.sink = None  # So the end of this turn sends no reply.
+        if run.header.failure is not None:
+            # The run has failed earlier, and was kept because nobody was there to hear of it. Now somebody is.
+            runner.finisher.finish(run, None, raised_again(run.header.failure, self._cell.store.codec))
+        elif is_from_parent:
+            runner.finisher.parent_has_asked(run, is_new=is_new)
+
+    # ---- start ----
+
+    async def _start_for_handle(self, envelope: Envelope) -> tuple[str, str | None]:
+        """Start a run for ``start``, or find the one that the call's idempotency key has.
+
+        Returns:
+            The id for the handle, and the run's unique id. The latter is None if the run is not archived at its end, so
+            that only its idempotency key will find its outcome.
+        """
+        sink = envelope.sink
+        run = None
+        if isinstance(sink, Remembered):
+            run = self._live_run(envelope.message.name, sink, envelope)
+            if run is None:
+                archived = await self._archived_run(sink, envelope)
+                if archived is not None:
+                    return id_for(envelope, archived.id, archived.header.key), archived.id
+                if await self._has_stored_reply(sink, envelope):
+                    return bare_key(sink.key), None
+
+        if run is None or not run.metadata.is_started:
+            run = await transact(self._cell, self._stage_started(run, envelope), envelope)
+            assert run is not None
+        return id_for(envelope, run.id, run.header.key), run.id if run.metadata.is_started else None
+
+    async def _stage_started(self, run: WorkflowRun | None, envelope: Envelope) -> WorkflowRun:
+        """Mark a run as having a handle in the open transaction, so that it is archived. Without a `run`, begin one."""
+        if run is None:
+            run = await self.begin(envelope, is_started=True)  # This may join a run that an ask has begun.
+        # For a run that is ending, it is decided already whether it is archived.
+        if not self._table.metadata(run).is_started and not self._runner.finisher.is_ending(run):
+            self._table.stage_metadata(run, is_started=True)
+        return run
+
+    async def _has_stored_reply(self, sink: Remembered, envelope: Envelope) -> bool:
+        """Return whether an ask with the call's idempotency key has had a run, which has ended and left a reply."""
+        try:
+            return await stored_reply(self._cell, sink, envelope, raises=False) is not None
+        except CodecError:  # There is one, although its result no longer loads.
+            return True
+
+    # ---- a new run ----
 
     async def begin(self, envelope: Envelope, *, is_started: bool = False) -> WorkflowRun:
-        """Add a new run to the open transaction, unless its handler's ``overlap`` has the call join another."""
-        cell, table, queues, message, sink = (
-            self._cell,
-            self._table,
-            self._runner.queues,
-            envelope.message,
-            envelope.sink,
-        )
-        call, overlap = self._packed_call(envelope), queues.overlap(message.name)
-        key, arguments = (sink.key, sink.arguments) if isinstance(sink, Remembered) else (None, None)
+        """Add a run for a call to the open transaction, and return it. `is_started` says that it has a handle.
+
+        With ``overlap="skip"``, the call joins a run that is there already, and that one is returned.
+        """
+        table = self._table
+        queues = self._runner.queues
+        sink = envelope.sink
+        name = envelope.message.name
+        call = self._admission.encode_call(envelope)
         # `send` has returned this id to the application, which may look the run up as if it had called `start`.
         sent_id = sink.run_id if isinstance(sink, Delivery) else None
-        is_cancelled = (
-            isinstance(sink, Delivery)
-            and (outbox := cell.participant(Outbox)) is not None
-            and outbox.is_cancelled(sink)
-        )
-        for other in list(queues.of(message.name)) if overlap in ("skip", "replace") and not is_cancelled else ():
-            if overlap == "skip" and not self._runner.finisher.is_ending(other):
-                joined = dict(table.metadata(other).joined)
-                if key is not None and len(joined) < JOINED_MAX:
-                    table.stage_metadata(other, joined=tuple(({key: arguments} | joined).items()))
-                elif sent_id is not None and len(joined) < JOINED_MAX:
-                    table.stage_metadata(other, joined=(*joined.items(), (sent_id, None)), is_started=True)
-                return other
-            if (
-                overlap == "replace" and (header := table.header(other)) and not header.is_cancelled
-            ):  # it may compensate
-                table.stage_cancellation(other)
-        run = WorkflowRun(
-            sent_id or os.urandom(16).hex(),
-            RunHeader(message.name, table.next_began(cell.host.dates.now()), key, arguments),
-            call,
-        )
-        run.cause = envelope.cause
-        table.stage_new(run, is_queued=queues.must_wait(message.name), is_started=is_started or sent_id is not None)
-        if (step := StepAsk.of(envelope)) is not None:
-            table.stage_record(run, parent_record(step))
+
+        # A run that begins as cancelled only compensates, so it neither joins nor replaces another.
+        is_cancelled = self._was_cancelled_in_outbox(sink)
+        if not is_cancelled and queues.overlap(name) == "skip":
+            for other in queues.of(name):
+                if not self._runner.finisher.is_ending(other):
+                    self._stage_join(other, sink, sent_id)
+                    return other
+        elif not is_cancelled and queues.overlap(name) == "replace":
+            self._stage_replacement(name)
+
+        header = RunHeader(name, table.next_began(self._cell.host.dates.now()))
+        if isinstance(sink, Remembered):
+            header = header._replace(key=sink.key, arguments=sink.arguments)
+        run = WorkflowRun(sent_id or os.urandom(16).hex(), header, call, cause=envelope.cause)
+        table.stage_new(run, is_queued=queues.must_wait(name), is_started=is_started or sent_id is not None)
+        parent_step = StepAsk.of(envelope)
+        if parent_step is not None:
+            table.stage_record(run, parent_record(parent_step))
         if is_cancelled:
             table.stage_cancellation(run)
         return run
 
-    def _packed_call(self, envelope: Envelope) -> bytes:
-        """Encode the call of a new run, or raise why it cannot begin."""
-        cell, message, codec = self._cell, envelope.message, self._cell.store.codec
-        args, kwargs, caller, what = (
-            envelope.args,
-            envelope.kwargs or {},
-            caller_of(envelope),
-            f"{cell.name}.{message.name}",
-        )
-        if message.function is not None and (why := why_not_bound(message.function, len(args), *kwargs)):
-            raise cell.error(WrongArguments, message, f"{what}: {why}")
-        if len(self._table) >= RUNS_MAX:
-            full = f"{what} was not begun: the actor has {RUNS_MAX:,} runs, which is the most; use more actors"
-            raise cell.error(MailboxFull, message, full)
-        if not (self._table or cell.store.is_readable(cell.row.name)):  # no node could wake the actor
-            raise cell.error(WrongArguments, message, f"{what}: its key is too long for runs; use a digest of it")
-        try:
-            call = codec.pack([list(args), kwargs, envelope.trace, caller and astuple(caller)])
-        except CodecError:
-            why = f"{what} was not begun, because its call cannot be stored: {codec.explain_arguments(args, kwargs)}"
-            raise cell.error(WrongArguments, message, why) from None
-        if len(call) > (most := cell.store.max_state_bytes):
-            size = f"its arguments take {len(call)} bytes, and NodeConfig(max_state_bytes={most}) is the most"
-            raise cell.error(WrongArguments, message, f"{what} was not begun: {size}; pass their location instead")
-        if self._table and self._table.call_bytes + len(call) > max(BYTES_MAX, 8 * most):
-            size = f"the arguments of the actor's runs take {self._table.call_bytes:,} bytes, and there is no more room"
-            if caller is not None:
-                raise cell.error(MailboxFull, message, f"{what} was not begun: {size}; try later, or use more actors")
-            # Release 0.3 had no such limit, and a member's tell that was refused here would be lost.
-            if not self._has_warned_of_size:
-                self._has_warned_of_size = True
-                cell.host.log.warning(
-                    "the arguments of an actor's runs take much memory",
-                    actor=cell.name,
-                    bytes=self._table.call_bytes,
-                    advice="use more actors, or pass the location of the data; calls of clients are refused meanwhile",
-                )
-        return call
+    def _was_cancelled_in_outbox(self, sink: Sink | None) -> bool:
+        """Return whether the actor has sent this call to itself, and has cancelled the workflow before it arrived."""
+        if not isinstance(sink, Delivery):
+            return False
+        outbox = self._cell.participant(Outbox)
+        return outbox is not None and outbox.is_cancelled(sink)
+
+    def _stage_join(self, run: WorkflowRun, sink: Sink | None, sent_id: str | None) -> None:
+        """Let a call's idempotency key, or the id that ``send`` has returned for it, find the run that it joins."""
+        joined = dict(self._table.metadata(run).joined)
+        if len(joined) >= JOINED_MAX:
+            return
+        if isinstance(sink, Remembered):
+            joined = {sink.key: sink.arguments} | joined
+            self._table.stage_metadata(run, joined=tuple(joined.items()))
+        elif sent_id is not None:
+            self._table.stage_metadata(run, joined=(*joined.items(), (sent_id, None)), is_started=True)
+
+    def _stage_replacement(self, name: str) -> None:
+        """Cancel the other runs of a workflow with ``overlap="replace"``. The new run is queued until they end."""
+        for other in list(self._runner.queues.of(name)):
+            header = self._table.header(other)
+            if header is not None and not header.is_cancelled:  # One that is cancelled already may be compensating.
+                self._table.stage_cancellation(other)
+
+
+def _waits_for_result(envelope: Envelope) -> bool:
+    """Return whether the sender of a message waits for the result of its run, as that of an ordinary ask does."""
+    sink = envelope.sink
+    # Every ask has a deadline. A message from `context.send` has none, nor has a request whose caller has hung up.
+    if sink is None or envelope.deadline == math.inf:
+        return False
+    return not (isinstance(sink, ClientSink) and sink.is_told)  # A client's tell has a sink too, for its gateway.

@@ -1,15 +1,17 @@
-"""`RunStreams`: serves the verbs of a `RunHandle` that are streams, ``result`` and ``follow``.
+"""`RunStreams`: serves the requests of a `RunHandle` that wait, ``result`` and ``follow``. Both are streamed replies.
 
-They hold no turn, and no actor that is to move: each is cut off as soon as its run calls no step there, and its handle
-asks again. ``result`` gives ``[]`` while the run goes on, and then ``[result]`` or its exception. ``follow`` gives
-lists of events, and None at the run's end.
+* ``result`` yields ``[]`` now and then while the run goes on, and at its end ``[result]``, or fails with its exception.
+* ``follow`` yields lists of events, which are empty now and then while the run is quiet, and None at its end.
+
+The empty items are heartbeats, by which a handle knows that the node is still there. A stream holds no turn. It does
+not keep its actor from moving either: it is cut off, and the handle opens another at the new node.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Callable, Iterable
 from contextvars import Context
 from typing import TYPE_CHECKING, Any
 
@@ -26,172 +28,240 @@ from ..history.archive import ArchivedRun, stored_events
 from ..history.event_log import Follower, FollowerEvent
 from ..history.keys import FOR_HTTP_USER
 from ..lifecycle.run import WorkflowRun
-from .lookup import Found, find_run, outcome_of, unknown_run
+from .lookup import Found, StoredReply, find_run, outcome_of, unknown_run
 from .requests import steps_of
 
 if TYPE_CHECKING:
     from ..lifecycle.runner import WorkflowRunner
 
 BATCH_BYTES = 16 << 10
-"""About the most bytes in one item of a follower's stream."""
+"""About the most bytes of events in one item of a follower's stream."""
 
 BATCH_EVENTS = 256
+"""The most events in one item of a follower's stream."""
 
 GATHER = 0.002
-"""Seconds for which events that come faster than this are gathered, so that they travel together."""
+"""Seconds for which events are collected if they come faster than this, so that they are sent together."""
 
 
 class RunStreams:
-    """The streams of the handles of one activation's runs."""
+    """The open streams of handles at one activation."""
 
     def __init__(self, runner: WorkflowRunner) -> None:
-        """Start with none."""
-        self._runner, self._cell = runner, runner.cell
-        self._watched: dict[Envelope, WorkflowRun | None] = {}
-        self._timer: asyncio.TimerHandle | None = None
-        self._beats = 0
+        self._runner = runner
+        self._cell = runner.cell
+        self._streams: dict[Envelope, WorkflowRun | None] = {}
+        """The request of each open stream, with the live run that it is watching, if any."""
+        self._heartbeat_timer: asyncio.TimerHandle | None = None
+        self._heartbeats = 0
+        """How often the timer has fired. A stream sends a heartbeat when it sees that this has changed."""
 
     async def serve(self, envelope: Envelope) -> None:
-        """Run the side turn of a stream."""
-        self._watched[envelope] = None
-        self._timer = self._timer or self._cell.host.loop.call_later(HEARTBEAT, self._beat, context=Context())
+        """Serve one stream until it ends. This runs beside the actor's turns."""
+        self._streams[envelope] = None
+        if self._heartbeat_timer is None:
+            self._schedule_heartbeat()
         try:
             await serve_stream(self._cell, envelope, self._items(envelope))
         finally:
-            del self._watched[envelope]
-            self._stop_if_unwatched()
+            del self._streams[envelope]
+            if not self._streams and self._heartbeat_timer is not None:
+                self._heartbeat_timer.cancel()
+                self._heartbeat_timer = None
 
-    def _stop_if_unwatched(self) -> None:
-        if not self._watched and self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+    def _schedule_heartbeat(self) -> None:
+        self._heartbeat_timer = self._cell.host.loop.call_later(HEARTBEAT, self._send_heartbeats, context=Context())
 
-    def _beat(self) -> None:
-        self._beats += 1
-        self._timer = self._cell.host.loop.call_later(HEARTBEAT, self._beat, context=Context())
-        for run in self._watched.values():
+    def _send_heartbeats(self) -> None:
+        """Wake each stream that watches a run, so that it sends an empty item. One timer serves them all."""
+        self._heartbeats += 1
+        self._schedule_heartbeat()
+        for run in self._streams.values():
             if run is not None and run.feed is not None:
                 run.feed.wake()
 
     def release(self) -> None:
-        """Cut off the streams whose runs are calling no step, because the activation ends."""
-        side = self._cell.side
-        for envelope, run in list(self._watched.items()) if side is not None else ():
-            steps = (
-                () if run is None or run.execution is None or self._runner.is_closed else run.execution.steps.values()
-            )
-            assert side is not None
+        """Cut off the streams, because the activation wants to end. Their handles will ask its successor.
+
+        A stream stays while a function of its run is still executing here. The move waits for that anyway, and the
+        followers should get what it emits meanwhile.
+        """
+        side_turns = self._cell.side
+        if side_turns is None:
+            return
+        for envelope, run in list(self._streams.items()):
             assert envelope.sink is not None
-            turn = side.turn_of(envelope.sink, envelope.number)
-            if turn is not None and not any(step.is_outside and step.calling for step in steps):
-                side.cancel(turn)
+            turn = side_turns.turn_of(envelope.sink, envelope.number)
+            if turn is not None and not self._is_executing_function(run):
+                side_turns.cancel(turn)
+
+    def _is_executing_function(self, run: WorkflowRun | None) -> bool:
+        """Return whether some step of a run is executing a function in this activation, outside any turn."""
+        if run is None or run.execution is None or self._runner.is_closed:
+            return False
+        return any(step.is_outside and step.calling for step in run.execution.steps.values())
 
     async def _items(self, envelope: Envelope) -> AsyncGenerator[Any, None]:
-        cell, sink, (name, verb) = self._cell, envelope.sink, split_verb(envelope.message.name)
-        handler, (id, after, *_) = cell.kind.actor.messages[name], (*envelope.args, None, None)
-        assert sink is not None
-        if (found := await find_run(self._runner, handler, id, envelope)) is None:
-            sink.fail(envelope.number, unknown_run(cell, handler, id))
-        elif verb == "result":
+        """Yield the items of one stream. Its arguments are the run's id, and for ``follow`` a position."""
+        cell = self._cell
+        name, verb = split_verb(envelope.message.name)
+        handler = cell.kind.actor.messages[name]
+        id, after, *_ = (*envelope.args, None, None)
+        found = await find_run(self._runner, handler, id, envelope)
+        if found is None:
+            _fail(envelope, unknown_run(cell, handler, id))
+            return
+        if verb == "result":
             async for answer in self._result(envelope, handler, found):
                 yield answer
-        else:
-            try:
-                follower = Follower(getattr(found, "id", ""), after)
-            except ValueError as error:
-                run = str(id).removeprefix(FOR_HTTP_USER)
-                what = f"{cell.name}.{name}, run {run!r:.100}: follow(after={after!r:.100}): {error}"
-                sink.fail(envelope.number, cell.error(WrongArguments, handler, what))
-                return
-            async for given in self._events(envelope, found, follower):
-                for start in range(0, len(given) or 1, BATCH_EVENTS):
-                    yield self._decoded(given[start : start + BATCH_EVENTS])
-            yield None
+            return
 
-    def _decoded(self, given: Iterable[FollowerEvent]) -> list[list[Any]]:
-        unpack = self._cell.store.codec.unpack_stored
-        return [[at, step, item is None, item and unpack(item, value_at=0)[0]] for at, step, item in given]
+        try:
+            follower = Follower("" if isinstance(found, StoredReply) else found.id, after)
+        except ValueError as error:
+            shown_id = str(id).removeprefix(FOR_HTTP_USER)
+            what = f"{cell.name}.{name}, run {shown_id!r:.100}: follow(after={after!r:.100}): {error}"
+            _fail(envelope, cell.error(WrongArguments, handler, what))
+            return
+        async for events in self._events(envelope, found, follower):
+            if not events:
+                yield []
+            for start in range(0, len(events), BATCH_EVENTS):
+                yield self._as_sent(events[start : start + BATCH_EVENTS])
+        yield None
+
+    # ---- follow ----
+
+    def _as_sent(self, events: Iterable[FollowerEvent]) -> list[list[Any]]:
+        """Return events as a handle gets them: the position, the step, whether it is a restart, and the item."""
+        codec = self._cell.store.codec
+        return [
+            [position, step, encoded is None, None if encoded is None else codec.unpack_stored(encoded, value_at=0)[0]]
+            for position, step, encoded in events
+        ]
 
     async def _events(
         self, envelope: Envelope, found: Found, follower: Follower
     ) -> AsyncGenerator[list[FollowerEvent], None]:
-        cell = self._cell
+        """Yield lists of the events that a follower has not seen, from memory or the archive, until the run ends."""
         if isinstance(found, WorkflowRun):
-            self._watched[envelope], feed, beats = (
-                found,
-                found.open_feed(self._runner.actor),
-                -1,
-            )  # the first item comes at once
-            log, sent = feed.log or await feed.loaded(), -math.inf
-            while True:
-                if events := log.part(follower.index, BATCH_BYTES):
-                    is_hasty, sent = monotonic() < sent + GATHER, monotonic()
-                    yield follower.read(events)
-                    if is_hasty and follower.index == len(log.events):
-                        await asyncio.sleep(GATHER)
-                        sent = monotonic()
-                elif found not in self._runner.table or found.header.error is not None:
-                    break
-                elif beats != (beats := self._beats):
-                    yield []
-                else:
-                    await feed.changed()
+            self._streams[envelope] = found
+            async for events in self._live_events(found, follower):
+                yield events
         elif isinstance(found, ArchivedRun) and found.metadata.events:
-            async for page in stored_events(cell.store, cell.row.name, found.id):
+            async for page in stored_events(self._cell.store, self._cell.row.name, found.id):
                 yield follower.read(page)
+        # The follower may have seen items that a crash has lost, of a step that emitted nothing afterwards.
         if follower.may_be_owed:
-            yield follower.finish(step["name"] for step in await steps_of(self._runner, found))
+            steps = await steps_of(self._runner, found)
+            yield follower.finish(step["name"] for step in steps)
+
+    async def _live_events(self, run: WorkflowRun, follower: Follower) -> AsyncGenerator[list[FollowerEvent], None]:
+        """Yield lists of a live run's events as they are emitted, and heartbeats, until it has ended or failed."""
+        feed = run.open_feed(self._runner.actor)
+        log = feed.log or await feed.loaded()
+        last_heartbeat = -1  # So a heartbeat comes at once, and the follower knows that the run was found.
+        last_sent = -math.inf
+        while True:
+            events = log.part(follower.index, BATCH_BYTES)
+            if events:
+                comes_quickly = monotonic() < last_sent + GATHER
+                last_sent = monotonic()
+                yield follower.read(events)
+                # A model emits tokens faster than it pays to send them singly. So let some more arrive.
+                if comes_quickly and follower.index == len(log.events):
+                    await asyncio.sleep(GATHER)
+                    last_sent = monotonic()
+            elif run not in self._runner.table or run.header.error is not None:
+                return
+            elif last_heartbeat != self._heartbeats:
+                last_heartbeat = self._heartbeats
+                yield []
+            else:
+                await feed.changed()
+
+    # ---- result ----
 
     async def _result(self, envelope: Envelope, handler: Message, found: Found) -> AsyncGenerator[list[Any], None]:
-        runner, cell, sink = self._runner, self._cell, envelope.sink
-        assert sink is not None
-        if isinstance(found, WorkflowRun) and found not in runner.table:  # it has ended while others were looked for
-            return
-        if isinstance(found, WorkflowRun):
-            self._watched[envelope], feed, beats = found, found.open_feed(self._runner.actor), self._beats
-            waiter = _Waiter(sink, feed.wake)
-            runner.callers.add(found, asker := Envelope(handler, sink=waiter, deadline=math.inf))
+        """Yield heartbeats while a run goes on, and then ``[result]``. If it has raised, fail the stream with that."""
+        if not isinstance(found, WorkflowRun):
+            result, error = await outcome_of(self._cell, handler, found)
+        elif found not in self._runner.table:
+            return  # It has ended while the archive was searched. The handle asks again, and then finds it there.
+        else:
+            assert envelope.sink is not None
+            self._streams[envelope] = found
+            waiter = _ResultWaiter(envelope.sink, found.open_feed(self._runner.actor).wake)
+            # The stream waits as one of the run's callers, so that a failure counts as heard, and is not put aside.
+            ask = Envelope(handler, sink=waiter, deadline=math.inf)
+            self._runner.callers.add(found, ask)
             try:
-                if found.header.failure is not None:  # now a caller sees it
-                    runner.finisher.finish(found, None, raised_again(found.header.failure, cell.store.codec))
-                while waiter.outcome is None:
-                    if found.header.error is not None and found.header.failure is None:
-                        what = f"{cell.name}.{handler.name} is put aside, because {found.header.error}"
-                        waiter.fail(0, mark_final(cell.error(CallError, handler, what, MAYBE_EXECUTED)))
-                    elif beats != (beats := self._beats):
-                        yield []
-                    else:
-                        await feed.changed()
+                async for heartbeat in self._heartbeats_until_answered(found, handler, waiter):
+                    yield heartbeat
             finally:
-                if asker in found.callers:
-                    runner.callers.remove(found, asker)
-            value, error = waiter.outcome if found.unstored is None else (None, found.unstored)
-        else:
-            value, error = await outcome_of(cell, handler, found)
+                if ask in found.callers:
+                    self._runner.callers.remove(found, ask)
+            assert waiter.outcome is not None
+            # If the result could not be stored, a later `result()` would get that error. So this one does too.
+            result, error = waiter.outcome if found.unstored is None else (None, found.unstored)
         if error is None:
-            yield [value]
+            yield [result]
         else:
-            sink.fail(envelope.number, error)  # raised here, it could fail the actor once more
+            _fail(envelope, error)
+
+    async def _heartbeats_until_answered(
+        self, run: WorkflowRun, handler: Message, waiter: _ResultWaiter
+    ) -> AsyncGenerator[list[Any], None]:
+        """Yield an empty list at each heartbeat, until `waiter`, a caller of a live run, has got an outcome."""
+        cell = self._cell
+        feed = run.open_feed(self._runner.actor)
+        last_heartbeat = self._heartbeats
+        if run.header.failure is not None:
+            # The run has failed earlier, and was kept because nobody was there to hear of it. Now somebody is.
+            self._runner.finisher.finish(run, None, raised_again(run.header.failure, cell.store.codec))
+        while waiter.outcome is None:
+            if run.header.error is not None and run.header.failure is None:
+                # It has no exception, because it was stopped for crashing its process. It stays for an operator.
+                what = f"{cell.name}.{handler.name} is put aside, because {run.header.error}"
+                waiter.fail(0, mark_final(cell.error(CallError, handler, what, MAYBE_EXECUTED)))
+            elif last_heartbeat != self._heartbeats:
+                last_heartbeat = self._heartbeats
+                yield []
+            else:
+                await feed.changed()
 
 
-class _Waiter:
-    """The sink of the ask as which a ``result`` waits for its run."""
+def _fail(envelope: Envelope, error: BaseException) -> None:
+    """End a stream with an error. Raising it instead could fail the actor, as the exception of a handler may."""
+    assert envelope.sink is not None
+    envelope.sink.fail(envelope.number, error)
 
-    def __init__(self, stream: Sink, wake: Any) -> None:
-        self.peer, self._wake = stream.peer, wake
-        self._link = stream.inner if isinstance(stream, ClientSink) else stream
+
+class _ResultWaiter:
+    """The sink of a ``result`` stream among its run's callers. It keeps the outcome, and wakes the stream.
+
+    Attributes:
+        peer: The node of the stream's reader.
+        outcome: None at first, and then ``(result, None)`` or ``(None, exception)``.
+    """
+
+    def __init__(self, stream: Sink, wake: Callable[[], None]) -> None:
+        self.peer = stream.peer
         self.outcome: tuple[Any, BaseException | None] | None = None
+        self._wake = wake
+        self._link = stream.inner if isinstance(stream, ClientSink) else stream
 
     @property
     def is_up(self) -> bool:
+        """Whether the connection to the stream's reader is up. A reader on this node has none that could be down."""
         return getattr(self._link, "is_up", True)
 
     def reply(self, number: int, value: Any = None) -> None:
-        self.outcome = value, None
+        self.outcome = (value, None)
         self._wake()
 
     def fail(self, number: int, error: BaseException) -> None:
-        self.outcome = None, error
+        self.outcome = (None, error)
         self._wake()
 
-    item = end = reply
+    item = end = reply  # Each sink must have these, but a run's callers get no items.

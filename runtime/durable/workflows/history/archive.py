@@ -1,8 +1,10 @@
-"""Ended runs that are kept: writes them with the end of their run, reads them, and removes them. `names` has the keys.
+"""Reads and removes *archived* runs: those that have ended, and are kept for their handles and for operators.
 
-They are no part of the row's head or of its due time. So an activation loads none, and they keep no state from
-expiring. One is unknown from its expiry on. Some time later a node finds it by the index, and removes it without a
-write of the row, as it does with receipts.
+An archived run is a few items in its actor's row; `keys` has their names. They do not count as the actor's work, so an
+activation loads none of them, and they do not keep its state from expiring.
+
+From its expiry on, a run is treated as unknown. Some time later a node finds it through the index, and removes its
+items without activating the actor.
 """
 
 from __future__ import annotations
@@ -24,14 +26,24 @@ if TYPE_CHECKING:
     from ....stores import RemovingStore
     from ...access.node_store import NodeStore
 
+ERASED_AT_ONCE = 32
+"""How many items are read and removed at a time when an actor is erased. One item may be a large page."""
+
+Removal = tuple[str, str, bytes]
+"""The row, the key and the value of an item to remove. The store leaves the item if it has another value by now."""
+
 
 class ArchivedRun(NamedTuple):
-    """The summary of an ended run.
+    """The summary of an archived run. Its outcome, call, steps and events are further items.
 
     Attributes:
-        header: Its last one. `RunHeader.error` describes the exception, if it has raised.
-        expires: The Unix time from which it is unknown.
-        is_whole: Whether its arguments and the results of its steps are kept.
+        id: The run's unique id.
+        header: Its last header. If the handler has raised, `RunHeader.error` describes the exception.
+        metadata: Its last metadata.
+        status: ``done``, ``failed`` or ``cancelled``.
+        ended: The Unix time of its end.
+        expires: The Unix time from which it is treated as unknown.
+        is_whole: Whether its arguments and the results of its steps are archived too, so that it can be retried.
     """
 
     id: str
@@ -44,63 +56,80 @@ class ArchivedRun(NamedTuple):
 
     @classmethod
     def read(cls, id: str, value: bytes) -> ArchivedRun:
-        """Return what the item of a run's summary holds."""
+        """Decode the stored summary of the run with this unique id. Fields of later releases are ignored."""
         header, metadata, status, ended, expires, is_whole, *_ = decode(value)
         return cls(id, decode_header(header), decode_metadata(metadata), status, ended, expires, is_whole)
 
     @property
     def value(self) -> bytes:
-        """The value of its item."""
-        return encode([encode_header(self.header), encode_metadata(self.metadata), *self[3:]])
+        """The stored form of the summary."""
+        header = encode_header(self.header)
+        metadata = encode_metadata(self.metadata)
+        return encode([header, metadata, self.status, self.ended, self.expires, self.is_whole])
 
     @property
     def key_items(self) -> list[str]:
-        """The items that lead to it."""
+        """The keys of the items that lead to this run from the idempotency keys of its calls."""
         return key_items(self.header.method, list(keys_of(self.header, self.metadata)))
 
     @property
     def entries(self) -> tuple[str, str]:
-        """Its entries in the index."""
+        """The keys of its two entries in the index: under its status, and under its expiry."""
         listed = IndexEntry.of(self.status, self.header.began, self.id, self.header.key, "")
         return listed.entry, expiry_entry(self.expires, listed)
 
 
-# ---- reading -----------------------------------------------------------------------------------------------------
+def _summarised_id(key: str) -> str | None:
+    """If an archived item's key is that of a run's summary, return the run's unique id. Otherwise return None."""
+    id = key.removeprefix(KEPT)
+    return id if is_unique_id(id) else None
+
+
+# ---- reading ----
 
 
 async def find_ended(store: NodeStore, row: str, items: list[str], now: float) -> list[tuple[str, ArchivedRun]]:
-    """Return the runs that items lead to, each with that item: its summary, or one of its `ArchivedRun.key_items`."""
+    """Look up archived runs in an actor's row, and return those that have not expired at the Unix time `now`.
+
+    Each of `items` is the key of a run's summary, or that of an item which leads from an idempotency key to a run. The
+    result has each run with the item that led to it, in the order of `items`.
+    """
     found = await store.find_items(row, items)
-    ids = {item: item[1:] if is_unique_id(item[1:]) else found[item].decode() for item in items if item in found}
-    if missing := [kept_item(id) for id in ids.values() if kept_item(id) not in found]:
-        found |= await store.find_items(row, missing)
+    # An item that is not a summary itself has the run's unique id as its value.
+    ids = {item: _summarised_id(item) or found[item].decode() for item in items if item in found}
+    unread_summaries = [kept_item(id) for id in ids.values() if kept_item(id) not in found]
+    if unread_summaries:
+        found |= await store.find_items(row, unread_summaries)
     runs = [(item, ArchivedRun.read(id, found[kept_item(id)])) for item, id in ids.items() if kept_item(id) in found]
-    return [(item, ended) for item, ended in runs if ended.expires > now]
+    return [(item, run) for item, run in runs if run.expires > now]
 
 
 async def stored_outcome(store: NodeStore, row: str, id: str) -> bytes | list[Any] | None:
-    """Return the stored outcome of a run, unless that has just been removed."""
-    found = await store.find_items(row, [item := kept_item(id, OUTCOME)])
-    return decode(found[item]) if found else None
+    """Return an archived run's encoded result, or its exception in wire form. None means that it was just removed."""
+    key = kept_item(id, OUTCOME)
+    found = await store.find_items(row, [key])
+    return decode(found[key]) if found else None
 
 
 async def stored_records(store: NodeStore, row: str, id: str) -> list[StepRecord]:
-    """Return the records of an ended run."""
-    pages = [page async for _, page in items_under(store, row, kept_item(id, STEPS))]
-    return [decode_record(value) for page in pages for value in decode(page)]
+    """Read the history of an archived run."""
+    records: list[StepRecord] = []
+    async for _, page in items_under(store, row, kept_item(id, STEPS)):
+        records += map(decode_record, decode(page))
+    return records
 
 
 async def stored_events(store: NodeStore, row: str, id: str) -> AsyncIterator[list[EmittedEvent]]:
-    """Yield the saved events of a run, page by page."""
+    """Yield the saved events that a run has emitted, page by page. The run need not have ended."""
     async for _, page in items_under(store, row, kept_item(id, EVENTS)):
         yield read_page(page)
 
 
 async def items_under(store: NodeStore, row: str, prefix: str, most: int = 4) -> AsyncIterator[Item]:
-    """Yield the items whose keys extend `prefix`, reading `most` at a time."""
+    """Yield the key and the value of each item of a row whose key continues `prefix`, reading `most` at a time."""
     after = prefix
     while True:
-        page = [item for item in await store.items(row, after, most) if item[0].startswith(prefix)]
+        page = [(key, value) for key, value in await store.items(row, after, most) if key.startswith(prefix)]
         for item in page:
             yield item
         if len(page) < most:
@@ -108,45 +137,73 @@ async def items_under(store: NodeStore, row: str, prefix: str, most: int = 4) ->
         after = page[-1][0]
 
 
-# ---- removing ----------------------------------------------------------------------------------------------------
+# ---- removing ----
+
+
+async def _remove_in_pages(store: RemovingStore, removals: list[Removal]) -> None:
+    """Remove items in order, with as many in one request as a store accepts."""
+    for start in range(0, len(removals), PAGE):
+        await store.remove_items(removals[start : start + PAGE])
 
 
 async def remove_ended(
     store: NodeStore, removing: RemovingStore, index: str, row: str, ended: ArchivedRun, value: bytes
 ) -> None:
-    """Remove a run whose summary has a `value`. Its expiry goes last, so that a removal which is cut off goes on."""
-    parts = [(row, *item) async for item in items_under(store, row, f"{kept_item(ended.id)}:", 8)]
-    keys = [(row, item, ended.id.encode()) for item in ended.key_items]  # unless they lead to a later run by now
-    listed, expiry = ((index, entry, row.encode()) for entry in ended.entries)
-    for batch in ([*parts, *keys, listed], [(row, kept_item(ended.id), value), expiry]):
-        for start in range(0, len(batch), PAGE):
-            await removing.remove_items(batch[start : start + PAGE])
+    """Remove an archived run that has expired.
+
+    Args:
+        store: Reads the run's items.
+        removing: The same store, as one that can remove items.
+        index: The id of the index that lists the runs of its class.
+        row: The row of its actor.
+        ended: Its summary.
+        value: That summary as it is stored.
+    """
+    status_entry, expiry = ended.entries
+    parts = [(row, key, part) async for key, part in items_under(store, row, f"{kept_item(ended.id)}:", 8)]
+    # If an idempotency key has been used for a later run, its item has that run's id as its value, and so stays.
+    pointers = [(row, key, ended.id.encode()) for key in ended.key_items]
+    await _remove_in_pages(removing, [*parts, *pointers, (index, status_entry, row.encode())])
+    # The summary and the expiry entry go last, so that the next sweep finishes a removal that was cut off.
+    await _remove_in_pages(removing, [(row, kept_item(ended.id), value), (index, expiry, row.encode())])
 
 
 async def remove_all(store: NodeStore, index: str, row: str, header: bytes | None) -> bool:
-    """Remove the ended runs of a row that nobody writes, and the events and entries of its others. Return if any."""
+    """For an actor that is being erased, remove its archived runs, all emitted events, and all its runs' index entries.
+
+    Nobody may write the row meanwhile. `header` is the row's own head, which says where its live runs are stored.
+
+    Returns:
+        Whether the row had any archived item.
+    """
     try:
-        removing, has_any = with_removal(store.item_store()), False
+        removing = with_removal(store.item_store())
     except ConfigError:
-        return False
-    others = await stored_runs(items) if header and RUNS in (items := RowItems(store, row, header)).committed else []
-    entries = [run.metadata.entry for run in others if run.metadata.entry]
-    kept: list[tuple[str, str, bytes]] = []
+        return False  # This store cannot remove single items.
 
-    async def flush() -> None:
-        listed = [(index, entry, row.encode()) for entry in entries]
-        for batch in (listed, kept):
-            for start in range(0, len(batch), PAGE):
-                await removing.remove_items(batch[start : start + PAGE])
+    # The items of live runs are deleted with the row, but their entries in the index are not.
+    entries: list[str] = []
+    if header:
+        row_items = RowItems(store, row, header)
+        if RUNS in row_items.committed:
+            entries = [run.metadata.entry for run in await stored_runs(row_items) if run.metadata.entry]
+    items: list[Removal] = []
+
+    async def remove_collected() -> None:
+        # The entries go first, because only the summaries among the items tell which entries there are.
+        await _remove_in_pages(removing, [(index, entry, row.encode()) for entry in entries])
+        await _remove_in_pages(removing, items)
         entries.clear()
-        kept.clear()
+        items.clear()
 
-    async for key, value in items_under(store, row, KEPT, 32):
-        has_any = True
-        kept.append((row, key, value))
-        if is_unique_id(key[1:]):
-            entries += ArchivedRun.read(key[1:], value).entries
-        if len(kept) == 32:
-            await flush()
-    await flush()
-    return has_any
+    had_any = False
+    async for key, value in items_under(store, row, KEPT, ERASED_AT_ONCE):
+        had_any = True
+        items.append((row, key, value))
+        id = _summarised_id(key)
+        if id is not None:
+            entries += ArchivedRun.read(id, value).entries
+        if len(items) == ERASED_AT_ONCE:
+            await remove_collected()
+    await remove_collected()
+    return had_any

@@ -1,4 +1,4 @@
-"""`EventFeed`: takes what the steps of one run emit, and wakes its followers. `events` has the rules."""
+"""`EventFeed`: takes the items that the steps of one run emit, and wakes its followers. `event_log` has the rules."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from .records import RunHeader, RunMetadata
 
 STEPS_IN_A_RUN = 8
-"""A run may emit as much as this many steps. One try of a step may emit ``max_state_bytes``."""
+"""One try of a step may emit ``max_state_bytes``, and a whole run this many times as much."""
 
 
 class EmittingRun(Protocol):
@@ -28,29 +28,35 @@ class EmittingRun(Protocol):
 
 
 class EventFeed:
-    """The events of one run in one activation. Followers read the same log, so one that is slow costs no memory.
+    """The emitted events of one run in one activation. All followers read the same log, so a slow one costs no memory.
 
     Attributes:
-        log: None until the stored events are read.
+        log: The events. If the run has stored any, it is None until those have been read.
     """
 
     def __init__(self, actor: ActorHost, run: EmittingRun) -> None:
         """Use `WorkflowRun.open_feed`."""
         self.log = None if run.metadata.events else EventLog()
-        self._actor, self._run = actor, run
+        self._actor = actor
+        self._run = run
         self._waiters: dict[asyncio.Future[None], None] = {}
         self._loading = asyncio.Lock()
 
     async def loaded(self) -> EventLog:
-        """Return the log, or raise `StoreError`."""
+        """Return the log, after reading the stored events if that is still to do. Raise `StoreError` if that fails."""
         async with self._loading:
             if self.log is None:
-                pages = [page async for page in stored_events(self._actor.store, self._actor.row_name, self._run.id)]
-                self.log = EventLog(event for page in pages for event in page)
+                events: list[EmittedEvent] = []
+                async for page in stored_events(self._actor.store, self._actor.row_name, self._run.id):
+                    events += page
+                self.log = EventLog(events)
             return self.log
 
     async def begin_try(self, step: str) -> None:
-        """Have followers drop what a step has emitted so far. This waits for the store, if that is away."""
+        """Prepare for a try of a step. If an earlier try has emitted items, tell followers to discard those.
+
+        That needs the stored events, so this waits for as long as the store is unavailable.
+        """
         pauses = delays(0.05, 2.0)
         while self.log is None:
             try:
@@ -61,39 +67,47 @@ class EventFeed:
             self.add(step, None)
 
     def emit(self, step: str, item: object) -> None:
-        """See `Context.emit`."""
-        store, log = self._actor.store, self.log
-        assert log is not None, "a try begins with the log"
+        """Encode an item and add it to the log. Raise `CodecError` if it cannot be stored, or exceeds a limit."""
+        store = self._actor.store
+        log = self.log
+        assert log is not None, "the log is loaded before a try begins"
         try:
-            packed, most = store.codec.pack([item]), store.max_state_bytes
+            encoded = store.codec.pack([item])
         except CodecError:
             raise self._refusal(step, f"an item that cannot be stored: {store.codec.explain(item, 'item')}") from None
-        size = len(packed) + OVERHEAD
-        if log.shown.get(step, 0) + size > most or log.size + size > STEPS_IN_A_RUN * most:
+        size = len(encoded) + OVERHEAD
+        most = store.max_state_bytes
+        bytes_of_try = log.shown.get(step, 0) + size
+        bytes_of_run = log.size + size
+        if bytes_of_try > most or bytes_of_run > STEPS_IN_A_RUN * most:
             limit = f"a try may emit NodeConfig(max_state_bytes={most}), and a run {STEPS_IN_A_RUN} times as much"
             raise self._refusal(step, f"too much: {limit}, with {OVERHEAD} bytes more for each item. Emit less")
-        self.add(step, packed)
+        self.add(step, encoded)
 
     def _refusal(self, step: str, what: str) -> CodecError:
+        """Return the error which says that a step emits `what`, and must not."""
         return CodecError(f"{self._actor.name}.{self._run.header.method}: its step {step!r} emits {what}")
 
-    def add(self, step: str, packed: bytes | None) -> None:
-        """Append an encoded item, or with None a restart."""
-        assert self.log is not None, "a try begins with the log"
-        self.log.add(EmittedEvent(step, packed, self._actor.epoch, self._run.metadata.events))
+    def add(self, step: str, encoded: bytes | None) -> None:
+        """Append an encoded item to the log, or with None a restart of the step, and wake the followers."""
+        assert self.log is not None, "the log is loaded before a try begins"
+        saved_events = self._run.metadata.events
+        self.log.add(EmittedEvent(step, encoded, self._actor.epoch, saved_events))
         if self._waiters:
             self.wake()
 
     def wake(self) -> None:
-        """Have the followers look again."""
-        waiters, self._waiters = self._waiters, {}
+        """Wake all tasks that wait in `changed`: there is a new event, the run has changed, or a heartbeat is due."""
+        waiters = self._waiters
+        self._waiters = {}
         for waiter in waiters:
             if not waiter.done():
                 waiter.set_result(None)
 
     async def changed(self) -> None:
-        """Wait for the next `wake`."""
-        self._waiters[waiter := self._actor.loop.create_future()] = None
+        """Wait for the next call of `wake`."""
+        waiter: asyncio.Future[None] = self._actor.loop.create_future()
+        self._waiters[waiter] = None
         try:
             await waiter
         finally:

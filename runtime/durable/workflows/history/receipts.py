@@ -1,10 +1,13 @@
-"""Reads from the history of workflows which receipts their steps still need; see `turn.step_receipts`."""
+"""Finds out from the histories of workflows which receipts are no longer needed.
+
+A durable actor that a workflow's step has asked stores its reply as a *receipt*, in case the step asks again. The
+receipt names the asking actor's row, and the key of the step's record there, which is ``<run's key>:<step id>``.
+"""
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
-from typing import Any
 
 from ....stores import ItemStore
 from ...rows.row_items import PAGE, decode
@@ -16,15 +19,20 @@ Receipt = tuple[str, str, bytes]
 
 
 async def waiting_steps(store: ItemStore, row: str, items: list[str]) -> dict[str, StepRecord | None]:
-    """Return those of some steps whose runs are stored, each with its record if it has one that can be read."""
+    """Read the records of some steps, by their keys `items` in an actor's `row`.
+
+    A step whose run has ended is left out of the result. One whose record is not saved yet, or is damaged, gets None.
+    """
+    run_keys = {item: item.rpartition(":")[0] for item in items}
+    keys = list(dict.fromkeys([*run_keys.values(), *items]))
     found: dict[str, bytes] = {}
-    keys = list(dict.fromkeys([*(item.rpartition(":")[0] for item in items), *items]))
     for start in range(0, len(keys), PAGE):
         found |= await store.find_items(row, keys[start : start + PAGE])
-    return {item: _record(found.get(item)) for item in items if item.rpartition(":")[0] in found}
+    return {item: _decode_if_sound(found.get(item)) for item in items if run_keys[item] in found}
 
 
-def _record(value: bytes | None) -> StepRecord | None:
+def _decode_if_sound(value: bytes | None) -> StepRecord | None:
+    """Return the record that an item holds, or None if the item is missing or damaged."""
     try:
         return None if value is None else decode_record(value)
     except ValueError:
@@ -32,24 +40,30 @@ def _record(value: bytes | None) -> StepRecord | None:
 
 
 async def unneeded(store: ItemStore, receipts: Iterable[tuple[str, str]]) -> list[Receipt]:
-    """Return those of some receipts, given by row and key, whose steps have a result or whose runs have ended.
+    """Of some receipts, given by row and key, return those that may be removed.
 
-    The value of one that is gone already is empty.
+    They are those whose step has succeeded or whose run has ended. One that is gone already has an empty value.
     """
-    by_row: defaultdict[str, list[str]] = defaultdict(list)
+    keys_by_row: defaultdict[str, list[str]] = defaultdict(list)
     for row, key in receipts:
-        by_row[row].append(key)
-    over: list[Receipt] = []
-    by_asker: defaultdict[str, list[tuple[str, Receipt]]] = defaultdict(list)
-    for row, keys in by_row.items():
+        keys_by_row[row].append(key)
+
+    # Read the receipts, and group them by the actor that has asked, so that each of those is read once.
+    removable: list[Receipt] = []
+    by_asking_row: defaultdict[str, list[tuple[str, Receipt]]] = defaultdict(list)
+    for row, keys in keys_by_row.items():
         found = await store.find_items(row, keys)
-        over += [(row, key, b"") for key in keys if key not in found]
+        removable += [(row, key, b"") for key in keys if key not in found]
         for key, value in found.items():
-            parts: Any = decode(value)
-            by_asker[parts[0]].append((parts[1], (row, key, value)))
-    for asker, its in by_asker.items():
-        steps = await waiting_steps(store, asker, [item for item, _ in its])
-        for item, receipt in its:  # an operator's retry may repeat a step that has failed
-            if item not in steps or ((record := steps[item]) is not None and record.status == StepStatus.DONE):
-                over.append(receipt)
-    return over
+            asking_row, record_key, *_ = decode(value)
+            by_asking_row[asking_row].append((record_key, (row, key, value)))
+
+    for asking_row, asks in by_asking_row.items():
+        steps = await waiting_steps(store, asking_row, [record_key for record_key, _ in asks])
+        for record_key, receipt in asks:
+            has_run_ended = record_key not in steps
+            record = steps.get(record_key)
+            # The receipt of a step that has failed stays, because an operator's retry may repeat that step.
+            if has_run_ended or (record is not None and record.status == StepStatus.DONE):
+                removable.append(receipt)
+    return removable

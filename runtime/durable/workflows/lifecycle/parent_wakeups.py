@@ -1,13 +1,13 @@
-"""Lets a run leave memory while it waits for a *child*: a run of another actor that is one of its steps.
+"""Lets a workflow leave memory while it waits for a *child*: another actor's workflow that it has called as a step.
 
-1. A child that takes a while answers the step's ask with `parking`. It has stored who asks, and so promises a wake-up.
-2. The parent saves that, and counts as waiting. Its row gets the due time `PARKED`, which no poll finds.
+1. The child stores which step has asked it. If it takes a while, it *parks* that step: it answers "I will wake you".
+2. The parent saves that, and counts as waiting. Its row gets the special due time `PARKED`, which no poll finds.
 3. Before the child ends, it wakes the parent, whose row is due again from then on. It parks nobody after that. If it
-   crashes in between, its next activation ends it in the same way.
-4. The parent asks again, and gets the outcome. It also does so in each new activation, so a wake-up carries nothing.
+   crashes in between, its next activation goes through the same end again.
+4. The parent asks again, and gets the outcome. It also asks in each new activation, so a wake-up carries no data.
 
-A node of release 0.3 wakes nobody. But its polls do find `PARKED`, and it keeps such a parent in memory. While one is a
-member, no child parks its parent, and the other nodes activate the parked parents too.
+A node of release 0.3 wakes nobody. But its polls do find rows that are `PARKED`, and it keeps such a parent in memory.
+So while one is a member, no child parks its parent, and the newer nodes poll for parked parents too.
 """
 
 from __future__ import annotations
@@ -35,15 +35,19 @@ if TYPE_CHECKING:
     from ...turn.cell import TransactionalCell
 
 _RECORD = INTERNAL + PARENT
+"""The name of the record in which a child remembers its parent."""
+
+FAILURES_PER_WARNING = 8
+"""While a parent cannot be woken, a warning is logged after this many tries, and again after as many more."""
 
 
 def parent_record(ask: StepAsk) -> StepRecord:
-    """Return the record with which a child remembers the step that it belongs to."""
-    return StepRecord(_RECORD, PARENT, StepStatus.DONE, outcome=encode(ask[:3]))
+    """Return the record in which a child remembers its parent's row and step, and whether that step can be parked."""
+    return StepRecord(_RECORD, PARENT, StepStatus.DONE, outcome=encode((ask.row, ask.item, ask.may_park)))
 
 
 def parent_in(records: dict[str, StepRecord]) -> StepAsk | None:
-    """Return the step that a run with these records belongs to, if any."""
+    """Return the parent's step that a run's history names. None means that it has no parent, or a damaged record."""
     with contextlib.suppress(KeyError, TypeError, ValueError):
         row, item, may_park = decode(records[_RECORD].outcome)
         return StepAsk(str(row), str(item), bool(may_park))
@@ -51,79 +55,115 @@ def parent_in(records: dict[str, StepRecord]) -> StepAsk | None:
 
 
 class ParentWakeups:
-    """One node's steps that wait for children, and its wake-ups of others."""
+    """One node's part in waking parents: it has the steps that wait here, and sends wake-ups for the children here."""
 
     def __init__(self, host: Host, store: NodeStore) -> None:
-        """Start with no step."""
-        self._host, self._store = host, store
+        self._host = host
+        self._store = store
         self._listening: dict[str, asyncio.Future[None]] = {}
-        self._has_seen_older = False
+        """The future of each step that waits for a wake-up in this process, by the key of the step's record."""
+        self._has_seen_older_node = False
+
+    # ---- clusters with nodes of release 0.3 ----
 
     @property
     def is_agreed(self) -> bool:
-        """Whether every member wakes parents."""
-        return all(PARENTS in member.features for member in self._host.kinds.members.values())
+        """Whether every member of the cluster is new enough to wake parents."""
+        members = self._host.kinds.members.values()
+        return all(PARENTS in member.features for member in members)
 
     def view_changed(self) -> None:
-        """Note a member that may end children without a wake-up, however soon it is gone again."""
-        self._has_seen_older |= not self.is_agreed
+        """Remember if an older node has joined. Even if it leaves again soon, it may end a child without a wake-up."""
+        if not self.is_agreed:
+            self._has_seen_older_node = True
 
     def must_poll(self) -> bool:
-        """Return whether a poll must activate the parked parents. If so, have those in memory ask again."""
-        must, self._has_seen_older = self._has_seen_older or not self.is_agreed, False
-        for item in self._listening if must else ():
-            self.ring(item)
-        return must
+        """Return whether the next poll must activate parked parents, because an older node may have ended a child.
 
-    # ---- the parent's side -----------------------------------------------------------------------
+        If so, the parents that are in memory are woken now, so that they ask their children again.
+        """
+        may_have_missed_wakeups = self._has_seen_older_node or not self.is_agreed
+        self._has_seen_older_node = False
+        if may_have_missed_wakeups:
+            for record_key in self._listening:
+                self.ring(record_key)
+        return may_have_missed_wakeups
+
+    # ---- the parent's side ----
 
     def can_wake(self, cell: TransactionalCell) -> bool:
-        """Return whether any node could find an actor by the name of its row."""
-        is_plain = cell.spawn_state is None and not cell.kind.actor.by_value
-        return is_plain and cell.row.name == self._store.row_of(cell.kind.actor, cell.key)
+        """Return whether any node could activate an actor, knowing only the name of its row, as a child must."""
+        actor_type = cell.kind.actor
+        # A spawned actor lives where it was spawned, and a class that was sent by value is known to some nodes only.
+        if cell.spawn_state is not None or actor_type.by_value:
+            return False
+        return cell.row.name == self._store.row_of(actor_type, cell.key)
 
     @contextlib.contextmanager
-    def listening(self, item: str) -> Generator[asyncio.Future[None]]:
-        """Give a future for the next wake-up of the step whose record is `item`."""
-        woken = self._listening[item] = self._host.loop.create_future()
+    def listening(self, record_key: str) -> Generator[asyncio.Future[None]]:
+        """Give a future that the next wake-up completes, for the step whose record has this key."""
+        woken: asyncio.Future[None] = self._host.loop.create_future()
+        self._listening[record_key] = woken
         try:
             yield woken
         finally:
-            if self._listening.get(item) is woken:
-                del self._listening[item]
+            # A later execution of the same run may be listening by now.
+            if self._listening.get(record_key) is woken:
+                del self._listening[record_key]
 
-    def ring(self, item: str) -> None:
-        """Wake the step whose record is `item`, if it is listening in this process."""
-        if (woken := self._listening.get(item)) is not None and not woken.done():
+    def ring(self, record_key: str) -> None:
+        """Wake the step whose record has this key, if it is listening in this process."""
+        woken = self._listening.get(record_key)
+        if woken is not None and not woken.done():
             woken.set_result(None)
 
-    # ---- the child's side ------------------------------------------------------------------------
+    # ---- the child's side ----
 
     def wake_soon(self, records: dict[str, StepRecord], child: str) -> None:
-        """Wake the parent, if any, of a run with these records that an operator has removed."""
+        """In the background, wake the parent of a run that an operator has removed, if it has one that may be parked.
+
+        `records` is the run's history, and `child` the name of its actor, for the log.
+        """
 
         async def wake(parent: StepAsk) -> None:
             await self.wake(parent, child)
 
-        if (parent := parent_in(records)) is not None and parent.may_park:
+        parent = parent_in(records)
+        if parent is not None and parent.may_park:
             self._host.background(wake(parent))
 
     async def wake(self, parent: StepAsk, child: str) -> bool:
-        """Wake a parent, however long that takes. Return False if its step no longer waits."""
-        host, (name, key) = self._host, actor_of_row(parent.row) or ("", "")
-        for tries, pause in enumerate(delays(0.05, 30.0, host.rng), 1):
+        """Have a parent's step ask its child again, trying for as long as it takes. `child` is a name for the log.
+
+        Returns:
+            False if the step no longer waits, and so needs no wake-up.
+        """
+        host = self._host
+        class_name, key = actor_of_row(parent.row) or ("", "")
+        pauses = delays(0.05, 30.0, host.rng)
+        failures = 0
+        while True:
+            pause = next(pauses)
             try:
-                steps = await waiting_steps(self._store.item_store(), parent.row, [parent.item])
-                if parent.item not in steps or ((record := steps[parent.item]) is not None and not record.is_open):
-                    break
-                node = host.kinds.owner(host.kinds.named(name), key, None)
-                if verbs.WAKE_PARENT.is_offered_by(host.kinds.members.get(node)):  # any other polls for its parents
+                if not await self._is_still_waiting(parent):
+                    return False
+                node = host.kinds.owner(host.kinds.named(class_name), key, None)
+                # A node of release 0.3 lacks this request, and finds its parked parents by polling.
+                if verbs.WAKE_PARENT.is_offered_by(host.kinds.members.get(node)):
                     await self._store.call(node, verbs.WAKE_PARENT(parent.row, parent.item))
             except RingcastError as error:
-                if tries % 8 == 0:
+                failures += 1
+                if failures % FAILURES_PER_WARNING == 0:
                     what = "a run cannot end, because the run that waits for it cannot be woken"
-                    host.log.warning(what, actor=child, parent=display(name, key), error=str(error))
-                await host.wait_for_view(pause)
+                    host.log.warning(what, actor=child, parent=display(class_name, key), error=str(error))
+                await host.wait_for_view(pause)  # A change of the membership ends the pause early.
             else:
                 return True
-        return False
+
+    async def _is_still_waiting(self, parent: StepAsk) -> bool:
+        """Read from the store whether a parent's run still exists, and its step has no outcome yet."""
+        steps = await waiting_steps(self._store.item_store(), parent.row, [parent.item])
+        if parent.item not in steps:
+            return False
+        record = steps[parent.item]
+        return record is None or record.is_open

@@ -1,11 +1,13 @@
-"""`StepCall`: makes the tries of one step, in the way that suits what it calls.
+"""`StepCall`: the work of ``context.step``. It makes the step's tries, and saves what comes of each.
 
-* A method of the actor runs as a turn, with copies of its arguments, and is saved with the step's record.
-* A handler of a durable actor is asked so that it takes effect once; see `step_asks`.
-* Anything else is called outside any turn.
+How a try is made depends on what the step calls:
 
-The options hold for all three. With ``once``, the beginning is saved first: here, or by the actor that is asked. And a
-try that ends because an actor or the store is away does not count.
+* A method of the actor runs as a turn. Its changes to the state are saved in one write with the step's outcome.
+* A handler of a durable actor is asked under an idempotency key, so that it takes effect once; see `durable_asks`.
+* Any other function runs outside any turn, and runs again if a crash comes before its outcome is saved.
+
+With ``once=True``, the beginning of a try is saved first: here, or by the durable actor that is asked. A try that is
+cut short by an outage is repeated, and does not count; see `outages`.
 """
 
 from __future__ import annotations
@@ -13,458 +15,294 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine
-from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from ringcast.clock import monotonic, unix_time
-from ringcast.errors import (
-    MAYBE_EXECUTED,
-    NOT_SENT,
-    CallTimeout,
-    CodecError,
-    MailboxFull,
-    NodeStopped,
-    RingcastError,
-    StepInterrupted,
-    StoreError,
-    UnknownRun,
-    Unreachable,
-)
+from ringcast.clock import unix_time
+from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallTimeout, CodecError, StepInterrupted
 
-from .....actors.call_limits import LimitedCall, LimitedCalls, limited_calls
-from .....actors.messages import Message
-from .....actors.ref import ActorRef, display
-from .....actors.run_handle import cancel_child
 from .....actors.step_policy import StepPolicy
-from .....actors.turn import AskingStep, Turn, running_turn
-from .....actors.verbs import using
-from ....activation.delivery import Unanswered
-from ....activation.envelope import Envelope
-from ...turn.step_receipts import StepAsk, is_parking
 from ...turn.stored_errors import is_final
-from ..history.format import cancellations
-from ..history.records import StepRecord, StepStatus, call_key, step_id
-from ..replay.active_step import ActiveStep, StepWait
-from ..replay.as_turn import AsTurn
+from ..history.records import StepRecord, StepStatus, step_id
+from ..replay.active_step import ActiveStep
+from ..replay.execution import Execution
 from .argument_copies import ArgumentCopies
+from .children import child_cancellation
+from .durable_asks import ask_until_answered
+from .outages import LONGEST_PAUSE, LONGEST_PAUSE_OF_FUNCTION, OutageLog, is_outage, pause_before_repetition
+from .targets import StepTarget
+from .try_scope import ActivationEnding, TryScope, wait_until_may_call
 from .waits import until_due
 
-if TYPE_CHECKING:
-    from ..replay.execution import Execution
 
-LONGEST_PAUSE, LONGEST_PAUSE_OF_FUNCTION = 2.0, 30.0
-"""Seconds at most before a try is repeated that an outage has cut short. A function may do much else before that."""
-
-_AWAY = (CallTimeout, MailboxFull, NodeStopped, StoreError, Unreachable)
+class _UnstorableResult(Exception):
+    """Rolls back the turn of a method whose result cannot be stored. Its argument is the `CodecError`."""
 
 
 class StepCall:
-    """One step of one pass."""
+    """One ``context.step`` in one execution."""
 
-    __slots__ = ("_actor", "_call", "_execution", "_failing_calls", "_once", "_outages", "_policy")
+    __slots__ = ("_actor", "_execution", "_outages", "_policy", "_target")
 
     def __init__(self, execution: Execution, call: Callable[[], Any], policy: StepPolicy) -> None:
-        """See `Context.step`. `call` has its arguments."""
-        self._execution, self._actor, self._call, self._policy, self._once = (
-            execution,
-            execution.actor,
-            call,
-            policy,
-            policy.once,
-        )
-        self._outages = 0
-        self._failing_calls: LimitedCalls = {}
-        """For each handler that is unavailable, the first call with its own time limit that has failed."""
+        """`call` is bound to its arguments, and `policy` has the step's options."""
+        self._execution = execution
+        self._actor = execution.actor
+        self._target = StepTarget(call, execution.actor, once=policy.once)
+        self._policy = policy
+        self._outages: OutageLog | None = None
 
     async def __call__(self, step: ActiveStep) -> None:
-        """Take the step from its last record until its outcome is saved."""
-        execution, actor, record = self._execution, self._actor, step.record
-        id, function = step_id(execution.run.id, record.name), _unwrapped(self._call)
-        owner = getattr(function, "__self__", None)
-        is_turn = actor.is_turn_method(function)
-        is_keyed = isinstance(owner, ActorRef) and self._takes_key(owner, function)
-        if (unsaved := execution.run.unsaved_steps.take(id)) is not None:
-            if unsaved[1]:
-                await (feed := execution.run.feed()).begin_try(record.name)
-                for item in unsaved[1]:
-                    feed.add(record.name, item)
-            await execution.finish(step, unsaved[0])
+        """Continue a step from its last record, and make tries until its outcome is saved."""
+        execution = self._execution
+        record = step.record
+
+        # An earlier activation on this node may have got the result, and have ended before it could save that.
+        unsaved = execution.run.unsaved_steps.take(step_id(execution.run.id, record.name))
+        if unsaved is not None:
+            await self._save_earlier_result(step, *unsaved)
             return
-        was_begun = record.status == StepStatus.BEGUN or (
-            self._once and record.status == StepStatus.ABANDONED and record.tries
-        )
-        if was_begun and (record.status == StepStatus.BEGUN or not is_keyed):
-            await execution.finish(
-                step, execution.failed_record(record, self._interrupted("a crash or a move", record.name))
-            )
+        if self._may_have_begun_once(record):
+            error = self._interrupted_error("a crash or a move", record.name)
+            await execution.finish(step, execution.failed_record(record, error))
             return
-        step.record = record if record.is_open else record._replace(status=StepStatus.WAITING)
-        while True:
-            if step.record.due is not None:
+
+        if not record.is_open:  # The handler had abandoned the step, and now wants it after all.
+            step.record = record._replace(status=StepStatus.WAITING)
+        has_ended = False
+        while not has_ended:
+            if step.record.due is not None:  # the pause after the last try
                 await until_due(execution, step, None)
             try:
-                if await self._try(step, id, is_turn, is_keyed):
-                    return
-            except _Ending:  # the try has let go of the actor, or the end would wait for it
+                has_ended = await self._make_try(step)
+            except ActivationEnding:
+                # This waits outside the try's scope, because the activation cannot end while that is open.
                 await execution.wait_for_eviction()
 
-    def _takes_key(self, ref: ActorRef, method: object) -> bool:
-        """Return whether a message is saved with its reply, or changes nothing, so that it may be asked again."""
-        message: Message | None = getattr(method, "__ringcast_message__", None)
-        if message is None or not message.is_transaction or message.streams:
-            return False
-        has_own_key = bool(ref._options and ref._options.idempotency_key)
-        return not (self._once and (message.options.read_only or (has_own_key and not message.options.resumable)))
+    def cancel_child(self, step: ActiveStep) -> Coroutine[Any, Any, None] | None:
+        """Return a coroutine that cancels the step's child workflow, or None if there is no child to cancel."""
+        return child_cancellation(self._execution, self._target, step.record)
 
-    def _interrupted(self, by: str, name: str) -> Exception:
+    async def _save_earlier_result(self, step: ActiveStep, outcome: StepRecord, emitted: list[bytes]) -> None:
+        """End a step with the outcome and the emitted items of a try that an earlier activation has made."""
+        if emitted:
+            feed = self._execution.run.feed()
+            await feed.begin_try(step.record.name)
+            for item in emitted:
+                feed.add(step.record.name, item)
+        await self._execution.finish(step, outcome)
+
+    def _may_have_begun_once(self, record: StepRecord) -> bool:
+        """Return whether a step with ``once=True`` was cut off in an earlier execution, and must not run again."""
+        if record.status == StepStatus.BEGUN:
+            return True
+        was_abandoned_in_try = record.status == StepStatus.ABANDONED and record.tries > 0
+        # A durable actor that was asked knows for itself whether its handler has begun.
+        return self._policy.once and was_abandoned_in_try and not self._target.is_durable_ask
+
+    def _interrupted_error(self, cause: str, name: str) -> Exception:
+        """Return the `StepInterrupted` for a step with ``once=True`` that was cut off by `cause`."""
         what = (
-            f"{self._execution.name}: its step {name!r} was cut off by {by}, and may have taken effect. "
+            f"{self._execution.name}: its step {name!r} was cut off by {cause}, and may have taken effect. "
             f"It has once=True, so it does not run again: find out what happened, in a further step"
         )
         return self._actor.error(StepInterrupted, self._execution.message, what, MAYBE_EXECUTED)
 
-    async def _try(self, step: ActiveStep, id: str, is_turn: bool, is_keyed: bool) -> bool:
-        """Make one try, and save what came of it. Return whether the step has ended."""
-        execution, actor = self._execution, self._actor
-        if not actor.is_ready:
-            await self._may_call()
+    # ---- one try ----
+
+    async def _make_try(self, step: ActiveStep) -> bool:
+        """Make one try. Return True if the step's outcome is saved, and False if the time of another try is."""
+        execution = self._execution
+        target = self._target
+        if not self._actor.is_ready:
+            await wait_until_may_call(execution)
         if execution.run.has_events:
-            await execution.run.feed().begin_try(step.record.name)
+            await execution.run.feed().begin_try(step.record.name)  # Followers discard the last try's items.
         execution.check_open(step)
+
         step.record = step.record.timed(unix_time(), is_over=False)
-        before, store_failures = step.record, actor.store.failures.count
-        record = before.tried()
-        calling = _Calling(execution, step, record.tries, id, is_keyed=is_keyed)
-        with calling:
-            if self._once and not is_keyed:
-                await execution.save_open_step(step, record._replace(status=StepStatus.BEGUN))
+        uncounted = step.record
+        counted = uncounted.tried()
+        store_failures = self._actor.store.failures.count
+        scope = TryScope(execution, step, counted.tries, is_durable_ask=target.is_durable_ask)
+        with scope:
+            if self._policy.once and not target.is_durable_ask:
+                await execution.save_open_step(step, counted._replace(status=StepStatus.BEGUN))
                 execution.check_open(step)
-            step.is_outside = not (is_turn or is_keyed)
+            step.is_outside = not (target.is_own_method or target.is_durable_ask)
             try:
-                if is_turn:
-                    await self._call_as_turn(step, record)
+                if target.is_own_method:
+                    await self._call_as_turn(step, counted)  # The turn saves the outcome too.
                     return True
-                value = await self._limited(
-                    self._ask(step, id) if is_keyed else self._called(self._call), record, is_keyed
-                )
-            except _Unstorable as unstorable:
-                ended = execution.failed_record(record, unstorable.args[0])
+                if target.is_durable_ask:
+                    calling = ask_until_answered(execution, step, target, self._policy)
+                else:
+                    calling = self._call(target.call)
+                result = await self._with_timeout(calling, counted)
+            except _UnstorableResult as unstorable:
+                outcome = execution.failed_record(counted, unstorable.args[0])
             except Exception as error:
-                has_store_failed = actor.store.failures.count != store_failures
-                is_outage = not is_keyed and self._is_outage(error, has_store_failed=has_store_failed)
-                if is_outage and not self._has_exceeded_own_limit(error, calling.limited_calls):
-                    if not self._once or self._has_done_nothing(error):
-                        await self._plan_repetition(step, before, error)
+                if self._is_outage(error, scope, store_failures):
+                    if not self._policy.once or self._has_done_nothing(error):
+                        await self._repeat_after_outage(step, uncounted, error)
                         return False
-                    if is_turn:
-                        error = self._interrupted(f"an outage ({error})", record.name)
-                record = self._spent(step, error) if is_keyed else record
-                try:
-                    pause, ended = (
-                        self._policy.pause(error, record.tries, actor.default_backoff, actor.rng),
-                        execution.failed_record(record, error),
-                    )
-                except Exception as of_policy:
-                    pause, ended = None, execution.failed_record(record, of_policy)
+                    if target.is_own_method:  # Its turn is undone, but whatever else it did is not.
+                        error = self._interrupted_error(f"an outage ({error})", counted.name)
+                outcome, pause = self._judge_failure(step, counted, error)
                 if pause is not None:
-                    if ended.attempt != before.attempt and self._is_child:
-                        self._warn_of_new_child(ended)
-                    await self._plan_try(step, ended, pause)
+                    await self._retry_after_failure(step, outcome, pause)
                     return False
             else:
                 try:
-                    ended = record.done(execution.encode_result(record, value))
-                except CodecError as error:
-                    ended = execution.failed_record(record, error)
-            await execution.finish(step, ended)
+                    outcome = counted.done(execution.encode_result(counted, result))
+                except CodecError as error:  # The call has taken effect, so it is not tried again.
+                    outcome = execution.failed_record(counted, error)
+            await execution.finish(step, outcome)
             return True
 
-    def _limited(self, calling: Awaitable[Any], record: StepRecord, is_keyed: bool) -> Awaitable[Any]:
-        """Return a try under the step's timeout, if it has one."""
-        return (
-            calling if self._policy.timeout is None else self._within(self._policy.timeout, calling, record, is_keyed)
-        )
-
-    async def _within(self, seconds: float, calling: Awaitable[Any], record: StepRecord, is_keyed: bool) -> Any:
-        execution, scope = self._execution, asyncio.timeout(seconds)
+    async def _call(self, call: Callable[[], Any]) -> Any:
+        """Call the application's function, async or not, and return its result."""
         try:
-            async with scope:
-                return await calling
-        except TimeoutError:
-            if not scope.expired():
-                raise
-        if self._once and not is_keyed:  # the next try of an ask only waits for the same call
-            raise self._interrupted(f"its timeout of {seconds} s", record.name)
-        what = (
-            f"{execution.name}: try {record.tries} of its step {record.name!r} has not ended "
-            f"within its timeout of {seconds} s"
-        )
-        raise self._actor.error(CallTimeout, execution.message, what, MAYBE_EXECUTED)
-
-    async def _called(self, call: Callable[[], Any]) -> Any:
-        try:
-            value = call()
-            return await value if inspect.isawaitable(value) else value
+            result = call()
+            return await result if inspect.isawaitable(result) else result
         except asyncio.CancelledError as cancelled:
-            if self._execution.is_shutting_down or (task := asyncio.current_task()) is None or task.cancelling():
+            task = asyncio.current_task()
+            if self._execution.is_shutting_down or task is None or task.cancelling():
                 raise
-            # Otherwise the step would count as given up by its handler, and each later pass would wait at it.
+            # Nobody has cancelled this task. Left as it is, the exception would be recorded as if the handler had
+            # abandoned the step, and each replay would wait in vain for the handler to do that again.
             what = "a step raised CancelledError, although nobody has cancelled it: did it await a cancelled task?"
             raise RuntimeError(what) from cancelled
 
-    async def _may_call(self) -> None:
-        """Wait for the lease. Raise `_Ending` if the run may not go on in this activation."""
-        if not (await self._actor.wait_for_lease() and self._execution.may_continue):
-            raise _Ending
+    def _with_timeout(self, calling: Awaitable[Any], record: StepRecord) -> Awaitable[Any]:
+        """Put the step's ``timeout`` around a call, if it has one. `record` is that of the present try."""
+        seconds = self._policy.timeout
+        return calling if seconds is None else self._await_within(seconds, calling, record)
 
-    # ---- another try -----------------------------------------------------------------------------
-
-    def _is_outage(self, error: Exception, *, has_store_failed: bool) -> bool:
-        """Return whether an error says that an actor or the store is away, and nothing about the step itself."""
-        if not isinstance(error, _AWAY) or is_final(error):
-            return False
-        if isinstance(error, StoreError):
-            return error.is_transient or has_store_failed
-        if isinstance(error, CallTimeout):  # a slow handler, or a limit that the step has set itself
-            return False
-        return error.actor is not None or error.node is not None
-
-    def _has_exceeded_own_limit(self, error: Exception, calls: LimitedCalls) -> bool:
-        """Return whether the call that has raised `error` had its own ``timeout=``, and that has run out."""
-        target = getattr(error, "actor", None), getattr(error, "method", None)
-        if target not in calls:
-            return False
-        # Some errors come at once, so the time counts from the first call that has failed.
-        return _is_over(self._failing_calls.setdefault(target, calls[target]), error)
-
-    @property
-    def _is_child(self) -> bool:
-        message: Message | None = getattr(_unwrapped(self._call), "__ringcast_message__", None)
-        return message is not None and message.options.resumable
-
-    def _warn_of_new_child(self, failed: StepRecord) -> None:
-        """Release 0.3 gave each further try the same failure, so a program from then may not expect a new child."""
-        self._actor.log.warning(
-            "a step's child has failed, and the next try starts a new child, which repeats all its steps",
-            actor=self._actor.name,
-            method=self._execution.message.name,
-            step=failed.name,
-            advice="if the child must not act twice, remove tries= here, and give it to the child's own steps",
+    async def _await_within(self, seconds: float, calling: Awaitable[Any], record: StepRecord) -> Any:
+        """Await a call for at most `seconds`. Then cancel it, and raise `CallTimeout` or `StepInterrupted`."""
+        timeout = asyncio.timeout(seconds)
+        try:
+            async with timeout:
+                return await calling
+        except TimeoutError:
+            if not timeout.expired():
+                raise  # The call itself has raised it.
+        # `StepInterrupted` prevents another try. A durable ask may have one, since that only waits for the same call.
+        if self._policy.once and not self._target.is_durable_ask:
+            raise self._interrupted_error(f"its timeout of {seconds} s", record.name)
+        what = (
+            f"{self._execution.name}: try {record.tries} of its step {record.name!r} has not ended "
+            f"within its timeout of {seconds} s"
         )
+        raise self._actor.error(CallTimeout, self._execution.message, what, MAYBE_EXECUTED)
 
-    def _has_done_nothing(self, error: Exception) -> bool:
-        """Return whether the step is one call of ringcast's own, which has certainly not begun."""
-        owner = getattr(_unwrapped(self._call), "__self__", None)
-        is_ours = isinstance(owner, ActorRef) or type(owner).__module__.startswith("ringcast.")
-        return is_ours and getattr(error, "certainty", None) is NOT_SENT
-
-    async def _plan_repetition(self, step: ActiveStep, before: StepRecord, error: Exception) -> None:
-        """Have a try made again without counting it. Saving that waits for this actor's store, if that is away."""
-        actor = self._actor
-        self._outages += 1
-        what = "a step has met an actor or a store that is away, and is called again"
-        actor.log.warning(what, actor=actor.name, step=before.name, error=str(error))
-        is_function = step.is_outside and not self._has_done_nothing(error)
-        pause = _pause_after(self._outages, LONGEST_PAUSE_OF_FUNCTION if is_function else LONGEST_PAUSE)
-        await self._save_pause(step, before, pause)
-
-    async def _plan_try(self, step: ActiveStep, failed: StepRecord, pause: float) -> None:
-        actor = self._actor
-        fields = {
-            "method": self._execution.message.name,
-            "step": failed.name,
-            "tries": failed.tries,
-            "error": failed.error,
-        }
-        self._execution.check_open(step)
-        actor.log.warning("a step has failed, and is tried again", actor=actor.name, **fields)
-        await self._save_pause(step, failed, pause)
-
-    async def _save_pause(self, step: ActiveStep, record: StepRecord, seconds: float) -> None:
-        self._execution.check_open(step)
-        step.is_outside = False
-        self._actor.wake()
-        now = self._actor.now()
-        await self._execution.save_open_step(
-            step, record._replace(status=StepStatus.WAITING, due=now + seconds).timed(now, is_over=True)
-        )
-
-    # ---- a method --------------------------------------------------------------------------------
+    # ---- a method of the actor ----
 
     async def _call_as_turn(self, step: ActiveStep, record: StepRecord) -> None:
-        """Run a method of the actor in one transaction with its record."""
-        execution, actor = self._execution, self._actor
+        """Run a method of the actor as a turn, and save its changes and the step's result in one transaction.
+
+        If this raises, the state is rolled back and no outcome is saved.
+        """
+        execution = self._execution
+        actor = self._actor
         try:
             async with actor.exclusive_turn():
+                # The run may have been cancelled, or the actor have failed, during the wait for the turn.
                 execution.check_open(step)
                 if actor.has_failed:
-                    raise _Ending
-                copies = ArgumentCopies(self._call, actor.instance, actor.store.codec)
-                value = await self._limited(self._called(copies.call), record, False)
-                if copies.has_lost_change(value):
+                    raise ActivationEnding
+                copies = ArgumentCopies(self._target.call, actor.instance, actor.store.codec)
+                result = await self._with_timeout(self._call(copies.call), record)
+                if copies.has_lost_change(result):
                     self._warn_of_changed_copy(record)
                 try:
-                    execution.stage_finish(step, record.done(execution.encode_result(record, value)))
+                    execution.stage_finish(step, record.done(execution.encode_result(record, result)))
                 except CodecError as error:
-                    raise _Unstorable(error) from None
+                    raise _UnstorableResult(error) from None
         except Exception:
-            if not actor.is_sound:  # the next activation knows whether it was saved
-                raise _Ending from None
+            if not actor.is_sound:
+                # The store did not say whether the write went through. The next activation will see that.
+                raise ActivationEnding from None
             raise
 
     def _warn_of_changed_copy(self, record: StepRecord) -> None:
-        actor = self._actor
-        if self._execution.run.is_first_warning(getattr(_unwrapped(self._call), "__name__", "")):
-            actor.log.warning(
+        """Log, once for each method, that it has changed its copy of an argument. Release 0.3 passed the original."""
+        if self._execution.run.is_first_warning(getattr(self._target.function, "__name__", "")):
+            self._actor.log.warning(
                 "a step has changed an argument, but a method gets copies, so its workflow does not see the change",
-                actor=actor.name,
+                actor=self._actor.name,
                 method=self._execution.message.name,
                 step=record.name,
                 advice="return the changed value from the step, and use the step's result",
             )
 
-    # ---- a handler of a durable actor ------------------------------------------------------------
+    # ---- after an outage ----
 
-    def _spent(self, step: ActiveStep, error: Exception) -> StepRecord:
-        """Return the record of a try whose ask has raised. The other actor may remember that under the key."""
-        message: Message = _unwrapped(self._call).__ringcast_message__
-        record = step.record.tried()
-        return record.with_next_attempt() if (message.options.resumable or self._once) and is_final(error) else record
+    def _is_outage(self, error: Exception, scope: TryScope, store_failures_before: int) -> bool:
+        """Return whether a try has only met an unavailable actor or store, and no time limit of its own is over.
 
-    async def _ask(self, step: ActiveStep, id: str) -> Any:
-        """Ask a durable actor under one key, again and again until its handler has answered."""
-        execution, actor, call, turn = self._execution, self._actor, self._call, running_turn()
-        assert isinstance(call, partial)
-        assert turn is not None
-        method: Any = call.func
-        ref: ActorRef = method.__self__
-        message: Message = method.__ringcast_message__
-        options, target, is_child = ref._options, display(ref._type_name, ref._key), message.options.resumable
-        has_own_key = bool(options and options.idempotency_key)
-        keyed = ref if has_own_key else using(ref, idempotency_key=call_key(id, step.record.attempt))
-        is_limited = bool(options and options.timeout) or bool(message.options.timeout and not is_child)
-        item = execution.run.record_key(step.record.name)
-        repeats = 0
-        may_park = is_child and not is_limited and self._policy.timeout is None and execution.run.can_be_woken_by_child
-        own_limit = LimitedCall(monotonic(), options.timeout) if options and options.timeout else None
-        while True:
-            ask = StepAsk(actor.row_name, item, may_park, step.record.is_parked, self._once, is_limited)
-            turn.envelope.chain = () if has_own_key else ask.as_chain()
-            with execution.run.child_wakeup(item) as woken:  # before the ask, whose answer the wake may overtake
-                try:
-                    if not is_child:
-                        return await getattr(keyed, message.name)(*call.args, **call.keywords)
-                    with execution.idle_tracker.waiting(step, StepWait(is_child=True, outlasts_activation=False)):
-                        return await getattr(keyed, message.name)(*call.args, **call.keywords)
-                except _AWAY as error:
-                    if is_parking(error):
-                        await self._wait_for_child(step, woken)
-                        continue
-                    if not _is_worth_asking_again(error, target, is_limited=is_limited):
-                        raise
-                    if own_limit is not None and _is_over(own_limit, error):
-                        raise
-                    if not (isinstance(error, CallTimeout) and is_child):
-                        what = "a step has no answer from its actor, and asks again"
-                        actor.log.warning(what, actor=actor.name, target=target, error=str(error))
-            await asyncio.sleep(_pause_after(repeats := repeats + 1, LONGEST_PAUSE))
-            await self._may_call()
+        `store_failures_before` is how many calls of this node to its store had failed when the try began.
+        """
+        if self._target.is_durable_ask:
+            return False  # Such an ask waits out outages itself, so what it raises is final.
+        has_store_failed = self._actor.store.failures.count != store_failures_before
+        if not is_outage(error, has_store_failed=has_store_failed):
+            return False
+        if self._outages is None:
+            self._outages = OutageLog()
+        return not self._outages.exceeds_own_limit(error, scope.limited_calls)
 
-    def cancel_child(self, step: ActiveStep) -> Coroutine[Any, Any, None] | None:
-        """Return what cancels the step's child, if it may have one and the run was cancelled with its children."""
-        execution, method = self._execution, _unwrapped(self._call)
-        ref, message = getattr(method, "__self__", None), getattr(method, "__ringcast_message__", None)
-        if not (isinstance(ref, ActorRef) and message is not None and message.options.resumable):
-            return None
-        if not (count := sum(one.children for one in cancellations(execution.run.records.values()))):
-            return None
-        id = step_id(execution.run.id, step.record.name)
-        key = (ref._options and ref._options.idempotency_key) or call_key(id, step.record.attempt)
+    def _has_done_nothing(self, error: Exception) -> bool:
+        """Return whether a try certainly had no effect: it was a single call of ringcast's, which was never sent."""
+        return self._target.is_single_ringcast_call and getattr(error, "certainty", None) is NOT_SENT
 
-        async def cancel() -> None:
-            try:
-                await cancel_child(method, key, f"{id} {count}")
-            except UnknownRun:  # it has not begun
-                pass
-            except RingcastError as error:
-                what = "the child of a cancelled run could not be cancelled, and goes on"
-                self._actor.log.warning(what, actor=self._actor.name, step=step.record.name, error=str(error))
+    async def _repeat_after_outage(self, step: ActiveStep, uncounted: StepRecord, error: Exception) -> None:
+        """Schedule a try to be made again. `uncounted` is the record from before it, so it uses up none of `tries`."""
+        assert self._outages is not None
+        self._outages.count += 1
+        what = "a step has met an actor or a store that is away, and is called again"
+        self._actor.log.warning(what, actor=self._actor.name, step=uncounted.name, error=str(error))
+        repeats_other_work = step.is_outside and not self._has_done_nothing(error)
+        longest = LONGEST_PAUSE_OF_FUNCTION if repeats_other_work else LONGEST_PAUSE
+        await self._save_pause(step, uncounted, pause_before_repetition(self._outages.count, longest))
 
-        return cancel()
+    # ---- after a failure ----
 
-    async def _wait_for_child(self, step: ActiveStep, woken: asyncio.Future[None]) -> None:
-        execution = self._execution
-        execution.check_open(step)
-        if not step.record.is_parked:
-            await execution.save_open_step(step, step.record.parked()._replace(due=None))
-        with execution.idle_tracker.waiting(step, StepWait(is_child=True), woken):
-            await woken
-        await self._may_call()
+    def _judge_failure(self, step: ActiveStep, record: StepRecord, error: Exception) -> tuple[StepRecord, float | None]:
+        """Return the record of a try that has raised `error`, and the seconds until the next try or None for none."""
+        actor = self._actor
+        if self._target.is_durable_ask:
+            record = step.record.tried()  # The ask may have saved a newer record, when its child parked it.
+            # A child, and a handler that is asked with `once`, remember their failure under the idempotency key. Under
+            # the same key, another try would only get that again.
+            if (self._target.is_child or self._policy.once) and is_final(error):
+                record = record.with_next_attempt()
+        try:
+            pause = self._policy.pause(error, record.tries, actor.default_backoff, actor.rng)
+            return self._execution.failed_record(record, error), pause
+        except Exception as error_of_policy:  # The application's `retry_if` has raised, which ends the step.
+            return self._execution.failed_record(record, error_of_policy), None
 
-
-class _Ending(BaseException):
-    """Ends a try without an outcome, which is left to the next activation."""
-
-
-class _Unstorable(Exception):
-    """Rolls back the turn of a step whose result cannot be stored. Its argument is the error."""
-
-
-def _pause_after(repeats: int, longest: float) -> float:
-    return min(0.05 * 2.0 ** min(repeats, 10), longest)
-
-
-def _is_worth_asking_again(error: Exception, target: str, *, is_limited: bool) -> bool:
-    """Return whether an ask has failed to reach the handler of `target`, or to bring back its answer."""
-    actor = getattr(error, "actor", None)
-    if is_final(error) or (isinstance(error, CallTimeout) and (is_limited or actor not in (None, target))):
-        return False
-    return not isinstance(error, StoreError) or actor is None or error.is_transient  # or else its turn is refused
-
-
-def _is_over(call: LimitedCall, error: Exception) -> bool:
-    """Return whether a call that has raised `error` has used up its time, or was refused because it would have."""
-    is_refused_early = isinstance(error, MailboxFull) and error.place is not None
-    return is_refused_early or monotonic() >= call.began + call.timeout
-
-
-def _unwrapped(call: Callable[[], Any]) -> Any:
-    return call.func if isinstance(call, partial) else call
-
-
-class _Calling(AsTurn):
-    """Runs a block as the code of a step. A move waits for it, unless it is an ask that can be made again."""
-
-    __slots__ = ("_actor", "_execution", "_step", "limited_calls")
-
-    def __init__(self, execution: Execution, step: ActiveStep, tries: int, id: str, *, is_keyed: bool) -> None:
-        actor, run = execution.actor, execution.envelope
-        assert isinstance(run.sink, Unanswered)
-        sink = Unanswered(run.sink.peer, id, run.sink.caller, run.sink.run_id, tries, self._emit)
-        envelope = Envelope(execution.message, sink=sink, trace=run.trace)
-        super().__init__(actor.new_turn(AskingStep if is_keyed else Turn, envelope))
-        self._actor = actor
-        self._execution: Execution | None = execution
-        self._step, step.calling = step, tries
-        self.limited_calls: LimitedCalls = {}
-        limited_calls.set(self.limited_calls)
-        if not is_keyed:
-            actor.begin_background_call(self._turn, step.task)
-
-    def _emit(self, item: object) -> None:
-        execution, name = self._execution, self._step.record.name
-        if execution is None or asyncio._get_running_loop() is not execution.actor.loop:
-            raise RuntimeError(
-                f"emit() was called from another thread, or after the try of the step {name!r} has ended: let the "
-                f"step's own coroutine emit, or a task that it awaits"
+    async def _retry_after_failure(self, step: ActiveStep, failed: StepRecord, pause: float) -> None:
+        """Log a try that has failed, and schedule the next one for `pause` seconds from now."""
+        log = self._actor.log
+        names = {"actor": self._actor.name, "method": self._execution.message.name, "step": failed.name}
+        if self._target.is_child and failed.attempt != step.record.attempt:
+            # Release 0.3 gave each further try the same failure, so a program from then may not expect this.
+            log.warning(
+                "a step's child has failed, and the next try starts a new child, which repeats all its steps",
+                **names,
+                advice="if the child must not act twice, remove tries= here, and give it to the child's own steps",
             )
-        execution.run.feed().emit(name, item)
+        self._execution.check_open(step)
+        log.warning("a step has failed, and is tried again", **names, tries=failed.tries, error=failed.error)
+        await self._save_pause(step, failed, pause)
 
-    def __exit__(self, *_: object) -> None:
-        AsTurn.__exit__(self)
-        execution, self._execution, self._step.calling = self._execution, None, 0
-        if execution is not None and not execution.actor.is_serving:
-            execution.run.release_streams()
-        self._step.is_outside &= not self._step.record.is_open
-        if type(self._turn) is Turn:
-            self._actor.end_background_call(self._turn)
+    async def _save_pause(self, step: ActiveStep, record: StepRecord, seconds: float) -> None:
+        """Save that a step waits `seconds` for its next try. If this actor's store is unavailable, wait for that."""
+        self._execution.check_open(step)
+        step.is_outside = False
+        self._actor.wake()  # An activation that is ending may have been waiting for the step's function.
+        now = self._actor.now()
+        waiting = record._replace(status=StepStatus.WAITING, due=now + seconds).timed(now, is_over=True)
+        await self._execution.save_open_step(step, waiting)

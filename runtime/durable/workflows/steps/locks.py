@@ -1,8 +1,10 @@
-"""`RunLocks`: the cluster's locks, semaphores and limiters, when a run uses them between its steps.
+"""`RunLocks`: the cluster's locks, semaphores and rate limiters, when a workflow uses them between its steps.
 
-Entering one is a step, and so is leaving a lock. So each has its place in the order, and a later pass neither pays a
-limiter again nor takes a lock whose block is over. A run stays in memory while it holds a lock. If a move or a crash
-ends the activation all the same, the next pass takes the lock again before it does anything else.
+Entering one is an internal step, and so is leaving a lock. So each has its place in the history, and a replay neither
+uses up a limiter's allowance again nor takes a lock whose block is over.
+
+A run stays in memory while it holds a lock. If a move or a crash ends the activation all the same, the lock is
+released. The next execution then takes it again as soon as its replay enters the block, before it does anything else.
 """
 
 from __future__ import annotations
@@ -23,91 +25,120 @@ if TYPE_CHECKING:
     from ..replay.execution import Execution
 
 RETRY = 1.0
-"""Seconds between two tries to take a lock again whose ``timeout`` is short."""
+"""Seconds between two tries to take a lock back, if each ends with the lock's own ``timeout``."""
 
 
 class RunLocks:
-    """The blocks of one pass."""
+    """The locks and limiters of one execution. In each method, `what` describes the object, as in ``lock 'stock'``."""
 
-    __slots__ = ("_blocks", "_entered", "_execution")
+    __slots__ = ("_blocks", "_entries", "_execution")
 
     def __init__(self, execution: Execution) -> None:
-        """Start outside any block."""
         self._execution = execution
         self._blocks = execution.lock_blocks
-        self._entered: Counter[str] | None = None
+        self._entries: Counter[str] | None = None
+        """How often each object has been entered. Most workflows enter none, so it is made when first needed."""
 
     async def pay(self, what: str, enter: Callable[[], Awaitable[None]]) -> None:
-        """Enter a limiter, unless an earlier pass has."""
-        await self._step(self._name(what), enter)
+        """Pass a rate limiter by calling `enter`, unless the history says that the run has passed it here before."""
+        await self._as_step(self._next_name(what), enter)
 
     async def take(self, what: str, enter: Callable[[], Awaitable[int]]) -> int:
-        """Enter a lock, and return its fence. `release` must follow in any case."""
-        execution, task = self._execution, asyncio.current_task()
+        """Enter the block of a lock, and return its fencing number. `release` must follow, even if this raises.
+
+        `enter` really takes the lock. A replay does not call it if the history says that the block has ended.
+        """
+        task = asyncio.current_task()
         assert task is not None
-        self._blocks.append(block := LockBlock(what, self._name(what), task))
+        block = LockBlock(what, self._next_name(what), task)
+        self._blocks.append(block)
 
         async def acquire() -> int:
             fence = await enter()
             block.is_held = True
             return fence
 
-        fence: int = await self._step(block.name, acquire)
-        if (end := execution.run.records.get(f"{block.name} end")) is not None:
-            block.is_lost = end.status == StepStatus.FAILED
+        fence: int = await self._as_step(block.name, acquire)
+        end_of_block = self._execution.run.records.get(f"{block.name} end")
+        if end_of_block is not None:
+            block.is_lost = end_of_block.status == StepStatus.FAILED  # Leaving raises if the lock was lost.
         elif not block.is_held:
-            fence = await self._take_again(what, acquire)
+            # The number came from the history: an earlier activation took the lock, and ended inside the block.
+            fence = await self._take_back(what, acquire)
         return fence
 
-    async def _take_again(self, what: str, acquire: Callable[[], Awaitable[int]]) -> int:
-        execution, scheduler = self._execution, self._execution.scheduler
-        event = "a run takes its lock again after a move or a crash; another may have held it meanwhile"
-        execution.actor.log.warning(event, actor=execution.actor.name, method=execution.message.name, lock=what)
+    async def _take_back(self, what: str, acquire: Callable[[], Awaitable[int]]) -> int:
+        """Take a lock again that an earlier activation was holding. The whole workflow stands still meanwhile."""
+        execution = self._execution
+        scheduler = execution.scheduler
+        execution.actor.log.warning(
+            "a run takes its lock again after a move or a crash; another may have held it meanwhile",
+            actor=execution.actor.name,
+            method=execution.message.name,
+            lock=what,
+        )
         scheduler.locks_awaited += 1
         try:
-            with AsTurn(execution.engine_turn):
+            with AsTurn(execution.engine_turn):  # Workflow code may not call actors, and its sleeps are recorded.
                 while True:
                     try:
                         return await acquire()
-                    except TimeoutError:  # the run has acted on having got it
+                    except TimeoutError:
+                        # The workflow has already acted on having got the lock, so it must not see a timeout now.
                         await asyncio.sleep(RETRY)
         finally:
             scheduler.locks_awaited -= 1
             scheduler.check_soon()
 
     async def release(self, what: str, leave: Callable[[], Awaitable[None]], *, has_entered: bool = True) -> None:
-        """Leave the innermost block of a lock, or the one that `take` has failed to enter."""
-        mine = [block for block in self._blocks if block.what == what]
-        block = next((one for one in reversed(mine) if one.task is asyncio.current_task()), mine[-1])
+        """End the block of a lock. `leave` really releases it, and is called only if this execution holds it.
+
+        `has_entered` is False if `take` has raised. The end of the block is then not recorded.
+        """
+        block = self._innermost_block(what)
         self._blocks.remove(block)
 
-        async def let_go() -> None:
+        async def leave_if_held() -> None:
             if block.is_held:
                 block.is_held = False
                 await leave()
 
         try:
             if block.has_cancelled:
+                # The replay has cancelled the task to repeat the loss of the lock. A real lock takes its cancellation
+                # back at the end of the block too, and raises `LockLost`, as the recorded step below will.
                 block.task.uncancel()
             if has_entered:
-                await self._step(f"{block.name} end", let_go, must_run=True)
+                await self._as_step(f"{block.name} end", leave_if_held, must_run=True)
         finally:
+            # The step does not call it after an eviction, but the lock must be released in any case.
             with AsTurn(self._execution.engine_turn):
-                await let_go()
+                await leave_if_held()
 
-    def _name(self, what: str) -> str:
-        entered = self._entered = self._entered or Counter[str]()
-        entered[what] += 1
-        return printable(f"{INTERNAL}{what} {entered[what]}")
+    def _innermost_block(self, what: str) -> LockBlock:
+        """Return the running task's latest open block of a lock, or if it has none, the latest of any task."""
+        blocks = [block for block in self._blocks if block.what == what]
+        own_blocks = [block for block in blocks if block.task is asyncio.current_task()]
+        return (own_blocks or blocks)[-1]
 
-    def _step(self, name: str, call: Callable[[], Awaitable[Any]], *, must_run: bool = False) -> Awaitable[Any]:
+    def _next_name(self, what: str) -> str:
+        """Return the name of the record for entering an object once more. It is the same in each execution."""
+        if self._entries is None:
+            self._entries = Counter()
+        self._entries[what] += 1
+        return printable(f"{INTERNAL}{what} {self._entries[what]}")
+
+    def _as_step(self, name: str, call: Callable[[], Awaitable[Any]], *, must_run: bool = False) -> Awaitable[Any]:
+        """Return an internal step that records the outcome of `call`. No cancellation stops one that `must_run`."""
         execution = self._execution
 
         async def work(step: ActiveStep) -> None:
             try:
-                outcome = step.record.done(execution.encode_result(step.record, await call()))
+                result = await call()
+                outcome = step.record.done(execution.encode_result(step.record, result))
             except Exception as error:
-                if execution.is_shutting_down or not execution.actor.is_sound:  # the node is going, which is no outcome
+                if execution.is_shutting_down or not execution.actor.is_sound:
+                    # The call has failed because this activation is ending. That is not the step's outcome.
                     await execution.wait_for_eviction()
                 outcome = execution.failed_record(step.record, error)
             await execution.finish(step, outcome)

@@ -13,7 +13,7 @@ import pytest
 import pytest_asyncio
 
 from ringcast import DurableActor, Node, NodeConfig, RunCancelled, RunHandle, handler, start, using
-from ringcast.runtime.durable.workflows.handles import listing
+from ringcast.runtime.durable.workflows.handles import expiry, listing
 from tests.unit.runtime.cli.beside_nodes import Result, invoke
 from tests.unit.runtime.places import PATIENCE, new_cluster
 from tests.unit.runtime.stores.conftest import KINDS, address, empty
@@ -123,7 +123,7 @@ async def test_the_entries_of_a_run_expire_although_they_were_left_by_an_erasure
     monkeypatch.setattr(listing.RunIndex, "forget", forget)
     await node.erase(order)
     assert len(await stored_items(node)) == 2
-    monkeypatch.setattr(listing, "GRACE", -10.0)
+    monkeypatch.setattr(expiry, "GRACE", -10.0)
     assert durable.retention.collector is not None
     await durable.runs.index.sweep(durable.retention.collector.store)
     assert await stored_items(node) == []
@@ -136,7 +136,7 @@ async def test_an_expiry_and_an_erasure_leave_nothing(node: Node, monkeypatch: p
     async with asyncio.timeout(PATIENCE):
         while await RunHandle(order.brief, "k").status():  # noqa: ASYNC110
             await asyncio.sleep(0.1)
-    monkeypatch.setattr(listing, "GRACE", -1.0)
+    monkeypatch.setattr(expiry, "GRACE", -1.0)
     assert durable.retention.collector is not None
     await durable.runs.index.sweep(durable.retention.collector.store)
     assert await stored_items(node) == []
