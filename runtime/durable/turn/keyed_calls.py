@@ -22,7 +22,7 @@ from ...activation.retried_arguments import is_retry
 from ...stores import Reply
 from ..rows.row_names import reply_key
 from .step_receipts import STEP_RECEIPT, StepAsk, lift_deadline, reply_in_receipt, stage_receipt
-from .stored_errors import mark_final, raised_again
+from .stored_errors import mark_final, rebuild_error
 from .transaction import transact
 
 if TYPE_CHECKING:
@@ -139,9 +139,9 @@ async def stored_reply(
     if found is None:
         return None
     arguments, value, *failure = cell.store.codec.unpack_stored(found, value_at=1)
-    require_retry(cell, arguments, sink, envelope)
+    check_same_arguments(cell, arguments, sink, envelope)
     if failure and raises:
-        raise mark_final(raised_again(failure[0], cell.store.codec))
+        raise mark_final(rebuild_error(failure[0], cell.store.codec))
     return (value,)
 
 
@@ -154,7 +154,7 @@ async def _read_reply(cell: TransactionalCell, key: str) -> bytes | None:
     return None
 
 
-def require_retry(cell: TransactionalCell, arguments: Any, sink: Remembered, envelope: Envelope) -> None:
+def check_same_arguments(cell: TransactionalCell, arguments: Any, sink: Remembered, envelope: Envelope) -> None:
     """Raise `WrongArguments` if a call reuses an idempotency key with other arguments than the first call had.
 
     `arguments` is the stored digest of the first call's arguments.

@@ -92,7 +92,7 @@ def _instance_of(cls: type[BaseException], args: tuple[Any, ...], attributes: di
     return error
 
 
-def raised_again(wire: list[Any], codec: Codec) -> BaseException:
+def rebuild_error(wire: list[Any], codec: Codec) -> BaseException:
     """Rebuild a stored exception. One that was stored as a base class gets its own class back, if that can be found."""
     error = error_from_wire(wire, codec)
     class_name = wire[0]

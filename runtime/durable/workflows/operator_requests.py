@@ -22,8 +22,8 @@ from .handles.description import describe_steps
 from .handles.listing import PAGE, STATUSES, FoundRun
 from .handles.requests import stage_cancel, steps_of
 from .handles.retries import stage_retry_of_archived, stage_retry_of_failed
-from .history.archive import ArchivedRun, find_ended, stored_records
-from .history.keys import IndexEntry, id_of, is_unique_id, kept_item
+from .history.archive import ArchivedRun, find_archived, stored_records
+from .history.keys import IndexEntry, archive_item, id_of, is_unique_id
 from .history.reader import stored_runs
 from .history.records import Cancellation, RunHeader, StoredRun
 from .history.status import status_of
@@ -155,7 +155,7 @@ class OperatorRequests:
         store = self._store
         # An actor may have several rows, as after a renaming of its class. Each is read with the run's summary, if any.
         row_names = await store.rows_of(self._kind.actor, key)
-        for row in await store.index_store().read_rows(row_names, kept_item(id)):
+        for row in await store.index_store().read_rows(row_names, archive_item(id)):
             _, head = split_head(row.payload)
             live = [] if head is None else await stored_runs(RowItems(store, row.id, head), id)
             if live:
@@ -196,7 +196,7 @@ class OperatorRequests:
 
     async def _archived(self, cell: TransactionalCell, id: str) -> ArchivedRun | None:
         """Return an actor's archived run, unless it may have expired, so that a sweep could be removing it."""
-        found = await find_ended(self._store, cell.row.name, [kept_item(id)], cell.host.dates.latest())
+        found = await find_archived(self._store, cell.row.name, [archive_item(id)], cell.host.dates.latest())
         return found[0][1] if found else None
 
 

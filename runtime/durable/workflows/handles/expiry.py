@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from .....actors.ref import is_spawned
 from ...access import scan
 from ...rows.row_names import actor_of_row
-from ..history.archive import ArchivedRun, remove_ended
-from ..history.keys import EXPIRIES, IndexEntry, kept_item, read_expiry
+from ..history.archive import ArchivedRun, remove_archived
+from ..history.keys import EXPIRIES, IndexEntry, archive_item, read_expiry
 
 if TYPE_CHECKING:
     from .....actors.actor import ActorType
@@ -64,7 +64,7 @@ class ExpirySweep:
     async def _remove(self, entry: str, row: str, expires: int, listed: IndexEntry) -> None:
         """Remove an expiry `entry`, and its run if that is still to expire then. `listed` is the run's other entry."""
         index = self._index
-        summary_key = kept_item(listed.unique_id)
+        summary_key = archive_item(listed.unique_id)
         found = await self._store.find_items(row, [summary_key])
         if not found:
             # Release 0.3 has erased the actor. It leaves the entries behind, and they still hold the actor's key.
@@ -72,6 +72,6 @@ class ExpirySweep:
             return
         archived = ArchivedRun.read(listed.unique_id, found[summary_key])
         if archived.expires == expires:
-            await remove_ended(self._store, self._removing, index, row, archived, found[summary_key])
+            await remove_archived(self._store, self._removing, index, row, archived, found[summary_key])
         else:  # The run has another expiry by now, and another entry for that.
             await self._removing.remove_items([(index, entry, row.encode())])

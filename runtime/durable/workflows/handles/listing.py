@@ -28,7 +28,7 @@ from ...rows.class_names import stored_name
 from ...rows.row_names import actor_of_row
 from ..history.archive import ArchivedRun, remove_all
 from ..history.format import UNREADABLE_HEADER, decode_header
-from ..history.keys import IndexEntry, digest, id_of, kept_item, listed_after
+from ..history.keys import IndexEntry, archive_item, digest, id_of, listed_after
 from ..history.records import RunHeader
 from ..history.status import status_of
 from .expiry import ExpirySweep
@@ -59,7 +59,7 @@ class _Listed(NamedTuple):
     def item_keys(self) -> list[str]:
         """The keys in the row under which the run may be by now: that of its archived summary, and of its header."""
         id = self.entry.unique_id
-        return [kept_item(id), self.entry.extent + id] if self.entry.extent else [kept_item(id)]
+        return [archive_item(id), self.entry.extent + id] if self.entry.extent else [archive_item(id)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -302,7 +302,7 @@ def _stored_state(entry: IndexEntry, items: dict[str, bytes], now: float) -> tup
         # The header does not tell whether the run is queued or blocked, so that is taken from the entry.
         status = status_of(header, has_begun=entry.status != "queued", fits=entry.status != "blocked")
         return header, status.value, None
-    summary = items.get(kept_item(entry.unique_id))
+    summary = items.get(archive_item(entry.unique_id))
     if summary is None:
         return None
     archived = ArchivedRun.read(entry.unique_id, summary)

@@ -25,9 +25,9 @@ from ....activation.context import caller_of
 from ....activation.envelope import Envelope
 from ....activation.idempotency import Remembered
 from ...rows.row_names import reply_key
-from ...turn.stored_errors import mark_final, raised_again
-from ..history.archive import ArchivedRun, find_ended, stored_outcome
-from ..history.keys import FOR_HTTP_USER, bare_key, id_of, is_of_member, is_unique_id, kept_item, key_item
+from ...turn.stored_errors import mark_final, rebuild_error
+from ..history.archive import ArchivedRun, find_archived, stored_outcome
+from ..history.keys import FOR_HTTP_USER, archive_item, bare_key, id_of, is_of_member, is_unique_id, key_item
 from ..history.records import RunMetadata, keys_of
 from ..lifecycle.run import WorkflowRun
 
@@ -174,7 +174,7 @@ class _Search:
 
     def _own_archive_items(self) -> list[str]:
         """Return the keys of the items that would lead to an archived run by its unique id or the caller's own key."""
-        items = [kept_item(self._id)] if is_unique_id(self._id) else []
+        items = [archive_item(self._id)] if is_unique_id(self._id) else []
         if self._own_key is not None:
             items += [key_item(name, self._own_key) for name in self._names]
         return items
@@ -190,7 +190,7 @@ class _Search:
         if not items:
             return []
         cell = self._cell
-        found = await find_ended(cell.store, cell.row.name, items, cell.host.dates.earliest())
+        found = await find_archived(cell.store, cell.row.name, items, cell.host.dates.earliest())
         return [(item, run) for item, run in found if run.header.method in self._names]
 
     async def _own_reply(self) -> StoredReply | None:
@@ -241,4 +241,4 @@ async def outcome_of(
         if isinstance(outcome, bytes):
             return codec.unpack_stored(outcome, value_at=0)[0], None
         failure = outcome
-    return None, mark_final(raised_again(failure, codec))
+    return None, mark_final(rebuild_error(failure, codec))

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from ..history.archive import ArchivedRun, items_under, stored_records
-from ..history.keys import CALL, OUTCOME, STEPS, kept_item
+from ..history.keys import CALL, OUTCOME, STEPS, archive_item
 from ..history.records import CANCEL, PARENT, RunHeader, RunMetadata, StepRecord
 from ..history.rewind import for_restart
 from ..lifecycle.run import WorkflowRun
@@ -60,12 +60,12 @@ async def stage_retry_of_archived(runner: WorkflowRunner, archived: ArchivedRun,
     history = [record for record in await stored_records(cell.store, cell.row.name, id) if record.kind != PARENT]
     changes = _rewind_to(from_step, history, archived.metadata)
     unchanged = [record for record in history if record.name not in changes]
-    page_keys = [key async for key, _ in items_under(cell.store, cell.row.name, kept_item(id, STEPS))]
-    call_key = kept_item(id, CALL)
+    page_keys = [key async for key, _ in items_under(cell.store, cell.row.name, archive_item(id, STEPS))]
+    call_key = archive_item(id, CALL)
     call = (await cell.store.find_items(cell.row.name, [call_key]))[call_key]
 
     # Take it out of the archive. Its emitted events stay, since those of a live run are stored there too.
-    archived_keys = [kept_item(id), kept_item(id, OUTCOME), call_key, *page_keys, *archived.key_items]
+    archived_keys = [archive_item(id), archive_item(id, OUTCOME), call_key, *page_keys, *archived.key_items]
     table.stage_archive_changes(dict.fromkeys(archived_keys), dict.fromkeys(archived.entries, False))
 
     # Add it as a live run, at the back of its workflow's queue.

@@ -18,11 +18,11 @@ from ....activation.delivery import Delivery
 from ....activation.envelope import ClientSink, Envelope, Sink
 from ....activation.idempotency import Remembered
 from ...outbox.outbox import Outbox
-from ...turn.keyed_calls import require_retry, stored_reply
+from ...turn.keyed_calls import check_same_arguments, stored_reply
 from ...turn.step_receipts import StepAsk
-from ...turn.stored_errors import mark_final, raised_again
+from ...turn.stored_errors import mark_final, rebuild_error
 from ...turn.transaction import transact
-from ..history.archive import ArchivedRun, find_ended
+from ..history.archive import ArchivedRun, find_archived
 from ..history.keys import bare_key, key_item
 from ..history.records import RunHeader, keys_of
 from ..lifecycle.parent_wakeups import parent_in, parent_record
@@ -100,7 +100,7 @@ class RunStarter:
         """
         run = self._table.with_key(method, sink.key)
         if run is not None:
-            require_retry(self._cell, keys_of(run.header, run.metadata)[sink.key], sink, envelope)
+            check_same_arguments(self._cell, keys_of(run.header, run.metadata)[sink.key], sink, envelope)
         return run
 
     async def _outcome_if_ended(
@@ -137,11 +137,11 @@ class RunStarter:
         if cell.row.is_new and not self._table.has_archived:
             return None  # This saves a read for an actor that was never stored before.
         items = [key_item(name, sink.key) for name in names_of(cell, envelope.message)]
-        found = await find_ended(cell.store, cell.row.name, items, cell.host.dates.earliest())
+        found = await find_archived(cell.store, cell.row.name, items, cell.host.dates.earliest())
         if not found:
             return None
         _, archived = found[0]
-        require_retry(cell, keys_of(archived.header, archived.metadata).get(sink.key), sink, envelope)
+        check_same_arguments(cell, keys_of(archived.header, archived.metadata).get(sink.key), sink, envelope)
         return archived
 
     async def _update_parent(self, run: WorkflowRun, step: StepAsk, envelope: Envelope) -> None:
@@ -169,7 +169,7 @@ class RunStarter:
         envelope.sink = None  # So the end of this turn sends no reply.
         if run.header.failure is not None:
             # The run has failed earlier, and was kept because nobody was there to hear of it. Now somebody is.
-            runner.finisher.finish(run, None, raised_again(run.header.failure, self._cell.store.codec))
+            runner.finisher.finish(run, None, rebuild_error(run.header.failure, self._cell.store.codec))
         elif is_from_parent:
             runner.finisher.parent_has_asked(run, is_new=is_new)
 

@@ -23,7 +23,7 @@ from .....actors.run_handle import HEARTBEAT
 from .....actors.run_verbs import split_verb
 from ....activation.envelope import ClientSink, Envelope, Sink
 from ....activation.streams import serve_stream
-from ...turn.stored_errors import mark_final, raised_again
+from ...turn.stored_errors import mark_final, rebuild_error
 from ..history.archive import ArchivedRun, stored_events
 from ..history.event_log import Follower, FollowerEvent
 from ..history.keys import FOR_HTTP_USER
@@ -152,7 +152,7 @@ class RunStreams:
             async for page in stored_events(self._cell.store, self._cell.row.name, found.id):
                 yield follower.read(page)
         # The follower may have seen items that a crash has lost, of a step that emitted nothing afterwards.
-        if follower.may_be_owed:
+        if follower.may_need_restarts:
             steps = await steps_of(self._runner, found)
             yield follower.finish(step["name"] for step in steps)
 
@@ -218,7 +218,7 @@ class RunStreams:
         last_heartbeat = self._heartbeats
         if run.header.failure is not None:
             # The run has failed earlier, and was kept because nobody was there to hear of it. Now somebody is.
-            self._runner.finisher.finish(run, None, raised_again(run.header.failure, cell.store.codec))
+            self._runner.finisher.finish(run, None, rebuild_error(run.header.failure, cell.store.codec))
         while waiter.outcome is None:
             if run.header.error is not None and run.header.failure is None:
                 # It has no exception, because it was stopped for crashing its process. It stays for an operator.

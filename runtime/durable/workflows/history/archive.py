@@ -18,7 +18,7 @@ from ....stores import with_removal
 from ...rows.row_items import PAGE, RUNS, Item, RowItems
 from .event_log import EmittedEvent, read_page
 from .format import decode, decode_header, decode_metadata, decode_record, encode, encode_header, encode_metadata
-from .keys import EVENTS, KEPT, OUTCOME, STEPS, IndexEntry, expiry_entry, is_unique_id, kept_item, key_items
+from .keys import EVENTS, KEPT, OUTCOME, STEPS, IndexEntry, archive_item, expiry_entry, is_unique_id, key_items
 from .reader import stored_runs
 from .records import RunHeader, RunMetadata, StepRecord, keys_of
 
@@ -88,7 +88,7 @@ def _summarised_id(key: str) -> str | None:
 # ---- reading ----
 
 
-async def find_ended(store: NodeStore, row: str, items: list[str], now: float) -> list[tuple[str, ArchivedRun]]:
+async def find_archived(store: NodeStore, row: str, items: list[str], now: float) -> list[tuple[str, ArchivedRun]]:
     """Look up archived runs in an actor's row, and return those that have not expired at the Unix time `now`.
 
     Each of `items` is the key of a run's summary, or that of an item which leads from an idempotency key to a run. The
@@ -97,16 +97,18 @@ async def find_ended(store: NodeStore, row: str, items: list[str], now: float) -
     found = await store.find_items(row, items)
     # An item that is not a summary itself has the run's unique id as its value.
     ids = {item: _summarised_id(item) or found[item].decode() for item in items if item in found}
-    unread_summaries = [kept_item(id) for id in ids.values() if kept_item(id) not in found]
+    unread_summaries = [archive_item(id) for id in ids.values() if archive_item(id) not in found]
     if unread_summaries:
         found |= await store.find_items(row, unread_summaries)
-    runs = [(item, ArchivedRun.read(id, found[kept_item(id)])) for item, id in ids.items() if kept_item(id) in found]
+    runs = [
+        (item, ArchivedRun.read(id, found[archive_item(id)])) for item, id in ids.items() if archive_item(id) in found
+    ]
     return [(item, run) for item, run in runs if run.expires > now]
 
 
 async def stored_outcome(store: NodeStore, row: str, id: str) -> bytes | list[Any] | None:
     """Return an archived run's encoded result, or its exception in wire form. None means that it was just removed."""
-    key = kept_item(id, OUTCOME)
+    key = archive_item(id, OUTCOME)
     found = await store.find_items(row, [key])
     return decode(found[key]) if found else None
 
@@ -114,14 +116,14 @@ async def stored_outcome(store: NodeStore, row: str, id: str) -> bytes | list[An
 async def stored_records(store: NodeStore, row: str, id: str) -> list[StepRecord]:
     """Read the history of an archived run."""
     records: list[StepRecord] = []
-    async for _, page in items_under(store, row, kept_item(id, STEPS)):
+    async for _, page in items_under(store, row, archive_item(id, STEPS)):
         records += map(decode_record, decode(page))
     return records
 
 
 async def stored_events(store: NodeStore, row: str, id: str) -> AsyncIterator[list[EmittedEvent]]:
     """Yield the saved events that a run has emitted, page by page. The run need not have ended."""
-    async for _, page in items_under(store, row, kept_item(id, EVENTS)):
+    async for _, page in items_under(store, row, archive_item(id, EVENTS)):
         yield read_page(page)
 
 
@@ -146,7 +148,7 @@ async def _remove_in_pages(store: RemovingStore, removals: list[Removal]) -> Non
         await store.remove_items(removals[start : start + PAGE])
 
 
-async def remove_ended(
+async def remove_archived(
     store: NodeStore, removing: RemovingStore, index: str, row: str, ended: ArchivedRun, value: bytes
 ) -> None:
     """Remove an archived run that has expired.
@@ -160,12 +162,12 @@ async def remove_ended(
         value: That summary as it is stored.
     """
     status_entry, expiry = ended.entries
-    parts = [(row, key, part) async for key, part in items_under(store, row, f"{kept_item(ended.id)}:", 8)]
+    parts = [(row, key, part) async for key, part in items_under(store, row, f"{archive_item(ended.id)}:", 8)]
     # If an idempotency key has been used for a later run, its item has that run's id as its value, and so stays.
     pointers = [(row, key, ended.id.encode()) for key in ended.key_items]
     await _remove_in_pages(removing, [*parts, *pointers, (index, status_entry, row.encode())])
     # The summary and the expiry entry go last, so that the next sweep finishes a removal that was cut off.
-    await _remove_in_pages(removing, [(row, kept_item(ended.id), value), (index, expiry, row.encode())])
+    await _remove_in_pages(removing, [(row, archive_item(ended.id), value), (index, expiry, row.encode())])
 
 
 async def remove_all(store: NodeStore, index: str, row: str, header: bytes | None) -> bool:

@@ -205,7 +205,7 @@ class Follower:
         ]
 
     @property
-    def may_be_owed(self) -> bool:
+    def may_need_restarts(self) -> bool:
         """Whether `finish` could return a restart. If not, the caller need not read the names of the run's steps."""
         return bool(self._pending_restarts) or self._has_seen_lost_events
 

@@ -89,7 +89,7 @@ def digest(text: str, size: int) -> str:
 # ---- archived items ----------------------------------------------------------------------------------------------
 
 
-def kept_item(unique_id: str, part: str = "", page: int | None = None) -> str:
+def archive_item(unique_id: str, part: str = "", page: int | None = None) -> str:
     """Return the key of an archived run's summary, or of a `part` of it such as `STEPS`, or of one page of that."""
     key = KEPT + unique_id
     if part:

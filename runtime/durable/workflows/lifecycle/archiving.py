@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from ..history.archive import ArchivedRun
 from ..history.event_log import PAGE_BYTES
 from ..history.format import encode, encode_record
-from ..history.keys import CALL, OUTCOME, STEPS, kept_item
+from ..history.keys import CALL, OUTCOME, STEPS, archive_item
 from ..history.records import StepRecord, StoredRun
 from .run import WorkflowRun
 from .run_table import RunTable
@@ -59,11 +59,11 @@ def stage_archive(table: RunTable, run: WorkflowRun, outcome: RunOutcome, now: f
         expires=math.ceil(now + seconds),
         is_whole=is_whole,
     )
-    items = {kept_item(run.id): archived.value, kept_item(run.id, OUTCOME): encode(outcome.value)}
+    items = {archive_item(run.id): archived.value, archive_item(run.id, OUTCOME): encode(outcome.value)}
     for number, page in enumerate(_pages(records)):
-        items[kept_item(run.id, STEPS, number)] = page
+        items[archive_item(run.id, STEPS, number)] = page
     if outcome.stored is not None and is_whole:
-        items[kept_item(run.id, CALL)] = outcome.stored.call
+        items[archive_item(run.id, CALL)] = outcome.stored.call
     for key in archived.key_items:  # these lead from an idempotency key to the run
         items[key] = run.id.encode()
     table.stage_archive_changes(items, dict.fromkeys(archived.entries, True))

@@ -76,7 +76,7 @@ class RunBinding:
             return True
         # A caller without an idempotency key could not find its run again at the next activation. So a graceful end,
         # such as a move, lets that run continue, as it would let any other call finish.
-        return life.is_graceful and self._run.header.key is None and self._runner.callers.wait(self._run)
+        return life.is_graceful and self._run.header.key is None and self._runner.callers.has_any(self._run)
 
     # ---- the history ----
 

@@ -14,7 +14,7 @@ from typing import Any
 from ....stores import Write
 from ...rows.row_items import PAGE, RUNS, Extent, RowItems
 from ..history.format import METADATA_RECORD, cancellation_record, encode_header, encode_record, metadata_record
-from ..history.keys import EVENTS, IndexEntry, kept_item
+from ..history.keys import EVENTS, IndexEntry, archive_item
 from ..history.reader import stored_runs
 from ..history.records import Cancellation, RunHeader, RunMetadata, StepRecord, keys_of, step_id
 from ..history.status import RunEvent, after, status_of
@@ -261,7 +261,7 @@ class RunTable:
         if log is None or len(log.events) <= saved_count or self.header(run) is None:
             return
         for first, page in log.pages(saved_count):
-            self._items.changes[kept_item(run.id, EVENTS, first)] = page
+            self._items.changes[archive_item(run.id, EVENTS, first)] = page
         self.stage_metadata(run, events=len(log.events))
 
     def stage_archive_changes(self, items: Mapping[str, bytes | None], entries: Mapping[str, bool]) -> None:
@@ -279,7 +279,7 @@ class RunTable:
         self._staged.headers[run] = None
         self._staged.entries[metadata.entry] = False
         if metadata.events and not is_archived:
-            items.discard(kept_item(run.id), f"{kept_item(run.id)};", _EVENT_PAGE_BYTES)
+            items.discard(archive_item(run.id), f"{archive_item(run.id)};", _EVENT_PAGE_BYTES)
 
         names = {METADATA_RECORD, *run.records, *(name for owner, name, _ in self._staged.records if owner is run)}
         largest_item = items.extents[RUNS].largest  # read it first, because the extent goes with its last run

@@ -319,7 +319,7 @@ class WorkflowRunner(Participant):
         # row always is, but then the node's polls skip it.
         if self.wakeups.saved_wakeup == AT_ONCE and not self._failed_runs.aside:
             return False
-        return self._all_may_leave and not any(self.callers.wait(run) for run in self.table)
+        return self._all_may_leave and not any(self.callers.has_any(run) for run in self.table)
 
     @property
     def _all_may_leave(self) -> bool:

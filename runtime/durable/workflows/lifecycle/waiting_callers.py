@@ -85,7 +85,7 @@ class WaitingCallers:
         """Yield the asks of a run whose callers may still be waiting. They may be removed meanwhile."""
         return filter(self._is_waiting, list(run.callers))
 
-    def wait(self, run: WorkflowRun) -> bool:
+    def has_any(self, run: WorkflowRun) -> bool:
         """Return whether any caller may still be waiting for a run, even one that is disconnected just now."""
         return any(map(self._is_waiting, run.callers))
 

@@ -21,7 +21,7 @@ from ringcast.clock import monotonic, unix_time
 from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled
 
 from .....actors.turn import running_turn, set_turn
-from ...turn.stored_errors import has_lost_its_class, raised_again
+from ...turn.stored_errors import has_lost_its_class, rebuild_error
 from ..history.records import INTERNAL, StepRecord, StepStatus
 from .active_step import ENDING, HELD, INTERRUPTED, OPEN, SAVED, ActiveStep, CallWork
 from .execution import Execution
@@ -272,7 +272,7 @@ async def _raise_unless_succeeded(execution: Execution, step: ActiveStep) -> Non
         raise actor.error(RunCancelled, execution.message, text, MAYBE_EXECUTED)
 
     if record.status == StepStatus.FAILED:
-        failure = raised_again(record.outcome, actor.store.codec)
+        failure = rebuild_error(record.outcome, actor.store.codec)
         if has_lost_its_class(record.outcome, failure):
             # A stand-in would miss the `except` clause that the run has taken before.
             await execution.block(

@@ -71,8 +71,8 @@ def test_a_follower_ends_with_the_items_of_each_last_try(seeds: range) -> None:
         for reader in readers:
             while reader.follower.index < len(log.events):
                 reader.read(log, rng)
-            may_be_owed, owed = reader.follower.may_be_owed, reader.follower.finish(done)
-            assert may_be_owed or not owed
+            may_need_restarts, owed = reader.follower.may_need_restarts, reader.follower.finish(done)
+            assert may_need_restarts or not owed
             reader.apply(owed)
             assert {step: reader.page.get(step, []) for step in done} == done
 

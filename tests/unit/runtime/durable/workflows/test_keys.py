@@ -9,7 +9,7 @@ ID, OF_USER = "a" * 32, "http " + "0" * 64
 
 
 def test_the_stored_form_stays() -> None:
-    items = names.kept_item(ID), names.kept_item(ID, names.OUTCOME), names.kept_item(ID, names.EVENTS, 255)
+    items = names.archive_item(ID), names.archive_item(ID, names.OUTCOME), names.archive_item(ID, names.EVENTS, 255)
     assert items == (f"={ID}", f"={ID}:o", f"={ID}:e000000ff")
     assert names.key_item("place", "k") == "=kb302a30be72f7099b7ab2f94dd4a2eef"
     assert IndexEntry.of("failed", 1.0, ID, "k", "p0:").entry == f"!ffffffffff0bdbf{ID}ae97166ep0:"
