@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import os
 import sys
 import traceback
@@ -126,8 +127,15 @@ async def _live(library: str, store: str, tables: str, way: str, key: str, earli
         await asyncio.sleep(PATIENCE)  # it is killed in any case
 
 
+async def _import_everything(library: str, store: str, tables: str, way: str) -> None:
+    async with shop(library, store, tables) as node:
+        await book(node, way, "first")
+
+
 def main() -> None:
     library, store, tables, way = sys.argv[1:]
+    asyncio.run(_import_everything(library, store, tables, way))  # once, and not in each forked process
+    gc.freeze()
     while line := _read_line():
         if (child := os.fork()) == 0:
             try:
