@@ -12,6 +12,7 @@ import contextvars
 import functools
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from dataclasses import dataclass
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -32,6 +33,7 @@ from ringcast import (
 )
 from ringcast.runtime.durable.enqueue.outbox import EnqueuedOutbox
 from ringcast.runtime.durable.outbox.receipts import Senders
+from ringcast.runtime.durable.transactions.application_transaction import ApplicationTransaction
 from ringcast.runtime.durable.turn.shared_commit import SharedCommit
 from ringcast.runtime.durable.workflows.lifecycle.runner import WorkflowRunner
 from ringcast.runtime.simulation.loop import VirtualLoop
@@ -596,6 +598,17 @@ async def result_is_lost(real: Method, *args: Any) -> None:
 
 
 # ---- the application's transactions --------------------------------------------------------------------------
+
+
+@bug("tables-disagree", "tables crashes", around(ApplicationTransaction, "_settle"))
+async def lost_commit_is_retried_on_the_store(_: Method, transaction: Any, write: Write, error: Exception) -> None:
+    await transaction._close()
+    await transaction._cell.store.write(write)
+
+
+@bug("row-count", "tables crashes", around(Context, "transaction"))
+async def rows_commit_by_themselves(real: Method, context: Context, source: Any) -> Any:
+    return SimpleNamespace(add=source.rows.append)
 
 
 @bug("enqueued-count", "enqueue", around(Node, "send"))

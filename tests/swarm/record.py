@@ -259,6 +259,19 @@ class Transfer(Operation):
 
 
 @dataclass(eq=False, kw_only=True)
+class Booking(Operation):
+    """A turn that adds its id to a table of the application, to its actor's state, and to a sent message."""
+
+    key: int
+    way: str
+    seconds: float
+    refusals: int
+    """How often its handler is still to raise."""
+    lost_commits: int
+    """How often its commit is still to lose the connection."""
+
+
+@dataclass(eq=False, kw_only=True)
 class Enqueued(Operation):
     """A message that the application sends in a transaction, which also adds its id to a table."""
 
@@ -385,6 +398,8 @@ class Survey:
     waiting: int = 0
     lists: dict[int, list[int]] = field(default_factory=dict[int, list[int]])
     statements: dict[int, Statement] = field(default_factory=dict[int, Statement])
+    booked: dict[int, tuple[list[int], list[int]]] = field(default_factory=dict[int, tuple[list[int], list[int]]])
+    """By key: the ids of the bookings in the bookkeeper's state, and in the controller's."""
     registers: dict[int, list[int]] = field(default_factory=dict[int, list[int]])
     copies: defaultdict[str, list[int]] = field(default_factory=lambda: defaultdict(list))
     """The ids of the transfers in the queue and in the topic."""
@@ -456,6 +471,8 @@ class Record:
 
         self.transfers: dict[int, Transfer] = {}
         self.enqueued: dict[int, Enqueued] = {}
+        self.bookings: dict[int, Booking] = {}
+        self.booked_rows: FakeTables[int] = FakeTables()
         self.orders: FakeTables[int] = FakeTables()
         self.answers: dict[int, Answer] = {}
         self.edits: list[Edit] = []

@@ -27,6 +27,7 @@ from .workload import (
     long_work,
     runs,
     supervision,
+    tables,
     tallies,
     traces,
 )
@@ -43,7 +44,7 @@ LETTERS = 100_000
 """Dead letters that each process keeps: all of them, for the checks count them."""
 HOSTS = [
     module.__name__
-    for module in (accounts, actors, ballast, beacons, calls, chats, ends, enqueued, long_work, runs, tallies)
+    for module in (accounts, actors, ballast, beacons, calls, chats, ends, enqueued, long_work, runs, tables, tallies)
 ]
 
 Verdict = dict[str, list[str]]
@@ -147,7 +148,7 @@ async def _wake_targets(node: Node) -> None:
 async def _rest(c: Cluster) -> None:
     """Wait until every call has timed out, the backlog is worked off, and the last reminder is due."""
     has_due_rows = {"reminders", "durable"} <= record.on or bool(
-        {"transfers", "enqueue", "kept", "runs", "ends"} & record.on
+        {"transfers", "enqueue", "tables", "kept", "runs", "ends"} & record.on
     )
     end, quiet = c.now + REST_MAX, 11.0 if has_due_rows else 5.0
 

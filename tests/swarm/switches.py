@@ -46,6 +46,7 @@ FEATURES = {
     "limiters": 0.3,
     "tasks": 0.3,
     "transfers": 0.35,  # context.send
+    "tables": 0.3,  # turns write the application's tables
     "enqueue": 0.3,  # the application's transactions send
     "collections": 0.3,  # stored_list and stored_dict
     "runs": 0.35,  # resumable handlers

@@ -8,6 +8,11 @@ import uuid
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from typing import Generic, Literal, TypeVar, assert_type
 
+from psycopg import AsyncConnection
+from psycopg.rows import DictRow
+from psycopg_pool import AsyncConnectionPool
+from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker
+
 from ringcast import (
     PERMANENT,
     Actor,
@@ -37,6 +42,7 @@ from ringcast import (
     handler,
     is_ref,
     props,
+    provided,
     start,
     stored_dict,
     stored_list,
@@ -249,6 +255,21 @@ class Adviser(DurableActor[int]):
         assert run is not None
         assert_type(await run.step("sleep", asyncio.sleep, 1, question, tries=2), str)
         return await self.context.step("count", len, question, timeout=5, retry_if=lambda error: 1.5)
+
+
+class Checkout(DurableActor[int]):
+    sessions = provided(async_sessionmaker[AsyncSession])
+    pool = provided(AsyncConnectionPool[AsyncConnection[DictRow]])
+
+    async def book(self) -> None:
+        assert_type(await self.context.transaction(self.sessions), AsyncSession)
+        assert_type(await self.context.transaction(self.pool), AsyncConnection[DictRow])
+        assert_type(await self.context.transaction(FakeSession), FakeSession)
+
+
+class FakeSession:
+    async def commit(self) -> None: ...
+    async def close(self) -> None: ...
 
 
 async def handles(node: Node) -> None:

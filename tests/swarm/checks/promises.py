@@ -41,6 +41,8 @@ PROMISES = {
     "sent-too-often": "A sent message takes effect once, and not at all if its turn was not saved.",
     "sent-order": "Sent messages take effect in order, from one sender to one target.",
     "message-id": "A sent message and a step have an id of their own, which is the same in each try.",
+    "tables-disagree": "A turn's rows, its state and its sent messages commit together or not at all.",
+    "row-count": "A call, a sent message or a step writes its rows once, and a refused call writes none.",
     "enqueued-count": "What an application's transaction sends takes effect once if it commits, or else never.",
     "enqueued-order": "Messages to one target keep their order in a transaction, and between consecutive ones.",
     "money": "Transfers neither make nor destroy money.",

@@ -10,7 +10,7 @@ from typing import Any
 from ringcast import Client, Node, ViewChanged
 
 from ..record import record
-from . import accounts, calls, chats, ends, enqueued, long_work, runs, shared, supervision, tallies, tasks
+from . import accounts, calls, chats, ends, enqueued, long_work, runs, shared, supervision, tables, tallies, tasks
 from .operations import ERRORS
 
 Activity = Callable[[Any, Random], Coroutine[Any, Any, None]]
@@ -31,6 +31,7 @@ REPEATED: list[tuple[str, Activity, float]] = [
     ("tasks", tasks.submit, 2.0),
     ("tasks", tasks.spread, 0.3),
     ("transfers", accounts.transfer, 1.2),
+    ("tables", tables.book, 1.5),
     ("enqueue", enqueued.transact, 1.0),
     ("collections", accounts.edit, 2.0),
     ("long", long_work.long_work, 0.4),

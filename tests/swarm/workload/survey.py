@@ -10,7 +10,7 @@ from ringcast import Client, Node, tell
 from ringcast.testing import Cluster, Quality
 
 from ..record import record
-from . import accounts, chats, ends, enqueued, runs, shared, tallies
+from . import accounts, chats, ends, enqueued, runs, shared, tables, tallies
 from .calls import ref_of
 from .operations import ERRORS
 from .supervision import find_tree
@@ -112,6 +112,9 @@ async def _read(node: Node) -> None:
         with _asking("the accounts"):
             await _read_copies(node)
             found.statements = {key: await accounts.read_statement(node, key) for key in accounts.ACCOUNTS}
+    if "tables" in record.on:
+        with _asking("the books"):
+            await tables.read_books(node)
     if "enqueue" in record.on:
         with _asking("the registers"):
             await enqueued.read_registers(node)
