@@ -85,7 +85,7 @@ def with_transactions(store: Store) -> TransactionStore:
 
     A wrapper does not count: the write would bypass its ``write``, which may change what is stored.
     """
-    if not_own(store, ["write_and_commit"]):
+    if not_own(store, ["write_and_commit"]) or not hasattr(type(store), "write_and_commit"):
         raise ConfigError(
             f"context.transaction() needs the store to be in the application's own PostgreSQL database, or in a test "
             f"the memory store, and not inside a wrapper. This node has {store.name} "

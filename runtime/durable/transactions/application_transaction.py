@@ -191,7 +191,7 @@ class ApplicationTransaction(WriteCarrier):
             with self._disconnecting_after(self.idle_seconds):
                 is_committed = await self._store.write_and_commit(write, self)
         except Exception as error:
-            if self.phase is Phase.COMMITTING:
+            if self._may_have_committed:
                 # Even an error that looks final may come from a hook of the session, after the commit.
                 await self._settle(write, error)
                 return
@@ -201,6 +201,10 @@ class ApplicationTransaction(WriteCarrier):
         await self._close()
         if not is_committed:
             raise await self._why_not_found(write)
+
+    @property
+    def _may_have_committed(self) -> bool:
+        return self.phase is Phase.COMMITTING
 
     async def fetch_value(self, statement: str, parameters: Sequence[Any]) -> Any:
         """See `OpenTransaction`."""

@@ -65,10 +65,14 @@ class PsycopgDriver(Driver):
 
     def __init__(self, pool: Any) -> None:
         self._pool = pool
+        self._real_commit: Any = None
+        self._real_rollback: Any = None
 
     async def connect(self) -> None:
         self.session = await self._pool.getconn()
         self.link = PsycopgLink(self.session)
+        self._real_commit = self.session.commit
+        self._real_rollback = self.session.rollback
 
     async def begin(self, idle_seconds: float) -> None:
         connection = self.session
@@ -82,7 +86,7 @@ class PsycopgDriver(Driver):
             raise early_commit_error()
 
         async def roll_back_and_start_again() -> None:
-            await type(connection).rollback(connection)
+            await self._real_rollback()
             await start()
 
         await start()
@@ -99,14 +103,15 @@ class PsycopgDriver(Driver):
         return None if row is None else row[0]
 
     async def commit(self) -> None:
-        await type(self.session).commit(self.session)
+        await self._real_commit()
 
     async def close(self) -> None:
         connection = self.session
         if connection is None:
             return
-        vars(connection).pop("commit", None)
-        vars(connection).pop("rollback", None)
+        attributes: dict[str, Any] = connection.__dict__
+        attributes.pop("commit", None)
+        attributes.pop("rollback", None)
         try:
             if self.is_disconnected:
                 await connection.close()

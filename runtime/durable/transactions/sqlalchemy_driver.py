@@ -41,6 +41,10 @@ def driver_for_sessionmaker(sessions: async_sessionmaker[Any], *, needs_sql: boo
     )
 
 
+def _refuse_commit() -> None:
+    raise early_commit_error()
+
+
 class SQLAlchemyDriver(Driver):
     """A transaction of an ``AsyncSession``.
 
@@ -58,9 +62,12 @@ class SQLAlchemyDriver(Driver):
         self._connection = await self._engine.connect()
 
     async def begin(self, idle_seconds: float) -> None:
+        assert self._connection is not None
         self.session = self._sessions(bind=self._connection, **_SESSION_OPTIONS)
         event.listen(self.session.sync_session, "after_begin", partial(self._after_begin, idle_seconds))
         event.listen(self.session.sync_session, "before_commit", self._before_commit)
+        # The handler can also reach the connection. The session itself commits by another method.
+        vars(self._connection.sync_connection)["commit"] = _refuse_commit
         await self.session.connection()
         # There are several ways to turn autocommit on, so look at its effect.
         if self.has_left_transaction:

@@ -306,6 +306,9 @@ async def test_savepoints_and_rollback_work_and_an_early_commit_is_refused(libra
     async def commit_and_go_on(ledger: Ledger, session: Any) -> None:
         with pytest.raises(RuntimeError, match="commit"):
             await session.commit()
+        if library.startswith("sqlalchemy"):
+            with pytest.raises(RuntimeError, match="commit"):
+                await (await session.connection()).commit()
         assert await database.numbers("ann") == [1, 10, 20]
 
     async with shop(library, database) as node:

@@ -151,14 +151,14 @@ async def test_a_call_a_step_and_a_block_commit_their_rows_and_a_failure_none(ri
     assert tables.open_sessions == 0
 
 
-@pytest.mark.parametrize(
-    ("script", "words"),
-    [
-        (lambda ledger, session: session.commit(), "Leave the call out"),
-        (lambda ledger, session: ledger.context.save(), r"save\(\) after context.transaction"),
-        (lambda ledger, session: ledger.context.transaction(FakeTables()), "second source"),
-    ],
-)
+SPLITS: list[tuple[Script, str]] = [
+    (lambda ledger, session: session.commit(), "Leave the call out"),
+    (lambda ledger, session: ledger.context.save(), r"save\(\) after context.transaction"),
+    (lambda ledger, session: ledger.context.transaction(FakeTables[int]()), "second source"),
+]
+
+
+@pytest.mark.parametrize(("script", "words"), SPLITS)
 async def test_what_would_split_the_commit_is_refused(ringcast_node: Node, script: Script, words: str) -> None:
     scripts.append(script)
     with pytest.raises(RuntimeError, match=words):
@@ -194,9 +194,17 @@ async def test_a_store_whose_write_would_be_bypassed_is_refused() -> None:
         async def write(self, write: Write) -> Written:
             return await super().write(write)
 
-    async with Node(discovery=[], store=Compressing()) as node:
-        with pytest.raises(ConfigError, match="wrapper"):
-            await node.ref(Ledger, 1).book(1)
+    class Forwarding:
+        def __init__(self) -> None:
+            self._store = MemoryStore()
+
+        def __getattr__(self, name: str) -> Any:
+            return getattr(self._store, name)
+
+    for store in (Compressing(), cast("MemoryStore", Forwarding())):
+        async with Node(discovery=[], store=store) as node:
+            with pytest.raises(ConfigError, match="wrapper"):
+                await node.ref(Ledger, 1).book(1)
 
 
 @testing.simulated
