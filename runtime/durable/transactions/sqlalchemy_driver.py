@@ -105,8 +105,9 @@ class SQLAlchemyDriver(Driver):
         return PsycopgLink(connection)
 
     async def flush(self) -> None:
-        await self.session.flush()
         await self.session.connection()  # begins again if the handler has ended with a rollback
+        if not self.has_left_transaction:  # psycopg would begin anew, and so hide that
+            await self.session.flush()
 
     async def fetch_value(self, statement: str, parameters: Sequence[Any]) -> Any:
         # The statement goes through SQLAlchemy, so that the engine's settings for a pooler hold for it too.
