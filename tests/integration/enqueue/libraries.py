@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import uuid
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
@@ -14,7 +15,7 @@ from django.conf import settings
 from django.db.utils import ConnectionHandler
 from psycopg.rows import dict_row
 from sqlalchemy import NullPool, create_engine, text
-from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
 from ringcast import BlockingClient, Client, Node
@@ -36,10 +37,16 @@ class Order(NamedTuple):
     def url(self, driver: str) -> str:
         return self.address.replace("postgresql:", f"postgresql+{driver}:")
 
+    def async_engine(self, driver: str) -> AsyncEngine:
+        """Return an engine with the settings that SQLAlchemy's manual gives for PgBouncer."""
+        options = {"statement_cache_size": 0, "prepared_statement_name_func": lambda: f"s{uuid.uuid4().hex}"}
+        return create_async_engine(
+            self.url(driver), poolclass=NullPool, connect_args=options if driver == "asyncpg" else {}
+        )
+
 
 async def _with_async_session(sender: Node | Client, order: Order, driver: str) -> str:
-    engine = create_async_engine(order.url(driver), poolclass=NullPool)
-    async with AsyncSession(engine) as session:
+    async with AsyncSession(order.async_engine(driver)) as session:
         await session.execute(text(order.insert))
         id = await sender.send(session, sender.ref(Ledger, order.key).record, order.number)
         await (session.commit() if order.commits else session.rollback())
@@ -47,7 +54,7 @@ async def _with_async_session(sender: Node | Client, order: Order, driver: str) 
 
 
 async def with_async_connection(sender: Node | Client, order: Order) -> str:
-    async with create_async_engine(order.url("asyncpg"), poolclass=NullPool).connect() as connection:
+    async with order.async_engine("asyncpg").connect() as connection:
         await connection.execute(text(order.insert))
         id = await sender.send(connection, sender.ref(Ledger, order.key).record, order.number)
         await (connection.commit() if order.commits else connection.rollback())

@@ -19,6 +19,9 @@ connect = cast("Any", asyncpg).connect
 
 TIMEOUT = 60.0
 
+NOWHERE = ["127.0.0.1:1"]
+"""The address for clients that are never connected."""
+
 
 @dataclass
 class Address:

@@ -19,13 +19,10 @@ from ringcast import Client, CodecError, ConfigError, Node, NodeConfig, RunHandl
 from ringcast.runtime.stores import Write, Written
 from ringcast.runtime.stores.postgresql import PostgreSQLStore
 from tests.integration.enqueue.libraries import ASYNC, LIBRARIES, Order, place
-from tests.integration.enqueue.shop import Database, Ledger, connected, new_database, recorded
+from tests.integration.enqueue.shop import NOWHERE, Database, Ledger, connected, new_database, recorded
 from tests.servers import Server, postgresql_server
 
 pytestmark = pytest.mark.slow
-
-NOWHERE = ["127.0.0.1:1"]
-"""The address for clients that never connect."""
 
 
 @pytest.mark.smoke

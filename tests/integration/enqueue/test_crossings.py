@@ -1,0 +1,200 @@
+"""Enqueued messages on PostgreSQL beside a full outbox, an erasure, a backup, and the release before them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import sys
+from collections.abc import AsyncGenerator
+from pathlib import Path
+
+import pytest
+
+from ringcast import Client, DurableActor, Node, NodeConfig, Seeds, StoreError, handler
+from ringcast.runtime.durable.enqueue import outbox
+from tests.integration.enqueue.shop import NOWHERE, TIMEOUT, Database, Ledger, new_database, recorded
+from tests.released.check import extract
+from tests.servers import Server
+from tests.unit.runtime.cli.beside_nodes import invoke
+from tests.unit.runtime.http.web_client import scrape
+from tests.unit.runtime.places import eventually, new_cluster
+
+pytestmark = pytest.mark.slow
+
+BEFORE_ENQUEUE = "8f42bf3a"
+
+MANY = """SELECT count(ringcast_send($1, {key}, $2, jsonb_build_object('number', n))) FROM generate_series(0, $3 - 1) AS n"""
+TO_ONE, TO_EACH = MANY.format(key="'a'"), MANY.format(key="n")
+
+gates: dict[str, asyncio.Event] = {}
+
+
+class Gate(DurableActor[int], name="enqueue.Gate"):
+    """Counts its messages, checks their order, and takes none while the test holds it closed."""
+
+    @handler(from_sql=True, shares_commit=True)
+    async def count(self, number: int) -> None:
+        await gates["open"].wait()
+        assert number == self.state
+        self.state += 1
+
+
+@pytest.fixture(autouse=True)
+def _closed_gate() -> None:  # pyright: ignore[reportUnusedFunction]
+    gates["open"] = asyncio.Event()
+
+
+async def counted(node: Node, count: int) -> None:
+    async with asyncio.timeout(5 * TIMEOUT):
+        while await node.read(node.ref(Gate, "a")) != count:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+
+
+async def test_a_full_line_and_an_unknown_class_hold_up_no_other_target(database: Database) -> None:
+    """Each has more messages than the outbox of an actor takes for one target, or in all."""
+    async with database.node(hosts=(__name__,), http="127.0.0.1:0") as node:
+        await database.admin.execute(TO_ONE, "enqueue.Gate", "count", 13_000)
+        await database.admin.execute(TO_EACH, "enqueue.Missing", "count", 130_000)
+        await eventually(lambda: node.stats()["messages_unsent"] == 143_000, TIMEOUT)
+        for number in range(10):
+            await node.send(database.admin, node.ref(Ledger, number).record, number)
+            assert await recorded(node, number, 1) == [number]
+        metrics = await scrape(node.http_address)
+        assert metrics.by_node("enqueued_messages")[node.id] >= 143_000
+        assert metrics.by_node("enqueued_oldest_seconds")[node.id] > 0
+        assert "cannot deliver count" in (await invoke("status", f"--node={node.address}", "--timeout=30")).stdout
+        gates["open"].set()
+        await counted(node, 13_000)
+        assert node.stats()["messages_put_aside"] == 0
+
+
+async def test_an_erased_actor_gets_the_messages_that_still_waited_and_no_others(database: Database) -> None:
+    async with database.node() as node:
+        ledger = node.ref(Ledger, "a")
+        await node.send(database.admin, ledger.record, -1)
+        await recorded(node, "a", 1)
+        async with database.admin.transaction():
+            await node.send(database.admin, ledger.record, -2)
+            assert await node.erase(ledger)
+        assert await recorded(node, "a", 1) == [-2]
+
+        await database.admin.execute(TO_ONE, "enqueue.Ledger", "record", 600)
+        seen = await recorded(node, "a", 2)
+        while not await erased(node, ledger):
+            pass
+        await node.send(database.admin, ledger.record, 600)
+        async with asyncio.timeout(TIMEOUT):
+            while (rest := await recorded(node, "a", 1))[-1] != 600:  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+        assert rest == list(range(rest[0], 601))
+        assert rest[0] > seen[-1]
+
+
+async def erased(node: Node, ref: Ledger) -> bool:
+    """Erase an actor. That is refused while its senders keep its receipt in use."""
+    with contextlib.suppress(StoreError):
+        await node.erase(ref)
+        return True
+    return False
+
+
+async def test_a_backup_carries_the_messages_in_each_place(server: Server, database: Database, tmp_path: Path) -> None:
+    count, backup = 2 * outbox.LINE_MAX, tmp_path / "backup"
+    async with database.node(hosts=(__name__,)) as node:
+        await node.send(database.admin, node.ref(Ledger, "a").record, 1)
+        await database.admin.execute(TO_ONE, "enqueue.Gate", "count", count)  # half in the outbox, half behind it
+        await database.admin.execute(TO_ONE, "enqueue.Ledger", "wipe", 1)
+        await eventually(
+            lambda: (node.stats()["messages_unsent"], node.stats()["messages_put_aside"]) == (count, 1), TIMEOUT
+        )
+        assert (await invoke("store", "backup", backup, "--store", database.address)).exit_code == 0
+        gates["open"].set()
+    async with new_database(server) as restored:
+        assert (await invoke("store", "restore", backup, "--store", restored.address)).exit_code == 0
+        client = Client(NOWHERE)
+        await client.send(restored.admin, client.ref(Ledger, "a").record, 2)
+        async with restored.node(hosts=(__name__,)) as node:
+            await counted(node, count)
+            await restored.admin.execute(TO_ONE, "enqueue.Ledger", "record", 1)
+            assert await recorded(node, "a", 3) == [1, 2, 0]
+            await eventually(lambda: node.stats()["messages_put_aside"] == 1, TIMEOUT)
+
+
+EARLIER = """
+import asyncio, sys
+from ringcast import DurableActor, Node, handler
+
+assert not hasattr(Node, "send")
+
+class Ledger(DurableActor[list[tuple[object, str | None]]], name="enqueue.Ledger"):
+    async def record(self, number: int, padding: str = "") -> None:
+        self.state.append((number, self.context.message_id))
+
+    @handler(read_only=True)
+    async def entries(self) -> list:
+        return self.state
+
+async def main() -> None:
+    async with Node(cluster=sys.argv[2], discovery=[], store=sys.argv[1]) as node:
+        await node.ref(Ledger, "earlier").record(1)
+        print(node.address, flush=True)
+        await asyncio.to_thread(sys.stdin.read)
+
+asyncio.run(main())
+"""
+
+
+@contextlib.asynccontextmanager
+async def earlier_node(folder: Path, store: str, cluster: str) -> AsyncGenerator[str]:
+    """Run a node of the release before `send`, and give its address."""
+    source = await asyncio.to_thread(extract, BEFORE_ENQUEUE, folder / BEFORE_ENQUEUE)
+    (program := source / "earlier.py").write_text(EARLIER)
+    pipe, environment = asyncio.subprocess.PIPE, os.environ | {"PYTHONPATH": str(source)}
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, program, store, cluster, cwd=source, env=environment, stdin=pipe, stdout=pipe, stderr=pipe
+    )
+    assert process.stdout is not None
+    try:
+        yield (await process.stdout.readline()).decode().strip()
+    finally:
+        _, log = await process.communicate(b"")
+    assert process.returncode == 0, log.decode()
+    assert b"error" not in log, log.decode()
+
+
+async def test_messages_wait_through_a_rollback(database: Database, tmp_path: Path) -> None:
+    count = 2 * outbox.LINE_MAX
+    async with database.node(hosts=(__name__,), config=NodeConfig(drain_timeout=0.5)) as node:
+        await database.admin.execute(TO_ONE, "enqueue.Gate", "count", count)
+        await database.admin.execute(TO_ONE, "enqueue.Ledger", "wipe", 1)
+        await eventually(
+            lambda: (node.stats()["messages_unsent"], node.stats()["messages_put_aside"]) == (count, 1), TIMEOUT
+        )
+    async with earlier_node(tmp_path, database.address, "default") as address:
+        await database.admin.execute(TO_ONE, "enqueue.Ledger", "record", 3)
+        await asyncio.sleep(6)  # it polls for due rows, among which is the outbox
+        assert (await invoke("state", "unsent", f"--node={address}", "--timeout=30")).exit_code == 0
+    gates["open"].set()
+    async with database.node(hosts=(__name__,)) as node:
+        await counted(node, count)
+        assert await recorded(node, "a", 3) == [0, 1, 2]
+        await eventually(lambda: node.stats()["messages_put_aside"] == 1, TIMEOUT)
+
+
+async def test_an_earlier_node_gets_what_python_sends_but_nothing_unchecked(database: Database, tmp_path: Path) -> None:
+    async with database.node():
+        pass
+    cluster = new_cluster()
+    async with earlier_node(tmp_path, database.address, cluster) as address, Node(
+        cluster=cluster, discovery=[Seeds([address])], bootstrap="join", store=database.address, hosts=[]
+    ) as node:
+        await node.send(database.admin, node.ref(Ledger, "a").record, -1)
+        await database.admin.execute(TO_ONE, "enqueue.Ledger", "record", 1)
+        assert await recorded(node, "a", 1) == [-1]
+        async with asyncio.timeout(TIMEOUT):
+            words = "state", "unsent", f"--node={node.address}", f"--cluster={cluster}", "--timeout=30"
+            while "is its code older" not in (await invoke(*words)).stdout:  # noqa: ASYNC110
+                await asyncio.sleep(0.1)
+    async with database.node() as node:
+        assert await recorded(node, "a", 2) == [-1, 0]
