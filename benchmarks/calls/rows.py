@@ -48,6 +48,8 @@ class Row:
         is_time: Whether times are compared, rather than rates.
         at_most: The goal for ringcast's time, divided by the baseline's.
         at_least: The goal for ringcast's rate, divided by the baseline's.
+        unit: That of a figure without a baseline.
+        rounds: The most rounds, for a work that takes long.
     """
 
     name: str
@@ -58,6 +60,8 @@ class Row:
     is_time: bool = False
     at_most: float | None = None
     at_least: float | None = None
+    unit: str = "KB"
+    rounds: int | None = None
 
     @property
     def works(self) -> tuple[Work, ...]:
@@ -71,11 +75,11 @@ class Row:
         goal = f"≥ {self.at_least:g}" if self.at_least else f"≤ {self.at_most:g}" if self.at_most else ""
         if any(work not in costs for work in self.works):
             return [self.name, "", self.baseline, "", goal, "not measured"]
-        is_cpu = bool(self.plus) or is_cpu
+        is_cpu = bool(self.plus) or (is_cpu and bool(self.beside))
         own, *others = ([cost.cpu if is_cpu else cost.elapsed for cost in costs[work]] for work in self.works)
         ours = median(own)
         if not others:
-            return [self.name, f"{ours:.1f} KB", "", "", f"{goal} KB", self._verdict(ours)]
+            return [self.name, f"{ours:.1f} {self.unit}", "", "", f"{goal} {self.unit}", self._verdict(round(ours, 6))]
         if self.plus:
             others = [[plain + 1.5 * more for plain, more in zip(*others, strict=True)]]
         best, is_rate = min(others, key=median), not self.is_time
@@ -97,6 +101,8 @@ def elapsed(rounds: Sequence[Cost]) -> float:
 
 
 def duration(microseconds: float) -> str:
+    if microseconds >= 1e6:
+        return f"{microseconds / 1e6:.1f} s"
     return f"{microseconds:,.{1 if microseconds < 100 else 0}f} µs"
 
 

@@ -91,7 +91,7 @@ class Stage(AsyncExitStack):
         return taken
 
     async def _round(self, work: Work, processes: Sequence[Process]) -> Cost:
-        length = SECONDS[work.setting.removesuffix("-far")] * self._scale
+        length = SECONDS[work.setting.partition("-")[0]] * self._scale
         before = await self._cpu(processes)
         count, seconds = await processes[0].ask("round", work.load, length)
         return Cost(seconds / count * 1e6, (await self._cpu(processes) - before) / count * 1e6)

@@ -28,7 +28,7 @@ from .rows import ROWS
 from .stage import DurableStage
 
 HEADS = ["Work", "ringcast", "Beside", "Ratio"]
-ROW_SECONDS = 120
+ROW_SECONDS = 300
 """A row that takes longer has failed."""
 
 
@@ -39,18 +39,25 @@ async def measure(rows: Mapping[str, Row], options: argparse.Namespace) -> tuple
     failures: list[str] = []
     for title, row in rows.items():
         began = time.monotonic()
+        met = ""
         with TemporaryDirectory() as folder:
             stage = DurableStage(Path(folder), 0.2 if options.quick else 1)
             try:
                 async with stage, asyncio.timeout(ROW_SECONDS):
-                    costs = await stage.measure(row.works, options.rounds or (1 if options.quick else 5), absent)
-                cells = row.cells(costs, is_cpu=options.cpu)[1:4]
-                cells[-1] = cells[-1] or "not measured"
+                    rounds = options.rounds or (1 if options.quick else 5)
+                    costs = await stage.measure(row.works, min(rounds, row.rounds or rounds), absent)
+                _, *cells, goal, verdict = row.cells(costs, is_cpu=options.cpu)
+                if verdict == "not measured":
+                    cells[-1] = verdict
+                elif goal:
+                    met = f"goal {goal}, met: {verdict}"
             except (RuntimeError, TimeoutError) as error:
                 failures.append(f"{row.name} failed: {str(error) or f'it took more than {ROW_SECONDS} s'}.")
                 cells = [*row.cells({})[1:3], "failed"]
         lines.append([title, *cells])
-        print(f"{row.name}, in {time.monotonic() - began:.0f} s:", *filter(None, cells), sep="  ", file=sys.stderr)
+        print(
+            f"{row.name}, in {time.monotonic() - began:.0f} s:", *filter(None, [*cells, met]), sep="  ", file=sys.stderr
+        )
     return lines, [*(f"{name} was left out: {reason}." for name, reason in absent.items()), *failures], bool(failures)
 
 

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from benchmarks.calls.rows import KEYS, Row, Work
 
 from .loads import CALLERS
 
 SENDERS = 1_500
+
+RELEASED = "8f42bf3a"
+"""The last release without `send` and `context.transaction`."""
 
 
 def _rows() -> dict[str, Row]:
@@ -55,7 +60,32 @@ def _rows() -> dict[str, Row]:
     for load, goal in (("alone", 2), ("together", 8)):
         row = Row(f"dbos-handles-{load}", near(load, "handles"), "DBOS", (near(load, "dbos"),), at_least=goal)
         rows[f"{loads[load]}, through `start` and `result`"] = row
-    return rows
+    return rows | _with_tables()
+
+
+def _with_tables() -> dict[str, Row]:
+    """Return the rows about one commit for the application's tables and its actors."""
+
+    def beside_dbos(load: str, **more: Any) -> Row:
+        theirs = (Work("saved-tables", load, "dbos"),)
+        return Row(f"tables-{load}", Work("saved-tables", load), "DBOS", theirs, **more)
+
+    large, small = (Work("saved-backlog", "drain", count) for count in ("100000", "10000"))
+    released = (Work("saved", "many", RELEASED),)
+    return {
+        "What `send` adds to a transaction": Row(
+            "tables-trips", Work("saved-tables", "trips"), at_most=1, unit="round trips"
+        ),
+        "From a commit to its handler's start": beside_dbos("delay", is_time=True, at_most=0.33),
+        f"A transaction sends a workflow that inserts a row, {CALLERS} at once": beside_dbos("send", at_least=3),
+        f"Ten steps that each insert a row, {CALLERS} runs at once": beside_dbos("steps", at_least=2),
+        "Draining 100,000 messages that were sent while no node ran": Row(
+            "tables-drain", large, "10,000", (small,), is_time=True, at_most=12, rounds=1
+        ),
+        f"{KEYS:,} keys, using neither `send` nor `transaction`": Row(
+            "tables-unused", Work("saved", "many", "plain"), "release 0.4.0", released, at_least=0.95
+        ),
+    }
 
 
 ROWS = _rows()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+import sys
 import uuid
 from tempfile import TemporaryDirectory
 
@@ -11,9 +12,15 @@ from benchmarks.calls.peers import DURABLE_PEERS
 from benchmarks.calls.stage import Absent, Process, Stage
 from tests import namespaces
 
+from .rows import RELEASED
+
 
 class DurableStage(Stage):
-    """Adds the setting ``saved``. Its systems are ``update``, a peer, or ringcast's kind of handler and its caller."""
+    """Adds the settings that begin with ``saved``.
+
+    The systems of ``saved`` are ``update``, a peer, `RELEASED`, or ringcast's kind of handler and its caller. Those of
+    ``saved-tables`` are ``ringcast`` and a peer, and those of ``saved-backlog`` are numbers of messages.
+    """
 
     async def _start_system(self, setting: str, system: str) -> list[Process]:
         if not setting.startswith("saved"):
@@ -27,6 +34,14 @@ class DurableStage(Stage):
             return await self._start_restate()
         cluster = uuid.uuid4().hex
         work = await self._database(cluster, setting), self._keys
+        if setting == "saved-tables":
+            python = str(peer.python) if peer else sys.executable
+            return [await self._start(f"durable.tables_with_{system}", work[0], python=python)]
+        if setting == "saved-backlog":
+            return [await self._start("durable.backlog", work[0], str(int(int(system) * self._scale)))]
+        if system == RELEASED:
+            released = self._earlier(RELEASED)
+            return [await self._start("durable.with_ringcast", cluster, *work, "plain", "local", checkout=released)]
         if peer:
             return [await self._start("durable.with_dbos", *work, python=str(peer.python))]
         if system == "update":

@@ -24,7 +24,8 @@ pytestmark = pytest.mark.slow
 
 BEFORE_ENQUEUE = "8f42bf3a"
 
-MANY = """SELECT count(ringcast_send($1, {key}, $2, jsonb_build_object('number', n))) FROM generate_series(0, $3 - 1) AS n"""
+MANY = """SELECT count(ringcast_send($1, {key}, $2, jsonb_build_object('number', n)))
+    FROM generate_series(0, $3 - 1) AS n"""
 TO_ONE, TO_EACH = MANY.format(key="'a'"), MANY.format(key="n")
 
 gates: dict[str, asyncio.Event] = {}
@@ -186,9 +187,10 @@ async def test_an_earlier_node_gets_what_python_sends_but_nothing_unchecked(data
     async with database.node():
         pass
     cluster = new_cluster()
-    async with earlier_node(tmp_path, database.address, cluster) as address, Node(
-        cluster=cluster, discovery=[Seeds([address])], bootstrap="join", store=database.address, hosts=[]
-    ) as node:
+    async with (
+        earlier_node(tmp_path, database.address, cluster) as address,
+        Node(cluster=cluster, discovery=[Seeds([address])], bootstrap="join", store=database.address, hosts=[]) as node,
+    ):
         await node.send(database.admin, node.ref(Ledger, "a").record, -1)
         await database.admin.execute(TO_ONE, "enqueue.Ledger", "record", 1)
         assert await recorded(node, "a", 1) == [-1]

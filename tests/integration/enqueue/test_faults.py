@@ -8,13 +8,13 @@ import itertools
 from collections.abc import Iterator
 
 import pytest
-from tests.integration.tables.packet_proxy import Fault, packet_proxy
 
 import ringcast
 from ringcast import Client, Node
 from tests.integration.enqueue.libraries import LIBRARIES, Order, place
 from tests.integration.enqueue.processes import place_order, process, run_node
 from tests.integration.enqueue.shop import NOWHERE, TIMEOUT, Database, Ledger, recorded
+from tests.integration.tables.packet_proxy import Fault, packet_proxy
 from tests.postgresql_pair import pgbouncer
 from tests.servers import Server
 

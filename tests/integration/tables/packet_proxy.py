@@ -43,6 +43,7 @@ class PacketProxy:
     Attributes:
         address: The server's address, with the proxy's port.
         struck: Set when the armed fault has struck.
+        requests: The number of packets that clients have sent, which is that of their round trips.
     """
 
     def __init__(self, server_address: str) -> None:
@@ -52,6 +53,7 @@ class PacketProxy:
         self._tasks: set[asyncio.Task[None]] = set()
         self.address = server_address
         self.struck = asyncio.Event()
+        self.requests = 0
 
     def arm(self, fault: Fault | None) -> None:
         self._fault = fault
@@ -78,7 +80,7 @@ class PacketProxy:
         with contextlib.closing(to_client), contextlib.suppress(OSError):
             from_server, to_server = await asyncio.open_connection("127.0.0.1", self._server_port)
             directions = [
-                asyncio.create_task(self._pass_on(from_client, to_server)),
+                asyncio.create_task(self._pass_on(from_client, to_server, are_requests=True)),
                 asyncio.create_task(self._pass_on(from_server, to_client)),
             ]
             with contextlib.closing(to_server):
@@ -90,10 +92,13 @@ class PacketProxy:
                 if any(fault is not None and fault.goes_silent for fault in (one.result() for one in ended)):
                     await asyncio.Event().wait()
 
-    async def _pass_on(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> Fault | None:
+    async def _pass_on(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, are_requests: bool = False
+    ) -> Fault | None:
         """Pass on one direction until it ends. Return the fault that has ended it, if one has."""
         with contextlib.suppress(OSError):
             while packet := await reader.read(1 << 20):
+                self.requests += are_requests
                 fault = self._fault_at(packet)
                 if fault is None or fault.is_passed_on:
                     writer.write(packet)
