@@ -159,7 +159,9 @@ def test_programs_in_the_docs_print_the_output_shown(page: str, tmp_path: Path) 
     commands: list[str] = []
     with ExitStack() as hosts, session(tmp_path) as reader:
         for block in blocks(ROOT / page):
-            if address := re.fullmatch(r"export DATABASE_URL='(.*)'\n", block.text):
+            if re.fullmatch(r"export DATABASE_URL='.*:5432/\w+'\n", block.text):  # PostgreSQL's own port
+                reader.environment["DATABASE_URL"] = hosts.enter_context(servers.postgresql_server()).address
+            elif address := re.fullmatch(r"export DATABASE_URL='(.*)'\n", block.text):
                 reader.environment |= hosts.enter_context(hosted_database(address[1], tmp_path))
             elif block.language == "python":
                 programs[reader.save(block)] = block.text
