@@ -10,11 +10,14 @@ from sqlalchemy import func, select
 from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, async_sessionmaker, create_async_engine
 
 from benchmarks.calls.worker import serve
-from ringcast import DurableActor, Node, handler, provided, run
+from ringcast import DurableActor, Node, NodeConfig, handler, provided, run
 from tests.integration.tables.packet_proxy import packet_proxy
 
 from .loads import STEPS
 from .orders import POOL, Base, Delays, Entry, Inserts, arrived, sent_and_arrived
+
+PATIENT = NodeConfig(ask_timeout=300)
+"""On a busy machine, 64 runs at once may take longer than the default."""
 
 TRANSACTIONS = 20
 """In one round of `RoundTrips`."""
@@ -83,7 +86,7 @@ async def main(database: str) -> None:
             return int(await connection.scalar(select(func.count(Entry.id))) or 0)
 
     provide = {async_sessionmaker[AsyncSession]: lambda: async_sessionmaker(of_actors)}
-    async with Node(discovery=[], store=database, provide=provide) as node, packet_proxy(database) as proxy:
+    async with Node(discovery=[], store=database, provide=provide, config=PATIENT) as node, packet_proxy(database) as proxy:
         send = partial(_order, of_views, node)
         await serve(
             {
