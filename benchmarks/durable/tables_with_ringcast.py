@@ -86,7 +86,10 @@ async def main(database: str) -> None:
             return int(await connection.scalar(select(func.count(Entry.id))) or 0)
 
     provide = {async_sessionmaker[AsyncSession]: lambda: async_sessionmaker(of_actors)}
-    async with Node(discovery=[], store=database, provide=provide, config=PATIENT) as node, packet_proxy(database) as proxy:
+    async with (
+        Node(discovery=[], store=database, provide=provide, config=PATIENT) as node,
+        packet_proxy(database) as proxy,
+    ):
         send = partial(_order, of_views, node)
         await serve(
             {

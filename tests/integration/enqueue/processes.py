@@ -13,12 +13,19 @@ from ringcast import Client
 from tests.integration.enqueue.libraries import Order, place
 from tests.integration.enqueue.shop import NOWHERE, TIMEOUT, Database
 
+_IMPORTED_ON_FIRST_USE = [
+    "django.db.backends.postgresql.base",
+    "ringcast.runtime.clients.enqueue",
+    "ringcast.runtime.stores.postgresql",
+    "sqlalchemy.dialects.postgresql",
+]
+
 
 @contextlib.contextmanager
 def process(program: Callable[..., None], *arguments: object) -> Generator[BaseProcess]:
     """Run a function of this module in a new process, which is killed when the block ends."""
     context = multiprocessing.get_context("forkserver")
-    context.set_forkserver_preload([__name__])
+    context.set_forkserver_preload([__name__, *_IMPORTED_ON_FIRST_USE])
     child = context.Process(target=program, args=arguments)
     child.start()
     try:

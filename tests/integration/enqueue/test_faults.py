@@ -22,6 +22,7 @@ pytestmark = pytest.mark.slow
 
 LAST = 1_000_000
 FIRST_STATEMENT = b"INSERT INTO orders"
+SENDING = b".ringcast_item (id, key, value)"
 
 
 @pytest.fixture(params=["direct", "pgbouncer"])
@@ -75,7 +76,7 @@ async def test_a_cut_at_each_packet_of_the_transaction(database: Database, addre
 @pytest.mark.parametrize("library", LIBRARIES)
 async def test_a_kill_of_the_sender_at_each_packet(database: Database, address: str, library: str) -> None:
     async with database.node(store=address) as node, packet_proxy(address) as proxy:
-        for number, fault in enumerate(each_packet(FIRST_STATEMENT)):
+        for number, fault in enumerate(each_packet(SENDING)):
             proxy.arm(fault)
             with process(place_order, library, Order(proxy.address, "a", number)) as sender:
                 fault.action = sender.kill
