@@ -15,7 +15,7 @@ from .operations import attempt
 REGISTERS = range(3)
 
 
-class Register(DurableActor[list[int]], name="swarm.Register", idle_after=0.5, supervision=TIRELESS):
+class Register(DurableActor[list[int]], name="swarm.EnqueuedRegister", idle_after=0.5, supervision=TIRELESS):
     async def enter(self, id: int) -> None:
         message = record.enqueued[id]
         record.worked()
@@ -27,7 +27,9 @@ class Register(DurableActor[list[int]], name="swarm.Register", idle_after=0.5, s
 
     @handler(resumable=True)
     async def enter_in_a_run(self, id: int) -> None:
-        record.enqueued[id].seen_ids.append(current_run().id)
+        run = current_run()
+        assert run is not None
+        record.enqueued[id].seen_ids.append(run.id)
         await self.context.step("enter", self._enter, id)
 
     async def _enter(self, id: int) -> None:
