@@ -146,6 +146,7 @@ class Driver:
         self._dial_at = 0.0
         is_detected = is_wildcard(bound.host) and not setup.doubts_address
         self._own_address = OwnAddress(split_address(me.address)[0]) if is_detected else None
+        self._check_address_at = 0.0
         self._probe_at = 0.0
         self._next_watch: asyncio.TimerHandle | None = None
         self._is_leaving_for_expiry = False
@@ -298,6 +299,8 @@ class Driver:
             self._dial_at = now + self._profile.lease
             self._open_watches()
             self._check_certificate()
+        if now >= self._check_address_at:
+            self._check_address_at = now + self._profile.renewal
             self._check_address(now)
         self._set_timer()
 

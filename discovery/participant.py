@@ -14,6 +14,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from .agreement.agreement import Agreement
+from .agreement.continuing import continues
+from .agreement.death_proofs import is_same_process
 from .agreement.duplicate_id import DuplicateId
 from .agreement.id_conflicts import IdConflicts
 from .agreement.joining import Founding
@@ -79,7 +81,7 @@ class Participant:
             trusts_refusal=trusts_refusal,
         )
         self._handoff = Handoff(shares_of, profile, rng)
-        self._contacts = Contacts("" if doubts_address else me.address, profile, rng)
+        self._contacts = Contacts("" if doubts_address else me.address, profile, rng, is_eager=continues(me))
         has_named_peers = founding is not None and founding.has_named_peers
         self._address_faults = AddressFaults(me.address, profile, has_named_peers=has_named_peers)
         self._who = me.identity
@@ -165,7 +167,7 @@ class Participant:
 
         The view pins each member's key and address. The address matters because processes can share a key (a
         certificate file, or no TLS). A different process is accepted only as a later run of the node, and only when
-        this node has no open connection to the run in the view.
+        this node has no open connection to the run in the view, or it names that run as its former one.
 
         Returns:
             None if the message may be received, otherwise the effects of rejecting it.
@@ -176,7 +178,7 @@ class Participant:
         shown = message.member.key if isinstance(message, Hello | Apply) else key
         held = self.view.member(sender.id) if self.view is not None else None
         is_member = held is None or (held.key, held.address) == (key, sender.address)
-        if shown == key and (held is None or is_member or self._has_replaced(sender, held)):
+        if shown == key and (held is None or is_member or self._has_replaced(envelope, held)):
             self._conflicts.settle(sender.identity)
             return None
         self._keys_refused += 1
@@ -189,7 +191,13 @@ class Participant:
         )
         return [Warn(what, sender.id, sender.address), *answer]
 
-    def _has_replaced(self, sender: Claim, held: Member) -> bool:
+    def _has_replaced(self, envelope: Envelope, held: Member) -> bool:
+        sender, message = envelope.sender, envelope.message
+        if isinstance(message, Hello | Apply):
+            # The connection to an address that has gone stays open, so a process that has moved shows its former run.
+            is_sender = (message.member.identity, message.member.address) == (sender.identity, sender.address)
+            if is_sender and is_same_process(message.member, held):
+                return True
         return sender.incarnation > held.incarnation and not self._agreement.death_proofs.is_connected(held.identity)
 
     def persisted(self, then: Iterable[Send], now: float) -> list[Effect]:

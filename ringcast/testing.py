@@ -563,7 +563,7 @@ class Cluster(IndexAccess):
         """Wait until the running nodes hold leases and share a view of exactly these nodes.
 
         Return the virtual seconds waited. A cluster without a quorum never settles, for example two nodes of which one
-        is powered off, unless it has ``split_brain="store"``.
+        is powered off, unless it has ``split_brain="store"`` or ``"continue"``.
 
         Raises:
             AssertionError: After `within` virtual seconds.

@@ -129,8 +129,9 @@ class NodeConfig:
         tracing: Whether calls and turns get OpenTelemetry spans. None reads ``RINGCAST_TRACING`` (default off).
         trace_keys: Whether spans include actors' keys, which often identify people.
         takeover_after: How long the cluster's row in the store must stay unchanged before other nodes take over. With
-            ``split_brain="store"``, nodes also go on for this long without the store. None means 5, or 20 with the
-            wan profile. It takes from two leases to 600. Each node asks the store five times in this period.
+            ``split_brain="store"``, nodes also go on for this long without the store, and with ``"continue"`` they wait
+            this long for a majority. None means 5, or 20 with the wan profile. It takes from two leases to 600.
+            Each node asks the store five times in this period.
         ping_after: With ``split_brain="store"``, an ask to a node that has been quiet for this long first waits for a
             sign of life, so that it reaches the next owner if that node has vanished. That costs one round trip. With 0
             every ask waits, and with ``math.inf`` none does.

@@ -11,6 +11,7 @@ A node is either looking for a lineage (`joining.py`) or takes part in one (`lin
 * When two lineages of one cluster meet, one *dissolves* node by node: the lineage that is not serving, otherwise the
   one with fewer members that host actors, otherwise the younger. The remaining members see each departure as a proven
   crash. This needs no consensus. With stale sizes nodes may move both ways, but they still end up in one lineage.
+* With ``split_brain="continue"``, a node that has long had no majority leaves its lineage too (`continuing.py`).
 * If the node uses the cluster's row in the store, `arbiter.py` has a say in founding, serving and leaving.
 
 The caller carries out the returned effects, and delivers a message to the node's own address as a local call. `now`
@@ -44,7 +45,7 @@ from ..messages.agreement import (
     Spent,
     Unfit,
 )
-from ..messages.claims import Claim
+from ..messages.claims import Claim, Status
 from ..messages.effects import (
     Depart,
     Effect,
@@ -60,7 +61,8 @@ from ..messages.effects import (
 )
 from ..profile import Profile
 from .arbiter import Arbiter, Taken
-from .death_proofs import DeathProofs, is_same_process
+from .continuing import MajorityWait, all_continue
+from .death_proofs import DeathProofs
 from .guests import COPY, needs_proof
 from .joining import Founding, Joiner
 from .lineage import LineageState
@@ -128,6 +130,7 @@ class Agreement:
         self._joiner: Joiner | None = None
         self._meet_at = now
         self._has_departed = False
+        self._majority_wait = MajorityWait(profile.lease, now)
         self._highest = self._founding.highest
         timeout = self._founding.row_timeout
         self.arbiter = None if timeout is None else Arbiter(timeout, profile, rng, self._founding, now)
@@ -366,6 +369,11 @@ class Agreement:
                 effects += self._found(self._new_lineage(now), first_number(highest), now)
             return self._conclude(effects, now)
         assert self._state is not None, "a node looks for a lineage or has one"
+        state = self._state
+        if not state.is_released and self._majority_wait.is_over(
+            self.me, state.view, state.seconds_without_lease(now), now
+        ):
+            return effects + self._continue_without_majority(state, now)
         effects += self._state.tick(now)
         if now >= self._meet_at:
             effects += self._announce_lineage(now)
@@ -387,6 +395,7 @@ class Agreement:
     def _start_joining(self, now: float) -> Joiner:
         self._state = None
         joiner = Joiner(self.me, self._profile, self._rng, self._founding, self._charter, now)
+        joiner.former_addresses = {member.id: member.address for member in (self.view.members if self.view else ())}
         joiner.set_peers(self._peers(), now)
         self._joiner = joiner
         return joiner
@@ -464,10 +473,20 @@ class Agreement:
                 events.append(MemberLeft(member) if member.leaving else MemberLost(member))
         return [*events, ViewChanged(view)]
 
+    def _continue_without_majority(self, state: LineageState, now: float) -> list[Effect]:
+        """Leave a lineage that has no majority here, to found another with the nodes that this one reaches."""
+        effects = self.dissolve('this node has long had no majority, and goes on without: split_brain="continue"', now)
+        assert self._joiner is not None, "a node that has left its lineage looks for another"
+        is_alone = not any(claim.status is Status.ALIVE for claim in self._claims if claim.id != self.me.id)
+        self._joiner.give_up(state.view.lineage, is_alone=is_alone)
+        return effects
+
     def _start_over(self, why: str, now: float) -> list[Effect]:
         """Fence this run and look for a lineage as a new run, trying the previous lineage first if allowed."""
         assert self._state is not None, "leaving requires a lineage"
         left = self._state.view
+        if all_continue(left):  # `expect` is for the cluster's first start, and would now wait for the lost majority
+            self._founding = replace(self._founding, expect=1)
         if self._state.may_rejoin:
             return self._start_new_run(why, now, left.lineage, tuple(member.address for member in left.members))
         return self._start_new_run(why, now)
@@ -508,9 +527,7 @@ class Agreement:
             self._joiner.on_hello(hello, now)
             return []
         assert self._state is not None, "a node looks for a lineage or has one"
-        held = self._state.view.member(sender.id)
-        if held is not None and is_same_process(hello.member, held):
-            self.death_proofs.prove(held.identity, now)
+        self._state.note_new_run(hello.member, now)
         answer = Send(sender.address, self._state.meet(now, is_reply=True))
         return [answer, *self._state.believe(self._claims, now)]
 

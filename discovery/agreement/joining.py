@@ -112,6 +112,8 @@ class Joiner:
         self._early_since, self._early_rounds = now, 0
         self._peers: tuple[str, ...] = ()
         self._given_up: set[str] = set()
+        self.former_addresses: dict[str, str] = {}
+        """The addresses in this node's last view, by id. Voters are known by these, although they may have moved."""
 
     @property
     def is_candidate(self) -> bool:
@@ -131,9 +133,12 @@ class Joiner:
     def set_target(self, lineage: str, voters: tuple[str, ...], now: float) -> _Target:
         """Make `lineage` the target that applications are sent to."""
         # This node counts as having left: if it still had a vote, it would have resumed from its record.
-        target = self._target = _Target(lineage, voters, now, now, left={self.me.address})
+        target = self._target = _Target(lineage, voters, now, now, left=self._addresses_of(self.me.id, self.me.address))
         self._retry_early(now)
         return target
+
+    def _addresses_of(self, node_id: str, address: str) -> set[str]:
+        return {address, self.former_addresses.get(node_id, address)}
 
     def set_peers(self, addresses: Collection[str], now: float) -> None:
         """Replace the known peer addresses. New peers are contacted on the next tick, without delay."""
@@ -159,7 +164,7 @@ class Joiner:
             target = self.set_target(meet.lineage, meet.voters, now)
         target.heard_at, target.voters = now, meet.voters
         target.announcers.add(sender.id)
-        target.left.discard(sender.address)
+        target.left -= self._addresses_of(sender.id, sender.address)
 
     def on_left(self, sender: Claim, now: float) -> None:
         """Record that `sender` is not in the target lineage, and search again if no node can admit this one.
@@ -172,7 +177,7 @@ class Joiner:
             return
         was_announcer = sender.id in target.announcers
         target.announcers.discard(sender.id)
-        target.left.add(sender.address)
+        target.left |= self._addresses_of(sender.id, sender.address)
         if target.is_over or (was_announcer and not target.announcers):
             self.abandon(now)
 
@@ -250,6 +255,12 @@ class Joiner:
             self._given_up.add(self._target.lineage)
         self._founding = replace(self._founding, expect=1)
         self.abandon(now)
+
+    def give_up(self, lineage: str, *, is_alone: bool) -> None:
+        """Ignore a lineage unless it serves. A node that `is_alone` has nobody to wait for before it founds another."""
+        self._given_up.add(lineage)
+        if is_alone:
+            self._since -= self._profile.discovery_window
 
     def next_deadline(self) -> float:
         """Return when `tick` and `is_due` must be called again at the latest."""

@@ -103,6 +103,8 @@ class LineageState:
         self._lease = LeaseRenewer(profile, now)
         self.voting = Voting(profile, rng, self._planner, death_proofs, now)
         self._left: set[str] = set()
+        self._moved: set[Identity] = set()
+        """The members whose processes have started over at another address."""
         self._apply_at = now
         self._depart_by: float | None = None
 
@@ -243,7 +245,9 @@ class LineageState:
             self.has_departed = True
             return [*self._end_lease(now)]
         if self._depart_by is None:
-            self._depart_by = now + self._profile.drain + _LEAVE_LIMIT
+            # A majority that has been away for that long is not about to return and decide the removal.
+            is_cut_off = self.seconds_without_lease(now) > self._profile.drain + _LEAVE_LIMIT
+            self._depart_by = now + (self._profile.retry if is_cut_off else self._profile.drain + _LEAVE_LIMIT)
             self._apply_at = now
         return [*self._end_lease(now), *self.tick(now)]
 
@@ -257,6 +261,14 @@ class LineageState:
         if not isinstance(message, Renew | Renewed) and self.ending is None:
             effects += self.voting.consider(now)
         return effects
+
+    def note_new_run(self, newer: Member, now: float) -> None:
+        """Take a later run in a member's process as proof that the member is fenced."""
+        held = self.view.member(newer.id)
+        if held is not None and is_same_process(newer, held):
+            self._death_proofs.prove(held.identity, now)
+            if newer.address != held.address:
+                self._moved.add(held.identity)
 
     def _react(self, message: AgreementMessage, sender: Claim, now: float) -> list[Effect]:
         match message:
@@ -354,9 +366,7 @@ class LineageState:
             is_sure = self._planner.is_in_view(self.me.identity) or not fits_store(applicant, [self.me])
             if is_sure and not fits_store(applicant, others):
                 return [Send(sender.address, Unfit(other_store(applicant.store, store_of(others))))]
-        held = self.view.member(applicant.id)
-        if held is not None and is_same_process(applicant, held):
-            self._death_proofs.prove(held.identity, now)
+        self.note_new_run(applicant, now)
         is_new = not self._planner.has_applied(applicant.identity, now)
         may_enter = self._planner.apply(applicant, now)
         if self._planner.is_in_view(applicant.identity) or not may_enter:
@@ -419,6 +429,7 @@ class LineageState:
 
     def _install(self, view: View, now: float) -> list[Effect]:
         was_member = self.is_member
+        staying = {member.identity for member in self.view.members} & {member.identity for member in view.members}
         self._doubt_lease(now)
         self.is_announced = False
         self.log.append(view)
@@ -426,7 +437,9 @@ class LineageState:
         self._planner.install(now)
         self._death_proofs.forget({member.identity for member in view.members}, now)
         self._apply_at = now
-        self._left &= {member.id for member in view.members}
+        # A node that has left and is in this view as a new run can vote again.
+        self._left &= {node_id for node_id, _ in staying}
+        self._moved &= staying
         if self.is_member:
             self.has_departed = self.is_released and len(view.members) == 1  # no other member could remove this node
             return self._start_as_member(now)
@@ -505,11 +518,14 @@ class LineageState:
 
     def _has_lost_quorum(self, now: float) -> bool:
         """Return whether this lineage has lost its quorum permanently, and so can never serve again."""
-        if self.seconds_without_lease(now) < 2 * promise_seconds(self._profile):
+        # Other proofs may be withdrawn, so they must have lasted. A node that has moved has said so itself.
+        moved = {node_id for node_id, _ in self._moved}
+        is_certain = bool(moved) and not self.has_lease(now) and not can_ever_decide(self.view, self._moved, moved)
+        if not is_certain and self.seconds_without_lease(now) < 2 * promise_seconds(self._profile):
             return False
         if is_guarded(self.view) and has_store(self.me) and self.is_member and self.may_take_over(now):
             return False  # the row can decide the next view
-        return not can_ever_decide(self.view, self._death_proofs.proven, self._left)
+        return is_certain or not can_ever_decide(self.view, self._death_proofs.proven, self._left)
 
     # Helpers
 

@@ -74,7 +74,7 @@ def share_of(ids: tuple[str, ...], node_id: str) -> int:
 
 def digest_of(split_brain: str) -> str:
     """Return a digest of the settings that determine ownership, which all members must share."""
-    if split_brain == "store":  # members with and without this setting can share a view
+    if split_brain in ("store", "continue"):  # members with and without these settings can share a view
         split_brain = "majority"
     return hashlib.sha256(f"{PARTITIONS} {VNODES} {SCHEME} {split_brain}".encode()).hexdigest()
 

@@ -30,13 +30,19 @@ class _Contact:
     until: float
     died_until: float | None = None
     is_withdrawn: bool = False
+    is_missed: bool = False
 
 
 class Contacts:
     """The addresses that one member dials, each with the time of its next attempt."""
 
-    def __init__(self, own_address: str, profile: Profile, rng: random.Random) -> None:
-        """Create an empty schedule. `own_address` is never dialled."""
+    def __init__(self, own_address: str, profile: Profile, rng: random.Random, *, is_eager: bool = False) -> None:
+        """Create an empty schedule. `own_address` is never dialled.
+
+        With `is_eager`, a lost member is dialled once in each lease until it answers. That is for nodes which serve on
+        both sides of a split, and so must notice its end soon.
+        """
+        self._is_eager = is_eager
         self._own = own_address
         self._profile = profile
         self._rng = rng
@@ -78,7 +84,11 @@ class Contacts:
             known.until = max(known.until, until)
         elif address != self._own:
             pause = self._profile.redial
-            self._contacts[address] = _Contact(now + pause, pause, until, until)
+            known = self._contacts[address] = _Contact(now + pause, pause, until, until)
+        if known is not None and self._is_eager:
+            known.is_missed = True
+            known.pause = min(known.pause, self._profile.lease)
+            known.due = min(known.due, now + known.pause)
 
     def answered(self, address: str) -> None:
         """Slow an address at which another node answered down to the redial interval."""
@@ -86,6 +96,7 @@ class Contacts:
         if contact is not None:
             contact.due += self._profile.redial - contact.pause
             contact.pause = self._profile.redial
+            contact.is_missed = False
 
     def hurry(self, now: float) -> None:
         """Begin the backoff again for each address that is dialled only at the redial interval."""
@@ -101,7 +112,8 @@ class Contacts:
                 del self._contacts[address]
             elif now >= contact.due:
                 contact.due = now + contact.pause * self._rng.uniform(0.75, 1.25)
-                contact.pause = min(contact.pause * _GROWTH, self._profile.redial)
+                longest = self._profile.lease if contact.is_missed else self._profile.redial
+                contact.pause = min(contact.pause * _GROWTH, longest)
                 effects.append(Dial(address))
         return effects
 

@@ -60,10 +60,10 @@ _PAUSE = 0.1
 _BURST = 32
 """Number of addresses that are reported without delay after a quiet period."""
 
-_BEACON_EVERY = 12.0
+_BEACON_EVERY = 6.0
 """Seconds between two beacons of a cluster."""
 
-_BEACON_MISSED = 14.0
+_BEACON_MISSED = 7.0
 """Seconds after which a beacon counts as missed. The other nodes then send one within `_BEACON_SPREAD` seconds."""
 _BEACON_SPREAD = 2.0
 

@@ -183,7 +183,7 @@ def host_toward(host: str) -> str | None:
 def private_hosts() -> list[str]:
     """Return this machine's addresses on private networks, of both families."""
     hosts = (*_interface_hosts(socket.AF_INET), *_interface_hosts(socket.AF_INET6))
-    return [host for host in hosts if not ip_address(host).is_global]
+    return [host for host in hosts if not (ip_address(host).is_global or ip_address(host).is_link_local)]
 
 
 def _family_of(host: str) -> socket.AddressFamily:
@@ -195,9 +195,9 @@ def _outgoing_host(bound: Bound) -> str:
     if (found := host_toward("2001:db8::1" if ":" in bound.host else "192.0.2.1")) is not None:
         return found
     # No default route: the network is isolated.
-    for family in dict.fromkeys((_family_of(bound.host), bound.udp.family)):
-        for host in _interface_hosts(family):
-            return host
+    families = dict.fromkeys((_family_of(bound.host), bound.udp.family))
+    if hosts := [host for family in families for host in _interface_hosts(family)]:
+        return min(hosts, key=lambda host: ip_address(host).is_link_local)
     raise ConfigError(
         f"listening on {bound.host}, but this machine has no address beyond the loopback; "
         "give advertise='host' with the address by which other nodes reach this one"
@@ -214,7 +214,10 @@ def _interface_hosts(family: socket.AddressFamily) -> list[str]:
         for found in adapter.ips
     ]
     wanted = 6 if family is socket.AF_INET6 else 4
-    return [str(host) for host in hosts if host.version == wanted and not host.is_loopback and not host.is_link_local]
+    hosts = [host for host in hosts if host.version == wanted and not host.is_loopback]
+    usual = [host for host in hosts if not host.is_link_local]
+    # Without DHCP, machines give themselves addresses in 169.254.0.0/16. Those of IPv6 would need a zone.
+    return [str(host) for host in (usual or (hosts if wanted == 4 else []))]
 
 
 async def connected(address: str) -> socket.socket:

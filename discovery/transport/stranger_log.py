@@ -68,6 +68,8 @@ class StrangerLog:
         if self._trust.is_for_tests:
             usual = str(usual_data() / "secret")
             advice = f"Under pytest the secret is a temporary one: to join a running service, give secret={usual!r}"
+        if "clock" in str(link.objection):
+            advice = "Set the clocks of both machines to within an hour of each other, with NTP or `date --set`"
         self._refuse(
             address,
             f"this node {self._trust.node_id} and the peer at {address} do not know each other: {link.objection}. "

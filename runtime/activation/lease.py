@@ -34,6 +34,9 @@ from ringcast.logger import get_logger
 
 from ...discovery.lease_gate import Gate
 
+_LONG_LOST_LEASES = 5
+"""Lease durations without a lease after which its return is not expected soon."""
+
 REFUSE_INTERVAL = 0.25
 """Seconds between sweeps that refuse the messages queued behind running turns, while the lease is lost."""
 
@@ -98,6 +101,16 @@ class LeaseWatch:
     def is_waiting(self) -> bool:
         """Whether the lease has expired but is not yet considered lost."""
         return self._closed_at is not None and not self.is_lost
+
+    @property
+    def seconds_without_lease(self) -> float:
+        """Seconds since the gate was found closed; 0 while the node has its lease."""
+        return 0.0 if self._closed_at is None else monotonic() - self._closed_at
+
+    @property
+    def is_long_lost(self) -> bool:
+        """Whether the lease has been missing for so long that a leaving node should not wait for the other members."""
+        return self.seconds_without_lease >= _LONG_LOST_LEASES * self._patience
 
     def hold(self, waiter: Waiting) -> bool:
         """Register a waiter that found the gate closed; return False if it must give up instead."""

@@ -133,7 +133,7 @@ async def findings(
     for address, (what, datagrams) in examined.items():
         found += about_node(trust, address, what, datagrams)
     replies = {at: what.status for at, (what, _) in examined.items() if isinstance(what, Examined)}
-    found += [*about_views(replies), *about_decider(replies)]
+    found += [*about_views(replies), *about_decider(replies), *about_listen(trust, environment, replies)]
     if not examined:
         found.append(
             Finding(
@@ -220,6 +220,18 @@ def about_secret(trust: Trust) -> Finding:
         f"{keys}, from the secret that was made for this user; {this}",
         "to run nodes on several machines, create a secret with `ringcast secret new FILE` and copy it to each",
     )
+
+
+def about_listen(trust: Trust, environment: Mapping[str, str], replies: Mapping[str, Answer]) -> Iterator[Finding]:
+    """Warn if there is a secret, as for several machines, but nodes stay on the loopback because nothing says more."""
+    if lacking := [address for address, status in replies.items() if status.get("lacks_listen")]:
+        found = f"the nodes at {', '.join(lacking)} have a secret but no listen, so they meet no other machine"
+    elif not replies and trust.is_named and variable("RINGCAST_LISTEN", environment) is None:
+        found = "there is a secret but no RINGCAST_LISTEN, so nodes stay on the loopback unless their code gives listen"
+    else:
+        return
+    todo = "for several machines, set RINGCAST_LISTEN=0.0.0.0:7400 or Node(listen=…); for one, 127.0.0.1:0"
+    yield Finding(Level.WARNING, "listen", found, todo)
 
 
 def about_interfaces(tried: Mapping[Interface, str | None], known: Collection[Interface]) -> Iterator[Finding]:

@@ -10,6 +10,7 @@ from ..reports.decider import Decider, LossRow
 __all__ = ["Statement", "statements"]
 
 _SETTING = "RINGCAST_SPLIT_BRAIN=store"
+_WITHOUT_STORE = "RINGCAST_SPLIT_BRAIN=continue"
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +26,12 @@ def statements(decider: Decider) -> Iterator[Statement]:
     """Say who decides, and what the loss of each zone, machine and container would do."""
     if decider["decides"] == "store":
         yield Statement("who decides", "the store, so nodes serve only while they reach it")
+    elif decider["decides"] == "continue":
+        found = 'each side of a split goes on (split_brain="continue"), so an actor can be active on both'
+        yield Statement("who decides", found)
+    elif others := decider.get("not_continuing"):
+        found = f"the majority of the voters, because only some members would continue; not {', '.join(others)}"
+        yield Statement("who decides", found, f"upgrade those, and start them with {_WITHOUT_STORE}")
     elif others := decider["not_asking"]:
         found = f"the majority of the voters, because only some members ask for the store; not {', '.join(others)}"
         yield Statement("who decides", found, f"upgrade those, and start them with {_SETTING}")
@@ -38,7 +45,9 @@ def statements(decider: Decider) -> Iterator[Statement]:
     if total := [loss for loss in fatal if set(loss["members"]) == everyone]:
         yield Statement("losses", f"all members would be lost with {_named(total)}")
     if partial := [loss for loss in fatal if loss not in total]:
-        todo = f"use three or more machines, or give all members {_SETTING}"
+        todo = f"use three or more machines, or give all members {_SETTING}, or without a database {_WITHOUT_STORE}"
+        if decider["decides"] == "continue":
+            todo = "run a member elsewhere that does not have bootstrap='join'"
         if decider["decides"] == "store":
             todo = "run a member elsewhere that has the store and not bootstrap='join'"
         yield Statement(

@@ -45,7 +45,7 @@ from ..supervision.lifecycle import Lifecycle
 from ..tasks.exposed import ExposedTasks
 from ..tasks.service import TaskService
 from ..transport.peer_limits import client_bounds
-from ..transport.verbs import BATCHES, TRACED_SENDS, TREES
+from ..transport.verbs import BATCHES, LIMITED, STOPS, TRACED_SENDS, TREES
 from .options import Options
 from .row_use import decider_feature
 from .services import services
@@ -170,6 +170,7 @@ class Parts:
         features |= self.tasks.features | ({} if is_limited else {BATCHES: "", PARENTS: "", TREES: ""})
         features[ROLE] = CALLER if options.hosts == () and self.config.task_slots == 0 else HOST
         features[INDEXES], features[ENDS] = WITH_CALLERS, ""
+        features[STOPS] = LIMITED if is_limited else ""
         if self._tracer is not None:
             features[TRACED_SENDS] = ""
         if options.http is not None:

@@ -154,6 +154,8 @@ class ClusterEvents:
         lifecycle.watchers.view_changed(view)
         lifecycle.watched.view_changed(view)
         lifecycle.handover.view_changed(view)
+        lifecycle.stop_exchange.view_changed(view)
+        lifecycle.revival.view_changed(view)
         for service in parts.services:
             service.view_changed(view)
         parts.incoming.early.view_changed()

@@ -321,6 +321,7 @@ class Control:
             "waits_for": waits_for,
             "stands_by": not view.number and self._membership.waiting_reason.is_for_row,
             "standing": standing_of(view, may_found=self._reports.may_found),
+            "lacks_listen": self._reports.lacks_listen,
             "view": {"lineage": view.lineage, "number": view.number},
             "secret": {"signs": self._trust.signing, "accepts": list(self._trust.accepted)},
             "time": time.time(),

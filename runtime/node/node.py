@@ -144,7 +144,9 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             bootstrap: ``"auto"`` (the default), or ``"join"`` to wait for an existing cluster and never form one.
             split_brain: With ``"majority"`` (the default), nodes cut off from the majority stop serving. With
                 ``"static:3"``, in addition, no node serves while the cluster has fewer than 3 members. With
-                ``"store"``, any node that reaches the store goes on, and none serves while the store is away.
+                ``"store"``, any node that reaches the store goes on, and none serves while the store is away. With
+                ``"continue"``, nodes without a majority go on after `NodeConfig.takeover_after`, so an actor can be
+                active on both sides of a split; see docs/guides/lan.md.
             http: The ``"host:port"`` on which to serve probes, metrics and the dashboard. Needs ``ringcast[http]``.
             http_token: A file with the token that the dashboard asks for. Beyond the loopback it is off without one.
             provide: For each type that actors declare with `provided`, a function without arguments that makes the

@@ -122,6 +122,11 @@ class Options:
         return is_loopback(ListenOn.parse(self.listen).host)
 
     @property
+    def lacks_listen(self) -> bool:
+        """Whether the node was given a secret, as for several machines, but stays on the loopback by default."""
+        return self.trust.is_named and self.given["listen"].origin == "default"
+
+    @property
     def quorum(self) -> int:
         """The minimum number of members in a view for actors to have owners."""
         return int(self.split_brain.partition(":")[2] or 0)
@@ -211,7 +216,7 @@ def options(
     is_local = is_loopback(ListenOn.parse(listen).host)
     if not is_local:
         _require_protection(listen, trust)
-    return Options(
+    settings = Options(
         cluster,
         listen,
         advertise,
@@ -234,6 +239,19 @@ def options(
         middleware=middleware,
         given=given,
     )
+    if split_brain == "continue":
+        refuse_shared_store(settings.store, cluster)
+    return settings
+
+
+def refuse_shared_store(store: object, cluster: str) -> None:
+    """Raise `ConfigError` if machines can share a store, which both sides of a split would then write to."""
+    make_register = getattr(store, "cluster_register", None)
+    if make_register is not None and not isinstance(store, type) and make_register(cluster).is_on_server:
+        raise ConfigError(
+            'split_brain="continue" lets both sides of a split serve, so it cannot be used with a store that machines '
+            'share: set split_brain="store", with which any node that reaches the store goes on'
+        )
 
 
 def _or(value: T | None, default: T) -> T:
@@ -342,12 +360,13 @@ def _expect(given: int | str | None, named: str | None) -> int | None:
 def _split_brain(given: object) -> str:
     if isinstance(given, str):
         kind, _, number = given.partition(":")
-        if given in ("majority", "store"):
+        if given in ("majority", "store", "continue"):
             return given
         if kind == "static" and number.isdecimal() and int(number) > 0:
             return f"static:{int(number)}"
     raise ConfigError(
-        f'split_brain={given!r}: it takes "majority"; "store", with which any node that reaches the store goes on; or '
+        f'split_brain={given!r}: it takes "majority"; "store", with which any node that reaches the store goes on; '
+        f'"continue", with which both sides of a split go on; or '
         f'"static:3" for a cluster that does nothing with fewer than 3 members'
     )
 

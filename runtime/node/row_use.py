@@ -15,13 +15,14 @@ import hashlib
 from ringcast.errors import ConfigError, StoreError
 from ringcast.logger import get_logger
 
+from ...discovery.agreement.continuing import CONTINUES
 from ...discovery.cluster_row import DECIDER, TIMEOUT, WITHOUT_STORE, RowUse
 from ...discovery.profile import Profile
 from ..config import NodeConfig
 from ..durable.access.node_store import NodeStore
 from ..durable.access.store_user import BY_NAME, NOBODY
 from ..stores.registers import RowRegister
-from .options import Options
+from .options import Options, refuse_shared_store
 
 __all__ = ["decider_feature", "open_row"]
 
@@ -33,13 +34,15 @@ _LEASES_MIN = 2
 
 
 def decider_feature(options: Options, profile: Profile) -> dict[str, str]:
-    """Return the feature of a node that asks that the store decide; nothing for any other.
+    """Return the feature of a node that asks that the store decide, or to go on without a majority.
 
     Raises:
         ConfigError: If T is too short, or the node asks and would do work without a store.
     """
     config, has_store = options.config, options.has_store
     timeout = _timeout(config, profile)
+    if options.split_brain == "continue":
+        return {CONTINUES: repr(timeout)}
     if options.split_brain != "store":
         return {}
     if not has_store and not (options.hosts == () and config.task_slots == 0 and options.archive is None):
@@ -56,6 +59,7 @@ async def open_row(options: Options, profile: Profile, node_store: NodeStore) ->
 
     Raises:
         StoreError: If the store decides, and cannot be opened.
+        ConfigError: If the node would go on without a majority, and machines share its store.
     """
     timeout = _timeout(options.config, profile)
     classes = frozenset(hashlib.sha256(name.encode()).hexdigest()[:12] for name in node_store.durable_names)
@@ -66,6 +70,8 @@ async def open_row(options: Options, profile: Profile, node_store: NodeStore) ->
         if hasattr(store, "cluster_register"):
             return RowUse(getattr(store, "cluster_register")(options.cluster), timeout, classes=classes)  # noqa: B009
         return RowUse(RowRegister(store, options.cluster, asyncio.get_running_loop()), timeout, classes=classes)
+    if options.split_brain == "continue":
+        refuse_shared_store(node_store.if_open, options.cluster)  # one that a function has made is known only now
     if (make := getattr(node_store.if_open, "cluster_register", None)) is None:
         return RowUse()
     register = make(options.cluster)

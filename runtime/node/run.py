@@ -162,6 +162,11 @@ class Run:
         self._loop_changes.enter_context(real_time(self.loop))
         self._loop_changes.enter_context(accepting_in_turns())
         self.parts.bind(self.loop)
+        if self.options.lacks_listen:
+            self.log.warning(
+                "this node has a secret but no listen, so it meets only nodes of this machine: for several machines "
+                "give listen='0.0.0.0:7400' (RINGCAST_LISTEN), and for one, listen='127.0.0.1:0' ends this warning"
+            )
         self._first_view = self.loop.create_future()
         classes = self._hosted()
         self.membership.update(hosts=classes, describe=hosting_features)
@@ -304,6 +309,8 @@ class Run:
         for service in services:
             await service.leave(patience)
         await parts.system.posted(STOP_NOTICE_TIMEOUT)
+        if parts.lease_watch.is_long_lost:
+            patience = 0.0  # the other members are out of reach, so nothing more gets to them
         await parts.peers.wait_for_silent(patience)
         await parts.peers.wait_until_sent(patience)
         parts.lease_watch.end()

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any
 
-from ...actors.spawned import is_spawned
+from ...actors.spawned import SPAWNED, is_spawned
 from ...actors.supervision import Restart
 from ...discovery.member import Identity
 from ...discovery.partitions.ring import key_hash, partition_of
@@ -99,6 +99,11 @@ class Row:
     def path(self) -> str:
         """The actor's path in its supervision tree."""
         return self.id[1]
+
+    @property
+    def actor(self) -> tuple[str, Any]:
+        """The actor's class name and key."""
+        return self.id[0], (SPAWNED, self.id[1])
 
     @property
     def parent_id(self) -> RowId | None:

@@ -7,8 +7,9 @@ Each member describes its view with `standing_of`. A view does not say which mem
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any, TypedDict
+from typing import Any, NotRequired, TypedDict
 
+from ...discovery.agreement.continuing import continues
 from ...discovery.agreement.losses import losses_of
 from ...discovery.cluster_row import DECIDER, has_store, is_decided_by_store
 from ...discovery.member import View
@@ -29,9 +30,11 @@ class Decider(TypedDict):
     """The fields that `ringcast status --json` has about this."""
 
     decides: str | None
-    """``store`` or ``majority``; None if no node that answers is a member."""
+    """``store``, ``majority`` or ``continue``; None if no node that answers is a member."""
     not_asking: list[str]
     """The members that keep the store from deciding, if others ask for it."""
+    not_continuing: NotRequired[list[str]]
+    """The members that lack ``split_brain="continue"``; present only if others have it."""
     losses: list[LossRow]
     """Empty if all members that answer are of earlier releases."""
 
@@ -42,6 +45,7 @@ def standing_of(view: View, *, may_found: bool) -> dict[str, Any]:
         "store_decides": is_decided_by_store(view),
         "asking": [member.id for member in view.members if DECIDER in member.features],
         "with_store": [member.id for member in view.members if has_store(member)],
+        "continuing": [member.id for member in view.members if continues(member)],
         "may_found": may_found,
         "losses": [
             LossRow(kind=loss.kind, name=loss.name, members=[one.id for one in loss.members], survived=loss.is_survived)
@@ -58,10 +62,9 @@ def decider_of(statuses: Iterable[Mapping[str, Any]]) -> Decider:
         return {"decides": "majority" if members else None, "not_asking": [], "losses": []}
     latest = max(telling, key=lambda status: (status["ready"], status["view"]["number"]))
     standing = latest["standing"]
-    if not standing["store_decides"]:
-        others = [member["id"] for member in latest["members"] if member["id"] not in standing["asking"]]
-        return {"decides": "majority", "not_asking": others if standing["asking"] else [], "losses": standing["losses"]}
     founders = {status["id"] for status in telling if status["standing"]["may_found"]}
+    if not standing["store_decides"]:
+        return _without_store(latest, telling, founders)
 
     def judged(loss: LossRow) -> LossRow:
         """A member with a store must remain: to anchor the majority, or else to take over."""
@@ -69,3 +72,24 @@ def decider_of(statuses: Iterable[Mapping[str, Any]]) -> Decider:
         return {**loss, "survived": bool(left if loss["survived"] else left & founders)}
 
     return {"decides": "store", "not_asking": [], "losses": [judged(loss) for loss in standing["losses"]]}
+
+
+def _without_store(latest: Mapping[str, Any], telling: list[Mapping[str, Any]], founders: set[str]) -> Decider:
+    """Judge a cluster in which the majority decides, unless all members go on without one."""
+    standing = latest["standing"]
+    ids = [member["id"] for member in latest["members"]]
+    # A node of release 0.4 or earlier does not say who continues, so all answers count.
+    continuing = {one for status in telling for one in status["standing"].get("continuing", ())}
+    not_continuing = [one for one in ids if one not in continuing]
+    if not not_continuing:
+
+        def judged(loss: LossRow) -> LossRow:
+            """Without a majority, a member must remain that may found a lineage."""
+            return {**loss, "survived": loss["survived"] or bool(founders - set(loss["members"]))}
+
+        return {"decides": "continue", "not_asking": [], "losses": [judged(loss) for loss in standing["losses"]]}
+    not_asking = [one for one in ids if one not in standing["asking"]] if standing["asking"] else []
+    decider: Decider = {"decides": "majority", "not_asking": not_asking, "losses": standing["losses"]}
+    if not_continuing != ids:
+        decider["not_continuing"] = not_continuing
+    return decider

@@ -86,6 +86,11 @@ class ReportedOptions(Protocol):
     """The part of `Options` that reports use."""
 
     @property
+    def lacks_listen(self) -> bool:
+        """See `Options.lacks_listen`."""
+        ...
+
+    @property
     def may_found(self) -> bool:
         """Whether the node may found a lineage."""
         ...
@@ -122,6 +127,7 @@ class Reports:
         """Register the verb. Nothing is measured until a report is requested."""
         self.node, self.host, self.lifecycle, self.store = node, parts.host, parts.lifecycle, parts.store
         self.longest_stall, self.may_found = longest_stall, parts.options.may_found
+        self.lacks_listen = parts.options.lacks_listen
         self.tasks, self.shared, self.durable = parts.tasks, parts.shared, parts.durable
         self._system, self._trust, self._membership = parts.system, parts.trust, membership
         self._marks: list[tuple[int, float]] = [(0, 0.0)]

@@ -202,6 +202,7 @@ class ChildSide:
         if cell is None:
             if not is_spawned(key):
                 self._lifecycle.watched.ended(name, key, reason)  # to its watchers, an idle actor is alive
+                await self._lifecycle.stop_exchange.announced()
             return None
         me, was_ending = self._lifecycle.registry.me, cell.life.is_ending
         cell.retire(reason)
@@ -216,6 +217,8 @@ class ChildSide:
             node = self._host.node_id
             what = f"the stop of {cell.name} was cut short, because node {node} was declared lost: stop it again"
             raise Unreachable(what, certainty=MAYBE_EXECUTED, actor=cell.name, node=node)
+        if cell.spawn_state is None:
+            await self._lifecycle.stop_exchange.announced()
         is_recorded = await self._lifecycle.spawner.reported(name, key) and me == self._lifecycle.registry.me
         if cell.spawn_state is None or not cell.spawn_state.outlives_its_node:
             return True

@@ -6,18 +6,20 @@ other has a record on two backups, which hand it over as they do a watch (`Watch
 
 Such a record has a negative ``since``. Earlier releases store it and pass it on like any other, and as its last
 receiver take it for a watch that has ended. It encodes the view in which the actor asked to keep running, so that an
-owner which has seen the actor end in a later view ignores a handover that comes late or twice.
+owner which has seen the actor end in a later view ignores a handover that comes late or twice. Its ``hint`` is the
+`Origin` of the request, by which a node that rejoins learns whether the actor was stopped meanwhile (`revival`).
 """
 
 from __future__ import annotations
 
+import itertools
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from ..activation.life import FENCED, STOPPED_REASONS
 from ..routing.node_calls import Again, NodeCalls
 from ..transport import verbs
-from .recent_stops import STOPS_MAX, Target
+from .stop_log import STOPS_MAX, Origin, Target, origin_in
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
@@ -33,9 +35,19 @@ RETRY_DELAY = 0.5
 
 @dataclass(frozen=True, slots=True, eq=False)
 class _Duty:
-    """This node's duty to have an actor run. Each handover makes a new one, so two that cross cannot both end it."""
+    """This node's duty to have an actor run. Each handover makes a new one, so two that cross cannot both end it.
+
+    Attributes:
+        view: The number of the view in which the actor asked to keep running.
+        origin: Identifies that request; None for a durable actor, whose row decides.
+    """
 
     view: int
+    origin: Origin | None
+
+    @property
+    def hint(self) -> str | None:
+        return None if self.origin is None else str(self.origin)
 
     @property
     def since(self) -> int:
@@ -49,6 +61,7 @@ class Keeper:
         """Start with none."""
         self._host, self._system, self._lifecycle = host, system, lifecycle
         self._duties: dict[Target, _Duty] = {}
+        self._requests = itertools.count()
         self._ends: dict[Target, int] = {}  # an OrderedDict would take twice the memory
         """The view in which each actor was last stopped here or ceased to keep running, unless it has begun again."""
 
@@ -61,11 +74,24 @@ class Keeper:
         actor = cell.kind.name, cell.key
         self._ends.pop(actor, None)
         if actor not in self._duties:
-            self._duties[actor] = _Duty(self._host.view_number)
+            self._duties[actor] = _Duty(self._host.view_number, self._new_origin(actor))
         await self._back_up(actor)
+
+    def _new_origin(self, actor: Target) -> Origin | None:
+        if self._host.kinds.named(actor[0]).is_durable:
+            return None
+        node, incarnation = self._lifecycle.registry.me or (self._host.node_id, 0)
+        return self._lifecycle.stop_exchange.new_origin(actor, f"{node} {incarnation:x} {next(self._requests):x}")
+
+    def origin_of(self, actor: Target) -> Origin | None:
+        """Return the origin of this node's duty to keep an actor running, if it has one."""
+        duty = self._duties.get(actor)
+        return None if duty is None else duty.origin
 
     def end(self, actor: Target) -> None:
         """Note that a keyed actor was stopped, or no longer keeps running."""
+        if (origin := self.origin_of(actor)) is not None:
+            self._lifecycle.stop_exchange.record(actor, origin)
         self._drop(actor)
         self._ends.pop(actor, None)
         self._ends[actor] = self._host.view_number
@@ -81,27 +107,56 @@ class Keeper:
         self._duties.pop((cell.kind.name, cell.key), None)
         self._ends.pop((cell.kind.name, cell.key), None)
 
+    def allow_start(self, actor: Target) -> None:
+        """Forget an end that has only carried out an earlier stop, so that it refuses no later request."""
+        self._ends.pop(actor, None)
+
     def removed(self, cell: Cell, reason: str) -> None:
         """Follow a keyed actor whose cell was removed, if it keeps running."""
         actor = cell.kind.name, cell.key
         if reason not in STOPPED_REASONS and reason != FENCED and cell.is_kept:
-            self._follow(actor, self._duties.get(actor) or _Duty(self._host.view_number))
+            self._follow(actor, self._duties.get(actor) or _Duty(self._host.view_number, None))
 
-    async def take_over(self, actor: Target, since: int) -> None:
-        """Accept a handover, and wait until the backups know."""
-        duty = _Duty(-1 - since)
-        if self._ends.get(actor, -1) <= duty.view:
-            self._follow(actor, duty)
+    async def take_over(self, actor: Target, since: int, origin: Origin | None) -> None:
+        """Accept a handover unless the actor was stopped since, and wait until the backups know."""
+        if self._accept(actor, -1 - since, origin):
             await self._back_up(actor)
 
+    def revive(self, actor: Target, origin: Origin | None, rejoined_in: int) -> None:
+        """Start an actor that kept running before a fence, unless it was stopped in the view `rejoined_in` or later."""
+        if self._accept(actor, max(rejoined_in - 1, 0), origin):
+            self._host.background(self._back_up(actor))
+
+    def _accept(self, actor: Target, view: int, origin: Origin | None) -> bool:
+        """Take on a duty that began in the view with this number; return False if the actor was stopped since."""
+        stop_exchange = self._lifecycle.stop_exchange
+        if stop_exchange.is_stopped(actor, origin):
+            return False
+        if self._ends.get(actor, -1) > view:
+            if origin is not None:  # the stop came before this handover, so no other node has heard of it
+                stop_exchange.record(actor, origin)
+            return False
+        # A message may have started the actor here meanwhile. Nodes that are away know only the older origin.
+        origins = [one for one in (origin, self.origin_of(actor)) if one is not None]
+        oldest = min(origins, key=lambda one: one.at_ms, default=None)
+        self._follow(actor, _Duty(view, oldest or self._new_origin(actor)))
+        return True
+
+    def always_on(self) -> dict[Target, Origin | None]:
+        """Return the actors without a row that this node keeps running, or is a backup for."""
+        actors = {record.watcher: origin_in(record.hint) for record in self._lifecycle.handover.backed_up(KEPT)}
+        actors.update((actor, duty.origin) for actor, duty in self._duties.items() if duty.origin is not None)
+        return actors
+
     def fenced(self) -> None:
-        """Drop all duties, because this node's incarnation has ended. The backups and the rows have them."""
+        """Drop all duties, because this node's incarnation has ended. `revival` has noted them."""
         self._duties.clear()
         self._ends.clear()
 
     async def _back_up(self, actor: Target) -> None:
-        if not self._host.kinds.named(actor[0]).is_durable:
-            await self._lifecycle.handover.make(actor, KEPT, None, None, self._duties[actor].since)
+        duty = self._duties.get(actor)
+        if duty is not None and not self._host.kinds.named(actor[0]).is_durable:
+            await self._lifecycle.handover.make(actor, KEPT, duty.hint, None, duty.since)
 
     def _drop(self, actor: Target) -> None:
         if self._duties.pop(actor, None) is not None:
@@ -110,7 +165,7 @@ class Keeper:
     def _follow(self, actor: Target, duty: _Duty) -> None:
         """Activate an actor or hand it over. A node that leaves waits for that."""
         host, kind, key = self._host, self._host.kinds.named(actor[0]), actor[1]
-        self._duties[actor] = duty = _Duty(duty.view)
+        self._duties[actor] = duty = _Duty(duty.view, duty.origin)
 
         async def attempt() -> Again | None:
             owner, cell = host.kinds.owner_or_none(kind, key), kind.cells.get(key)
@@ -125,7 +180,7 @@ class Keeper:
             if owner is None or owner == host.node_id:
                 me = host.kinds.members.get(host.node_id)
                 return None if me is not None and me.leaving else Again()  # the backups wait for a host
-            if not await self._system.call(owner, verbs.REWATCH(actor, KEPT, None, None, duty.since, None)):
+            if not await self._system.call(owner, verbs.REWATCH(actor, KEPT, duty.hint, None, duty.since, None)):
                 return Again()
             if self._duties.get(actor) is duty and key not in kind.cells:
                 self._drop(actor)

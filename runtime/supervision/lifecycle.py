@@ -11,15 +11,17 @@ from .declaring import SECOND_TURN, Declarer
 from .first_starts import FirstStarts
 from .keeper import Keeper
 from .lookups import Lookups
-from .lost_trees import LostTrees
 from .pin_exchange import PinExchange
 from .recent_stops import RecentStops
 from .returns import Returns
+from .revival import Revival
 from .row_notes import RowNotes
 from .spawn_state import children_of, require_spawn_state, spawn_state_of
 from .spawning import Spawner
+from .stop_exchange import StopExchange
 from .supervisor_side import SupervisorSide, leave_out
 from .survivors import Survivors
+from .tree_changes import TreeChanges
 from .watch_handover import WatchHandover
 from .watched_side import WatchedSide
 from .watcher_side import WatcherSide
@@ -55,7 +57,9 @@ class Lifecycle:
         self.patience = patience
         self.registry = Registry(host, system)
         self.locator = Locator(host, router, system, self.registry)
-        self.lost_trees = LostTrees(host, system, self.registry)
+        self.stop_exchange = StopExchange(host, system, self)
+        self.revival = Revival(host, system, self)
+        self.tree_changes = TreeChanges(host, system, self)
         self.survivors = Survivors(host, system, self.registry)
         self.notes = RowNotes(host, self.registry)
         self.supervisors = SupervisorSide(host, system, self, root, host.rng)

@@ -17,6 +17,7 @@ from ringcast.errors import CallError, CallTimeout, Unreachable
 
 from ..routing.node_calls import AT_ONCE, FIRST_RETRY, LAST_RETRY, Again
 from ..transport import verbs
+from .stop_log import STOPS_MAX, Target
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -25,13 +26,8 @@ if TYPE_CHECKING:
     from ..activation.background import Background
     from ..routing.node_calls import NodeCalls
 
-STOPS_MAX = 10_000
-"""The number of stopped actors that a node remembers."""
-
 BATCH = 200
 """The most actors in one question."""
-
-Target = tuple[str, Any]
 
 
 class RecentStops:

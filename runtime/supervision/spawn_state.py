@@ -139,6 +139,11 @@ class SpawnState:
         self.watching = {(name, key): hint for name, key, hint in notes.watching} or None
 
 
+def removed_children(notes: Notes) -> tuple[str, ...]:
+    """Return the names of the declared children that were stopped permanently, without the marks among them."""
+    return tuple(name for name in notes.removed if not name.startswith((SUBSCRIBED, TERM, SETTLED)))
+
+
 def _settled(name: str, declaration: Declaration) -> str:
     return f"{SETTLED}{declaration.restart.value} {declaration.type_name} {name}"
 

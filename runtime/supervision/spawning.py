@@ -47,7 +47,7 @@ from ...actors.ref import (
     spawned_path,
     unknown_messages,
 )
-from ...actors.supervision import PERMANENT, TRANSIENT, Restart
+from ...actors.supervision import PERMANENT, TEMPORARY, TRANSIENT, Restart
 from ...actors.supervisor import Supervisor
 from ...discovery.member import Identity
 from ..activation.cell import Cell
@@ -61,6 +61,8 @@ from .arguments import arguments_in, changed_argument, fits
 from .declaration import NO_TERMS, Declaration, Terms
 from .returns import orders_children
 from .spawn_state import SpawnState, require_spawn_state, spawn_state_of
+from .stop_log import origin_in
+from .tree_changes import MERGED
 
 T = TypeVar("T")
 
@@ -280,11 +282,19 @@ class Spawner:
         kind, args, kwargs = self._host.kinds.named(ref._type_name), props.args, props.kwargs
         restart, is_local = declaration.restart, declaration.is_local
         parent_id = None if parent is None else (parent.kind.name, parent.key)
+        # These come back after a fence, unless they were stopped; see `revival`.
+        is_added = parent is not None and parent.kind.supervises and declaration.terms.is_declared is False
+        may_return = is_named and not is_local and restart is not TEMPORARY and (parent is None or is_added)
+        if may_return:
+            await self._lifecycle.stop_exchange.copied()
         me = self._registry.me
         assert me is not None, "a running node is in its own view"
         if is_local and not is_named:
             self._start(kind, ref._key, SpawnState(args, kwargs, restart, self._parent_ref(parent_id), is_down=is_held))
             return me[0], True
+        claim_id = f"{me[0]} {me[1]:x} {next(self._claims):x}"
+        if may_return:
+            claim_id = str(self._lifecycle.stop_exchange.new_origin((kind.name, ref._key), claim_id))
         row = Row(
             (kind.name, ref._key[1]),
             declaration.spec,
@@ -292,7 +302,7 @@ class Spawner:
             parent_id,
             is_named,
             is_local,
-            f"{me[0]} {me[1]:x} {next(self._claims):x}",
+            claim_id,
             me if is_local else None,
             (0, 0),
             notes=declaration.terms.notes,
@@ -309,9 +319,27 @@ class Spawner:
             return Again()  # the leader does not know yet that the actor has ended
 
         try:
-            return await self._system.repeat(claim, RETRY_DELAY, despite=())
+            where, is_new = await self._system.repeat(claim, RETRY_DELAY, despite=())
         finally:
             self._local_arguments.pop(row.claim, None)
+        if may_return and parent is None:
+            await self._lifecycle.revival.remember(row, where, is_new=is_new)
+        return where, is_new
+
+    async def add_again(self, parent: Cell, ref: ActorRef, row: Row) -> None:
+        """Start a child that was added to an earlier activation of `parent`, from the row that it had then."""
+        self.add_child(parent, ref, row.restart, is_up=False)
+        self._lifecycle.declarer.added(parent, ref, NO_TERMS, is_new=True)
+        self.unfinished[ref] += 1
+        try:
+            host, _ = await self._registry.claim(row, is_held=False)
+        except BaseException:
+            self._finish(ref, parent)
+            raise
+        self._finish(ref, None)
+        if host is None:
+            self._lifecycle.supervisors.away(parent, ref, is_expected=False)
+        await self._lifecycle.notes.write(require_spawn_state(parent))
 
     async def _wait_for_host(self, ref: ActorRef, request: Awaitable[T]) -> T:
         """Await a registry request that needs the actor to have a host, in a way that `refuse_spawns` can interrupt.
@@ -403,6 +431,8 @@ class Spawner:
             if where is None or where == last:
                 host, _ = await self._registry.find(name, key, or_end=True)
                 if host is None:
+                    if not is_insistent:
+                        await self._stop_name((name, key))
                     return None
                 if host[0] == last:  # the leader does not know yet that the actor has left that node
                     await self._host.wait_for_view(RETRY_DELAY)
@@ -420,6 +450,12 @@ class Spawner:
                 return Again(LEAVE_DELAY)
 
         await self._system.repeat(attempt, RETRY_DELAY, despite=())
+
+    async def _stop_name(self, actor: tuple[str, Any]) -> None:
+        """Record the stop of an actor that runs nowhere here, because a node that is away could bring it back."""
+        stop_exchange = self._lifecycle.stop_exchange
+        stop_exchange.record(actor, None, after_ms=self._lifecycle.revival.spawned_at_ms(actor))
+        await stop_exchange.announced()
 
     async def _answers(self, node: str) -> bool:
         with contextlib.suppress(CallError):
@@ -480,7 +516,10 @@ class Spawner:
         if row.notes is not NONE:
             spawn_state.notes = row.notes
             self._lifecycle.watchers.resume(cell)
-        if has_returned:
+        is_first_start = not is_restart and not row.claim.endswith(MERGED)
+        if not is_first_start and self._lifecycle.stop_exchange.is_stopped(row.actor, origin_in(row.claim)):
+            cell.retire("stopped")  # another part of the cluster has stopped it, while it had no node in this one
+        elif has_returned:
             self._lifecycle.returns.hold(cell)
 
     def _parent_ref(self, parent: tuple[str, Any] | None) -> ActorRef | None:
@@ -530,6 +569,9 @@ class Spawner:
             return
         if spawn_state.row is None:
             self._registry.locations.end(name, key)
+        is_deliberate = reason not in (FENCED, "leaving") and not spawn_state.is_stopped_by_parent
+        if is_deliberate and (origin := self._lifecycle.stop_exchange.origin_of(cell)) is not None:
+            self._lifecycle.stop_exchange.record((name, key), origin)
         told = self._lifecycle.supervisors.released(cell, reason)
         self._lifecycle.watched.ended(name, key, reason)
         if spawn_state.row is not None and reason != FENCED and me is not None:
@@ -557,6 +599,7 @@ class Spawner:
         await self._registry.ended(row.id, me, reason)
         if self._ended.get(row.id) == row.claim:
             del self._ended[row.id]
+        await self._lifecycle.stop_exchange.announced()
         if told is not None:
             await asyncio.wait([told])
 
@@ -576,7 +619,8 @@ class Spawner:
     async def reported(self, name: str, key: Any) -> bool:
         """Return whether the registry and the supervisor know within `REPORT_TIMEOUT` that an actor has ended."""
         task = self._reports.get((name, key[1])) if is_spawned(key) else None
-        if task is not None:
+        is_hopeless = self._host.is_leaving and self._host.lease_watch.is_long_lost
+        if task is not None and not is_hopeless:
             await asyncio.wait([task], timeout=REPORT_TIMEOUT)
         return task is None or task.done()
 
@@ -586,13 +630,17 @@ class Spawner:
         The wait ends early if the last successor leaves too, or if this node is fenced and so has nothing to hand over.
         """
         end = monotonic() + seconds
-        while self.has_successors() and self._registry.has_view and (left := end - monotonic()) > 0:
+        while self.can_hand_over() and self._registry.has_view and (left := end - monotonic()) > 0:
             if self._reports:
                 await asyncio.wait(list(self._reports.values()), timeout=min(left, RETRY_DELAY))
             elif self._registry.is_clear and self._lifecycle.locator.is_clear:
                 return
             else:
                 await self._host.wait_for_view(RETRY_DELAY)
+
+    def can_hand_over(self) -> bool:
+        """Return whether there are successors, and this node has not been cut off from them for long."""
+        return self.has_successors() and not self._host.lease_watch.is_long_lost
 
     def has_successors(self) -> bool:
         """Return whether another member can take over this node's actors."""

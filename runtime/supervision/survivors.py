@@ -7,6 +7,7 @@ supervisors' code. So each supervisor of such a tree restarts, which creates its
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -34,12 +35,20 @@ class Survivors:
         self._host = host
         self._system = system
         self._registry = registry
+        self._registering: set[asyncio.Task[None]] = set()
         registry.on_rows_lost = self._note
 
     def _note(self, partitions: frozenset[int]) -> None:
         for cell in self._host.walk():
             if (state := spawn_state_of(cell)) and state.row and state.row.partition in partitions:
-                self._host.background(self._restore(cell))
+                task = self._host.background(self._restore(cell))
+                self._registering.add(task)
+                task.add_done_callback(self._registering.discard)
+
+    async def registered(self) -> None:
+        """Wait until the actors whose rows were lost have new ones."""
+        if self._registering:
+            await asyncio.wait(list(self._registering))
 
     async def _restore(self, cell: Cell) -> None:
         state, me = require_spawn_state(cell), self._registry.me
@@ -67,4 +76,4 @@ class Survivors:
             return
         await self._system.repeat(claim, RETRY_DELAY, while_=is_here)
         if cell.kind.supervises:
-            await self._system.repeat(restart, RETRY_DELAY, while_=is_here)
+            self._host.background(self._system.repeat(restart, RETRY_DELAY, while_=is_here))

@@ -27,7 +27,7 @@ from ...discovery.partitions.ring import key_hash, partition_of
 from ..flow.slices import CHECK, TASK, Job, consume
 from ..routing.node_calls import Again, NodeCalls
 from ..transport import verbs
-from .recent_stops import Target
+from .stop_log import Target
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -209,6 +209,10 @@ class WatchHandover:
         return stops.get(record.target)
 
     # ---- views -----------------------------------------------------------------------------------
+
+    def backed_up(self, target: Target) -> list[WatchRecord]:
+        """Return the records with this target that this node stores for other nodes."""
+        return [record for record in self._kept.values() if record.target == target]
 
     def fenced(self) -> None:
         """Drop all records because this node's incarnation has ended. Other members hand over or replace them."""

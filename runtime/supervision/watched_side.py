@@ -19,9 +19,9 @@ from ...actors.ref import is_spawned
 from ...discovery.member import Identity, View
 from ..flow.slices import CHECK, TASK, Job, consume
 from ..transport import verbs
-from .lost_trees import MERGED
-from .recent_stops import Target
 from .spawn_state import spawn_state_of
+from .stop_log import Target
+from .tree_changes import MERGED
 
 if TYPE_CHECKING:
     from ..activation.background import Background

@@ -42,8 +42,8 @@ from ..registry.registry import HasEnded
 from ..routing.node_calls import AT_ONCE, Again, NodeCalls
 from ..transport import verbs
 from .keeper import KEPT
-from .recent_stops import Target
 from .spawn_state import require_spawn_state, spawn_state_of
+from .stop_log import Target, origin_in
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
@@ -627,7 +627,7 @@ class WatcherSide:
             return False  # this node has been fenced, and its view is that of its former incarnation
         watcher_id, target_id = (watcher[0], watcher[1]), (target[0], target[1])
         if target_id == KEPT:
-            await self._lifecycle.keeper.take_over(watcher_id, since)
+            await self._lifecycle.keeper.take_over(watcher_id, since, origin_in(hint))
             return True
         if since <= self._notified.get((watcher_id, target_id), -1):
             return True
@@ -671,5 +671,5 @@ class WatcherSide:
         await run_to_end(self._review)
         while not self._lifecycle.watched.is_clear and monotonic() < end:
             await self._host.wait_for_view(STALE_DELAY)
-        while self._handing and self._lifecycle.spawner.has_successors() and (left := end - monotonic()) > 0:
+        while self._handing and self._lifecycle.spawner.can_hand_over() and (left := end - monotonic()) > 0:
             await asyncio.wait(list(self._handing), timeout=min(left, RETRY_DELAY))

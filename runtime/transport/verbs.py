@@ -71,6 +71,9 @@ def reads_batches(member: Member | None) -> bool:
 TREES = "trees"
 """The feature of members whose spawned actors take new declarations, and wait for their supervisors after a move."""
 
+STOPS, LIMITED = "stops", "limited"
+"""The feature of members that tell each other of stopped actors, and its value on a limited node, which does not."""
+
 TASKS = "tasks"
 """The feature of members that take part in tasks. It holds `Hello.summary`."""
 
@@ -149,6 +152,13 @@ REGISTER: Verb[[str, list[Parts]], None] = Verb("register")
 BEGIN: Verb[[str, int, Any, list[Parts], list[Parts], bool], list[Parts]] = Verb("begin")
 BLOB: Verb[[str], bytes | None] = Verb("blob")
 DRAIN_ACTOR: Verb[[str, Key], None] = Verb("drain_actor")
+
+# ---- after a fence: `supervision.stop_exchange`, `revival` and `tree_changes` ---------------------------------------
+
+STOPPED: Verb[[list[Parts], int], None] = Verb("stopped", feature=STOPS)
+STOP_LOG: Verb[[int], Parts] = Verb("stop_log", feature=STOPS)
+ROW_OF: Verb[[str, str], Parts | None] = Verb("row_of", feature=STOPS)
+RESTORE_CHILDREN: Verb[[str, str, list[str], list[Parts]], bool] = Verb("restore_children", feature=STOPS)
 
 # ---- keys that linger: `supervision.pin_exchange` ------------------------------------------------------------------
 

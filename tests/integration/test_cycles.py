@@ -37,6 +37,7 @@ SLACK = 4 * N
 
 LIMITS = (
     "ringcast.runtime.supervision.recent_stops.STOPS_MAX",
+    "ringcast.runtime.supervision.stop_log.STOPS_MAX",
     "ringcast.runtime.supervision.keeper.STOPS_MAX",
     "ringcast.runtime.supervision.watcher_side.NOTIFIED_MAX",
     "ringcast.runtime.routing.locations.OVER_MAX",

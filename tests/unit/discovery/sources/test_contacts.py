@@ -117,3 +117,11 @@ def test_an_address_that_discovery_shows_anew_is_dialled_at_once() -> None:
     core.answered("a:1")
     core.found("a:1", 2.0)
     assert core.tick(2.0) == []
+
+
+def test_an_eager_node_dials_a_lost_member_often_until_it_answers() -> None:
+    core = Contacts("me:1", LOCAL, random.Random(1), is_eager=True)
+    core.remember("a:1", 0.0)
+    assert len(dials(core, 100.0)) >= 100 / (1.25 * LOCAL.lease)
+    core.answered("a:1")
+    assert len(dials(core, 200.0)) <= 100 / (0.75 * LOCAL.redial)

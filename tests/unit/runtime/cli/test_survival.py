@@ -7,8 +7,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from structlog.testing import capture_logs
 
 from ringcast import Node, Seeds
+from ringcast.discovery.agreement.continuing import CONTINUES
 from ringcast.discovery.cluster_row import DECIDER, WITHOUT_STORE
 from ringcast.discovery.member import Member, View
 from ringcast.runtime.cli.survival import statements
@@ -19,6 +21,7 @@ from tests.unit.runtime.http.web_client import get
 from tests.unit.runtime.places import new_cluster
 
 FEATURES = {"majority": {}, "store": {DECIDER: "5.0"}, "join": {DECIDER: "5.0"}, "gateway": {DECIDER: WITHOUT_STORE}}
+FEATURES["continue"] = {CONTINUES: "5.0"}
 
 
 def answers(*kinds: str) -> list[dict[str, Any]]:
@@ -38,6 +41,8 @@ def answers(*kinds: str) -> list[dict[str, Any]]:
         ("majority majority", "majority", [False, False]),
         ("majority majority majority", "majority", [True, True, True]),
         ("store majority", "majority", [False, False]),
+        ("continue continue", "continue", [True, True]),
+        ("continue majority", "majority", [False, False]),
         ("store", "store", [False]),
         ("store store", "store", [True, True]),
         ("store join", "store", [False, True]),
@@ -50,6 +55,21 @@ def test_each_loss_is_judged_by_who_decides(kinds: str, decides: str, survived: 
     assert (found["decides"], [loss["survived"] for loss in found["losses"]]) == (decides, survived)
     advised = [one for one in statements(found) if one.about == "losses" and one.todo]
     assert bool(advised) == (len(survived) > 1 and not all(survived))
+
+
+def test_status_says_whether_both_sides_of_a_split_go_on() -> None:
+    [all_have_it, *_] = statements(decider_of(answers("continue", "continue")))
+    assert 'split_brain="continue"' in all_have_it.found
+    [one_lacks_it, *_] = statements(decider_of(answers("continue", "majority")))
+    assert one_lacks_it.found.endswith("only some members would continue; not 1")
+
+
+@pytest.mark.parametrize("listen", [None, "127.0.0.1:0"])
+async def test_a_secret_without_listen_is_warned_of(options: dict[str, Any], listen: str | None) -> None:
+    with capture_logs() as logs:
+        async with Node(discovery=[], listen=listen, **options) as node:
+            _, text = await said(node, options, "doctor")
+    assert sum("no listen" in entry["event"] for entry in logs) == ("warning listen" in text) == (listen is None)
 
 
 def test_earlier_releases_go_by_the_majority() -> None:

@@ -1,0 +1,186 @@
+"""What comes back when a node rejoins, with and without ``split_brain="continue"``. `tests.lan` draws more cases."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ringcast import TEMPORARY, TRANSIENT, Actor, ChildSpec, ConfigError, Local, Node, NodeConfig, Supervisor, props
+from ringcast.runtime.node.assembly import Parts
+from ringcast.runtime.supervision import stop_log
+from ringcast.runtime.transport.verbs import STOPS
+from ringcast.testing import Cluster, cluster, simulated
+
+HERE: dict[str, Any] = {"hosts": [__name__]}
+CONTINUE: dict[str, Any] = {"split_brain": "continue", **HERE}
+
+
+class Device(Actor):
+    async def keep(self) -> None:
+        await self.context.keep_running()
+
+    async def finish(self) -> None:
+        await self.context.stop(self.context.me)
+
+
+class Bench(Supervisor):
+    def children(self) -> list[ChildSpec]:
+        return [ChildSpec(props(Device), name=name) for name in ("kept", "removed")]
+
+
+def running(c: Cluster) -> Counter[str]:
+    """Count the activations of `Device` by path or key."""
+    cells = [cell for node in c.running for cell in node.node._host.cells() if isinstance(cell.actor, Device)]
+    return Counter(cell.key if isinstance(cell.key, str) else cell.key[1] for cell in cells)
+
+
+async def split(c: Cluster) -> None:
+    await c.partition([0], range(1, len(c)))
+    await asyncio.sleep(10)
+
+
+async def heal(c: Cluster) -> None:
+    await c.heal()
+    await c.settled()
+    await asyncio.sleep(3)
+
+
+@simulated
+async def test_both_sides_serve_and_what_either_has_stopped_stays_stopped() -> None:
+    async with cluster(2, **CONTINUE) as c:
+        one, other = c.nodes
+        refs = {name: await one.spawn(props(Device), name=name) for name in ("stays", "here", "there", "again")}
+        for key in ("always", "not here", "not there"):
+            await one.ref(Device, key).keep()
+        bench = await other.supervise(Bench)
+        await split(c)
+        assert set(running(c).values()) == {2}
+        for node, where in ((one, "here"), (other, "there")):
+            await node.stop(refs[where])
+            await node.stop(node.ref(Device, f"not {where}"))
+        await other.stop(refs["again"])
+        await other.spawn(props(Device), name="again")
+        await bench.remove_child("removed")
+        await bench.add_child(ChildSpec(props(Device), name="added"))
+        await heal(c)
+        assert running(c) == Counter(["/stays", "/again", "always", "/Bench/kept", "/Bench/added"])
+
+
+@simulated
+async def test_what_ends_for_good_is_named_in_the_log() -> None:
+    async with cluster(2, **CONTINUE) as c:
+        await c.node(0).spawn(props(Device), name="temporary", restart=TEMPORARY)
+        await c.node(0).spawn(props(Device), name="local", on=Local())
+        unnamed: Any = await c.node(0).spawn(props(Device))
+        await (await c.node(0).spawn(props(Device), name="finished", restart=TRANSIENT)).finish()
+        await split(c)
+        await heal(c)
+        await asyncio.sleep(10)
+        assert not running(c)
+        ended = [entry.values["actor"] for entry in c.sim.log if "ended for good" in entry.event]
+        assert sorted(name.partition("(")[2][:-1] for name in ended) == sorted(
+            ["/temporary", "/local", unnamed._key[1]]
+        )
+
+
+@pytest.mark.parametrize("hindrance", ["none", "too many stops", "older release"])
+@simulated
+async def test_a_node_that_was_cut_off_does_not_bring_back_what_the_majority_has_stopped(
+    hindrance: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with cluster(2, **HERE) as c:
+        with monkeypatch.context() as patch:
+            if hindrance == "older release":
+                features = Parts._features
+                patch.setattr(Parts, "_features", lambda self: {k: v for k, v in features(self).items() if k != STOPS})
+            await c.add()
+        monkeypatch.setattr(stop_log, "STOPS_MAX", 1 if hindrance == "too many stops" else 100)
+        refs = [await c.node(0).spawn(props(Device), name=str(number)) for number in range(6)]
+        await split(c)
+        for ref in refs[1:]:
+            await c.node(2).stop(ref)
+        await heal(c)
+        assert running(c) == {"/0": 1}
+
+
+@simulated
+async def test_a_stop_outlives_the_nodes_that_saw_it() -> None:
+    async with cluster(3, **HERE) as c:
+        device = await c.node(0).spawn(props(Device), name="device")
+        await split(c)
+        await c.node(1).stop(device)
+        for number in (1, 2):
+            await c.add()
+            await asyncio.sleep(1)
+            await c.leave(number)
+        await heal(c)
+        assert not running(c)
+
+
+@pytest.mark.parametrize("behind", [0, 1])
+@simulated
+async def test_a_clock_that_is_days_behind_reorders_no_stop_and_spawn(behind: int) -> None:
+    async with cluster(2, **CONTINUE) as c:
+        await c.step_date(-3 * 86_400, behind)
+        await c.node(0).stop(await c.node(0).spawn(props(Device), name="again"))
+        stopped = await c.node(0).spawn(props(Device), name="stopped")
+        await split(c)
+        await c.node(1).spawn(props(Device), name="again")
+        await c.node(1).stop(stopped)
+        await heal(c)
+        assert running(c) == {"/again": 1}
+
+
+@simulated
+async def test_the_setting_counts_only_while_every_node_has_it() -> None:
+    async with cluster(1, **CONTINUE) as c:
+        await c.add(split_brain="majority")
+        await split(c)
+        assert not any(node.has_lease for node in c.nodes)
+
+
+@simulated
+async def test_a_node_waits_for_takeover_after_and_not_for_the_expected_nodes() -> None:
+    async with cluster(0, config=NodeConfig(takeover_after=12), **CONTINUE) as c:
+        await asyncio.gather(c.add(expect=2), c.add(expect=2))
+        await c.settled()
+        await c.power_off(1)
+        await asyncio.sleep(12)
+        assert not c.node(0).has_lease
+        await c.settled(4)
+
+
+@simulated
+async def test_a_brief_sleep_of_both_machines_ends_no_actor() -> None:
+    async with cluster(2, **CONTINUE) as c:
+        lineage = c.node(0).view.lineage
+        for step in (c.suspend, c.resume):
+            for node in c.nodes:
+                await step(node)
+            await asyncio.sleep(8)
+        assert [node.view.lineage for node in c.nodes] == [lineage, lineage]
+
+
+@simulated
+async def test_an_idle_node_without_a_majority_leaves_promptly() -> None:
+    async with cluster(2, **HERE) as c:
+        await c.node(0).supervise(Bench)
+        await c.node(0).pool(props(Device), size=2, name="pool")
+        for key in "abcd":
+            await c.node(0).ref(Device, key).keep()
+        await c.power_off(1)
+        await asyncio.sleep(20)
+        began = c.now
+        await c.leave(0)
+        assert c.now - began < 8
+
+
+@pytest.mark.parametrize("store", ["postgresql://lab@127.0.0.1:1/lab", "redis://127.0.0.1:1/0"])
+def test_the_setting_is_refused_with_a_store_that_machines_share(store: str, tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match='split_brain="store"'):
+        Node(store=store, split_brain="continue")
+    Node(store=f"sqlite:///{tmp_path}/lab.db", split_brain="continue")
