@@ -5,7 +5,7 @@
 
 Expect each node to list the members within seconds, and all to write to one board. Stop the board's node with Ctrl-C,
 and an empty board starts on another. Only machines with the secret can join. Without multicast (clouds, some WLANs),
-name a node with ``--seed 10.0.0.5:7400``.
+name a node with ``--seed 10.0.0.5:7400``. docs/guides/lan.md has the recipe for a system that must last.
 """
 
 from __future__ import annotations

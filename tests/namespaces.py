@@ -22,10 +22,29 @@ class Host:
 
     namespace: str
     address: str
+    switch: str = ""
+    port: str = ""
 
     def command(self, *words: str) -> list[str]:
         """Return the command line that runs `words` on this host."""
         return ["ip", "netns", "exec", self.namespace, *words]
+
+    def unplug(self) -> None:
+        """Stop the switch from passing this host's packets. Its interface stays up, as behind a dead switch."""
+        _ip("-n", self.switch, "link", "set", self.port, "nomaster")
+
+    def plug_in(self) -> None:
+        """Undo `unplug`."""
+        _ip("-n", self.switch, "link", "set", self.port, "master", "br0")
+
+    def set_cable(self, *, is_in: bool) -> None:
+        """Pull the cable or put it back, which the host sees as the loss and return of its carrier."""
+        _ip("-n", self.switch, "link", "set", self.port, "up" if is_in else "down")
+
+    def set_address(self, network: str) -> None:
+        """Replace the host's address by another, such as ``10.88.0.1/24``."""
+        _ip("-n", self.namespace, "address", "flush", "dev", "eth0")
+        _ip("-n", self.namespace, "address", "add", network, "dev", "eth0")
 
 
 def why_not() -> str | None:
@@ -67,16 +86,16 @@ def run_apart(command: Sequence[str]) -> int | None:
 @contextlib.contextmanager
 def lan(count: int) -> Iterator[Sequence[Host]]:
     """Create a bridge with hosts numbered from 10.77.0.1, and remove everything at the end."""
-    stem = f"rc{os.getpid()}"
+    stem = f"rc{os.getpid()}-{os.urandom(3).hex()}"  # test runs in containers may have the same pid
     switch = f"{stem}s"
-    hosts = [Host(f"{stem}h{number}", f"10.77.0.{number}") for number in range(1, count + 1)]
+    hosts = [Host(f"{stem}h{number}", f"10.77.0.{number}", switch, f"p{number}") for number in range(1, count + 1)]
     with contextlib.ExitStack() as undo:
         _add(undo, switch)
         _ip("-n", switch, "link", "add", "br0", "type", "bridge", "forward_delay", "0", "mcast_snooping", "0")
         _ip("-n", switch, "link", "set", "br0", "up")
-        for number, host in enumerate(hosts, 1):
+        for host in hosts:
             _add(undo, host.namespace)
-            port = f"p{number}"
+            port = host.port
             peer = ("peer", "name", "eth0", "netns", host.namespace)
             _ip("-n", switch, "link", "add", port, "type", "veth", *peer)
             _ip("-n", switch, "link", "set", port, "master", "br0", "up")

@@ -155,7 +155,7 @@ def database() -> Iterator[str]:
 
 @pytest.mark.smoke
 def test_the_front_page_loses_nothing_when_a_worker_is_killed(tmp_path: Path) -> None:
-    source, commands, _ = blocks(ROOT / "README.md")
+    _, source, commands, _ = blocks(ROOT / "README.md")
     with Terminal(tmp_path, "bank") as terminal:
         terminal.follow(source)
         printed = terminal.paste(commands.text)
@@ -172,7 +172,7 @@ async def test_the_workflow_of_the_front_page_goes_on_after_a_kill() -> None:
 
     names: dict[str, Any] = {"__name__": __name__, "timedelta": timedelta, "charge": act, "ship": act}
     names |= {"DurableActor": DurableActor, "handler": handler}
-    exec(blocks(ROOT / "README.md")[2].text, names)
+    exec(blocks(ROOT / "README.md")[3].text, names)
     globals()["Order"] = names["Order"]  # where the nodes look for the class
     async with cluster(3, hosts=[__name__]) as c:
         order = c.ref(names["Order"], "book")
