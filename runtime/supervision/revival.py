@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
@@ -28,6 +28,7 @@ from ...actors.ref import SPAWNED, display, is_spawned
 from ...actors.supervision import TEMPORARY
 from ...discovery.cluster_row import is_decided_by_store
 from ...discovery.member import View, founded_at
+from ..flow.slices import TASKS_PER_SLICE
 from ..registry.rows import Row, RowId, row_from_wire
 from ..routing.node_calls import Again, NodeCalls
 from ..transport import verbs
@@ -71,6 +72,7 @@ class _Absence:
         left: The last view before the fence.
         since_ms: The Unix time at which the node lost its lease.
         was_serving: Whether it had its lease until the fence, as in a merge.
+        has_rejoined: Whether the node has rejoined, and chosen the rows that come back.
         fellows: The ids of the members with which it was last in a view.
         rows: The rows of the actors that it ran or replicated.
         ran: The ids of those that it ran.
@@ -80,6 +82,7 @@ class _Absence:
     left: View
     since_ms: int
     was_serving: bool
+    has_rejoined: bool = False
     fellows: set[str] = field(default_factory=set[str])
     rows: dict[RowId, Row] = field(default_factory=dict[RowId, Row])
     ran: set[RowId] = field(default_factory=set[RowId])
@@ -173,12 +176,17 @@ class Revival:
         if has_older_member(left):
             self._lifecycle.stop_exchange.log.may_have_missed(since_ms)
         absence = _Absence(left, since_ms, was_serving=not lease_watch.is_overdue)
-        if (earlier := self._absence) is not None:  # fenced again before all was back
+        earlier = self._absence  # set if the node is fenced again before all is back
+        if earlier is not None and earlier.has_rejoined:
+            absence.rows = earlier.rows
+        elif earlier is not None:
             absence = replace(earlier, was_serving=absence.was_serving)
         absence.fellows = {member.id for member in left.members}
         absence.rows.update((row.id, row) for row in replicated if row.ended is None)
         self._note_running(absence)
         absence.always_on.update(self._lifecycle.keeper.always_on())
+        if not (absence.rows or absence.always_on or self._spawned) and self._lifecycle.stop_exchange.log.is_empty:
+            return
         self._absence = absence
         if self._task is not None:
             self._task.cancel()
@@ -191,8 +199,11 @@ class Revival:
             if state is None or cell.life.is_over:
                 continue
             if state.outlives_its_node and state.row is not None:
-                absence.rows[state.row.id] = replace(state.row, notes=state.notes, spec=state.spec)
-                absence.ran.add(state.row.id)
+                row = state.row
+                if (row.notes, row.spec) != (state.notes, state.spec):  # the registry has not got the change yet
+                    row = replace(row, notes=state.notes, spec=state.spec)
+                absence.rows[row.id] = row
+                absence.ran.add(row.id)
             elif state.restart is TEMPORARY:
                 self._log_end(cell.name, "it is TEMPORARY")
             elif not state.terms.is_declared:  # its supervisor declares it again
@@ -212,40 +223,44 @@ class Revival:
         knows_all_stops = not has_older_member(view) and stop_exchange.log.complete_since_ms < absence.since_ms
         if not knows_all_stops:
             self._spawned.clear()
-        self._restart_always_on(absence, view, knows_all_stops=knows_all_stops)
-
-        is_other_lineage = view.lineage != absence.left.lineage
-        # After a takeover by the store the old lineage cannot serve, so even an unnamed actor cannot run twice.
-        is_takeover = is_other_lineage and is_decided_by_store(absence.left)
-        is_heir = is_takeover and self._host.dates.since(founded_at(view.lineage)) < HEIR_SECONDS
-
-        def returns(row: Row) -> bool:
-            if row.parent is not None or row.is_local or row.restart is TEMPORARY:
-                return False
-            is_supervisor = self._host.kinds.named(row.type_name).supervises
-            # A row without an origin was spawned by an earlier release, so its stop may not be in the log.
-            is_sure = knows_all_stops and origin_in(row.claim) is not None
-            return is_heir or (
-                row.is_named and absence.returns(view, knows_all_stops=is_sure, is_supervisor=is_supervisor)
-            )
+        await self._restart_always_on(absence, view, knows_all_stops=knows_all_stops)
 
         children = children_by_parent(absence.rows.values())
-        roots = [row for row in absence.rows.values() if returns(row)]
+        roots = [row for row in absence.rows.values() if self._returns(row, absence, view, knows_all_stops)]
         only_spawned = [row for row in self._spawned.values() if row.id not in absence.rows]
         returning = {row.id for row in roots}
         others = [row for row in absence.rows.values() if row.id in absence.ran and row.id not in returning]
+        self._host.background(self._report_ended(others))
+        absence.rows = {row.id: row for root in roots for row in _tree_of(root, children)}
+        absence.has_rejoined = True
 
-        async def revive(row: Row, delay: float) -> None:
-            await asyncio.sleep(delay)
+        async def revive(row: Row) -> None:
             found = await self._claim(row)
             # In its own lineage, a tree that has kept its row has also kept its children.
-            if found is not None and (is_other_lineage or found.claim != row.claim):
+            if found is not None and (view.lineage != absence.left.lineage or found.claim != row.claim):
                 await self._lifecycle.tree_changes.restore(row, children, with_added=knows_all_stops)
-            _drop_tree(absence.rows, row.id, children)
+            for done in _tree_of(row, children):
+                absence.rows.pop(done.id, None)
 
-        await asyncio.gather(*(revive(row, 0.0) for row in roots), *(revive(row, SPAWNER_WAIT) for row in only_spawned))
+        async def revive_only_spawned() -> None:
+            await asyncio.sleep(SPAWNER_WAIT)
+            await _for_each(only_spawned, revive)
+
+        await asyncio.gather(_for_each(roots, revive), revive_only_spawned())
         self._absence = None
-        self._host.background(self._report_ended(others))
+
+    def _returns(self, row: Row, absence: _Absence, view: View, knows_all_stops: bool) -> bool:
+        """Return whether a row is that of an actor under the root which comes back, unless it was stopped."""
+        if row.parent is not None or row.is_local or row.restart is TEMPORARY:
+            return False
+        # After a takeover by the store the old lineage cannot serve, so even an unnamed actor cannot run twice.
+        is_takeover = view.lineage != absence.left.lineage and is_decided_by_store(absence.left)
+        if is_takeover and self._host.dates.since(founded_at(view.lineage)) < HEIR_SECONDS:
+            return True
+        # A row without an origin was spawned by an earlier release, so its stop may not be in the log.
+        is_sure = knows_all_stops and origin_in(row.claim) is not None
+        is_supervisor = self._host.kinds.named(row.type_name).supervises
+        return row.is_named and absence.returns(view, knows_all_stops=is_sure, is_supervisor=is_supervisor)
 
     async def _wait_for_fellows(self, absence: _Absence, view: View) -> None:
         """Wait briefly until the members of the last view before the fence have joined too."""
@@ -261,8 +276,10 @@ class Revival:
         """The view of this run, once it has one."""
         return self._host.kinds.view if self._registry.has_view and self._registry.me is not None else None
 
-    def _restart_always_on(self, absence: _Absence, view: View, *, knows_all_stops: bool) -> None:
-        for actor, origin in absence.always_on.items():
+    async def _restart_always_on(self, absence: _Absence, view: View, *, knows_all_stops: bool) -> None:
+        for count, (actor, origin) in enumerate(list(absence.always_on.items()), 1):
+            if count % TASKS_PER_SLICE == 0:
+                await asyncio.sleep(0)
             if absence.returns(view, knows_all_stops=knows_all_stops and origin is not None):
                 self._lifecycle.keeper.revive(actor, origin, view.number)
             elif view.lineage != absence.left.lineage:
@@ -289,12 +306,15 @@ class Revival:
                 return Again()
             if is_new:
                 self._host.log.info("a spawned actor starts again in the new lineage", actor=name)
-            if host is None:
-                return Again()  # it waits for a node, and may turn out to be a namesake that was stopped
-            if not self._lifecycle.offers(host[0], verbs.ROW_OF):
                 return claim
-            # The leader may have named a namesake that is just being stopped.
-            return await self._row_on(host[0], row.id) or Again()
+            found = None
+            if host is not None:
+                async with self._turns:
+                    found = await self._row_on(host[0], row.id)
+            # The name may be held by another actor that was stopped, and ends as soon as its node hears of that.
+            may_be_stopped = origin_in(row.claim) is not None and self._lifecycle.stop_exchange.log.knows(row.actor)
+            is_asked = host is None or self._lifecycle.offers(host[0], verbs.ROW_OF)
+            return found or (Again() if may_be_stopped and is_asked else claim)
 
         found = await self._system.repeat(attempt, delays(FIRST_RETRY, LAST_RETRY))
         if found is not None and row.id in self._spawned and origin_in(found.claim) is not None:
@@ -319,11 +339,25 @@ class Revival:
                     why = "nothing has spawned it again" if row.is_named else "it has no name"
                     self._log_end(display(*row.actor), why)
 
-        await asyncio.gather(*map(report, rows))
+        await _for_each(rows, report)
 
 
-def _drop_tree(rows: dict[RowId, Row], root: RowId, children: dict[RowId, list[Row]]) -> None:
-    """Take the rows of an actor and of its descendants out of `rows`."""
-    rows.pop(root, None)
-    for child in children.get(root, ()):
-        _drop_tree(rows, child.id, children)
+def _tree_of(root: Row, children: dict[RowId, list[Row]]) -> Iterator[Row]:
+    """Yield the rows of an actor and of its descendants."""
+    yield root
+    for child in children.get(root.id, ()):
+        yield from _tree_of(child, children)
+
+
+async def _for_each(rows: list[Row], work: Callable[[Row], Coroutine[Any, Any, None]]) -> None:
+    """Work on all rows concurrently, beginning only a few in each iteration of the event loop."""
+    tasks: list[asyncio.Task[None]] = []
+    try:
+        for count, row in enumerate(rows, 1):
+            tasks.append(asyncio.create_task(work(row)))
+            if count % TASKS_PER_SLICE == 0:
+                await asyncio.sleep(0)
+        await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()

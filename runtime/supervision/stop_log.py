@@ -138,6 +138,10 @@ class StopLog:
         known = self._by_actor.get(actor)
         return known is not None and known.cancels(origin)
 
+    def knows(self, actor: Target) -> bool:
+        """Return whether any actor of this name is known to have been stopped."""
+        return actor in self._by_actor
+
     def time_for(self, actor: Target, now_ms: int) -> int:
         """Return the time for a new start or stop of an actor: `now_ms`, or just after its last known stop."""
         known = self._by_actor.get(actor)

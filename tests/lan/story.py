@@ -39,7 +39,7 @@ async def _play(rng: random.Random) -> Counter[str]:
     mode = rng.choice(["majority", "continue"])
     async with cluster(0, split_brain=mode, **OPTIONS) as c:
         c.sim.machine("router")  # takes 127.0.0.1, an address that no machine can lose
-        for number in range(rng.choice([2, 2, 3, 3, 4])):
+        for number in range(rng.choice([2, 2, 2, 3, 3, 4])):
             await c.add(labels={"bench": str(number)})
         await c.settled()
         story = Story(c, rng, continues=mode == "continue")

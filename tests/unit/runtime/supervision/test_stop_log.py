@@ -30,6 +30,7 @@ def test_a_stop_cancels_its_own_start_and_earlier_ones_elsewhere(
     stop, log = Stop(ACTOR, call, lineage, at_ms), StopLog()
     log.add(stop_from_wire(stop.to_wire()))
     assert stop.cancels(ORIGIN) == log.cancels(ACTOR, ORIGIN) == cancels
+    assert log.knows(ACTOR)
     assert not log.cancels(("Oven", "right"), ORIGIN)
 
 
