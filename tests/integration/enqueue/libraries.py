@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import uuid
 from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 from urllib.parse import urlsplit
 
 import django
@@ -100,12 +100,13 @@ def with_psycopg(shop: BlockingClient, order: Order) -> str:
 
 def with_django(shop: BlockingClient, order: Order) -> str:
     if not settings.configured:
-        settings.configure(LOGGING_CONFIG=None)
+        cast("Any", settings).configure(LOGGING_CONFIG=None)
         django.setup()
     place = urlsplit(order.address)
     options = {"HOST": place.hostname, "PORT": place.port, "USER": place.username, "NAME": place.path[1:]}
     databases = ConnectionHandler({"default": {"ENGINE": "django.db.backends.postgresql", **options}})
-    with contextlib.closing(databases["default"]) as connection:
+    connection = cast("Any", databases)["default"]
+    with contextlib.closing(connection):
         connection.set_autocommit(False)
         with connection.cursor() as cursor:
             cursor.execute(order.insert)

@@ -48,7 +48,7 @@ def _closed_gate() -> None:  # pyright: ignore[reportUnusedFunction]
 
 async def counted(node: Node, count: int) -> None:
     async with asyncio.timeout(5 * TIMEOUT):
-        while await node.read(node.ref(Gate, "a")) != count:  # noqa: ASYNC110
+        while (await node.read(node.ref(Gate, "a")) or 0) < count:  # noqa: ASYNC110
             await asyncio.sleep(0.05)
 
 

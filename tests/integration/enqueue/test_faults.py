@@ -59,6 +59,7 @@ async def require_agreement(database: Database, node: Node) -> list[int]:
 @pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning")  # drivers'
 async def test_a_cut_at_each_packet_of_the_transaction(database: Database, address: str, library: str) -> None:
     confirmed: set[int] = set()
+    number = 0
     async with database.node(store=address) as node, packet_proxy(address) as proxy:
         with ringcast.connect(NOWHERE) as shop:
             for number, fault in enumerate(each_packet(FIRST_STATEMENT)):
@@ -75,6 +76,7 @@ async def test_a_cut_at_each_packet_of_the_transaction(database: Database, addre
 
 @pytest.mark.parametrize("library", LIBRARIES)
 async def test_a_kill_of_the_sender_at_each_packet(database: Database, address: str, library: str) -> None:
+    number = 0
     async with database.node(store=address) as node, packet_proxy(address) as proxy:
         for number, fault in enumerate(each_packet(SENDING)):
             proxy.arm(fault)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from typing import Any, cast
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 import asyncpg
 import pytest
@@ -64,9 +64,8 @@ async def test_a_trigger_sends_with_the_type_of_its_key(database: Database) -> N
         assert await RunHandle(node.ref(Ledger, unique).place, run).result() == 8
 
 
-@pytest.mark.parametrize("key", ['it\'s "ü"\n\\', -5, uuid4()])
-async def test_sql_and_python_share_one_order(database: Database, key: object) -> None:
-    cast_to = {str: "text", int: "bigint"}.get(type(key), "uuid")
+@pytest.mark.parametrize(("key", "cast_to"), [('it\'s "ü"\n\\', "text"), (-5, "bigint"), (UUID(int=7), "uuid")])
+async def test_sql_and_python_share_one_order(database: Database, key: object, cast_to: str) -> None:
     statement = (
         f"SELECT ringcast_send('enqueue.Ledger', $1::{cast_to}, 'record', jsonb_build_object('number', $2::int))"
     )
