@@ -37,6 +37,7 @@ if sys.platform != "win32":
 PROGRAMS = {
     "chromium": "chromium",
     "curl": "curl",
+    "faketime": "faketime",
     "ip": "iproute2",
     "nft": "nftables",
     "openssl": "openssl",

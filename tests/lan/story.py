@@ -14,11 +14,11 @@ from collections import Counter
 from typing import Any
 
 from ringcast import CallError, ChildSpec, Labels, NodeConfig, props
-from ringcast.discovery.sources.own_address import OwnAddress
 from ringcast.testing import Cluster, ClusterNode, cluster, run
 
 from . import actors
 from .actors import Sampler, Ticking, Tree, witness
+from .addresses import give_new_address
 from .model import POOL_SIZE, ROOTS, Model, Wanted
 
 OPTIONS: dict[str, Any] = {"hosts": [actors], "config": NodeConfig(ask_timeout=5, task_slots=0, profile="lan")}
@@ -53,18 +53,6 @@ async def _play(rng: random.Random) -> Counter[str]:
         for node in c.nodes:
             await c.kill(node)  # quicker than leaving
     return story.counts
-
-
-def give_new_address(c: Cluster, node: ClusterNode) -> None:
-    """Move a machine to another IP address, as DHCP does. Its node has to notice that by itself."""
-    machine, network = c.sim.machine(node.name), c.sim.network
-    driver = node.node._membership._driver
-    assert driver is not None
-    # A simulated node listens on one address. This has it watch that address, as one on 0.0.0.0 does.
-    driver._own_address = driver._own_address or OwnAddress(machine.ip)
-    network.asleep.add(machine.ip)  # nothing passes to or from the old address any more
-    machine.ip = f"127.1.0.{len(network.machines)}"
-    network.join(machine)
 
 
 class Story:

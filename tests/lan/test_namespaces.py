@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import re
+import signal
 import subprocess
 import sys
 import time
@@ -37,22 +38,27 @@ class Lab:
         self._undo = undo
         subprocess.run([sys.executable, "-m", "ringcast", "secret", "new", "lab.secret"], cwd=folder, check=True)
 
-    def run(self, number: int, *words: str, **variables: str) -> None:
+    def run(self, number: int, *words: str, through: Sequence[str] = (), **variables: str) -> None:
         """Start Python on a machine, with its output in a file."""
         environment = {name: value for name, value in os.environ.items() if not name.startswith("RINGCAST_")}
         environment |= {"XDG_DATA_HOME": str(self.folder / f"home-{number}"), **variables}
         output = self._undo.enter_context((self.folder / f"{number}.log").open("wb"))
-        command = self.hosts[number].command(sys.executable, "-u", *words)
-        process = subprocess.Popen(command, cwd=self.folder, env=environment, stdout=output, stderr=output)
+        command = self.hosts[number].command(*through, sys.executable, "-u", *words)
+        process = subprocess.Popen(
+            command, cwd=self.folder, env=environment, stdout=output, stderr=output, process_group=0
+        )
         self._undo.callback(process.wait)
-        self._undo.callback(process.kill)
+        self._undo.callback(_end, process)
         self.processes.append(process)
 
     def start_all(self, split_brain: str) -> None:
-        variables = {"RINGCAST_LISTEN": "0.0.0.0:7400", "RINGCAST_SECRET_FILE": "lab.secret"}
         for number in range(len(self.hosts)):
-            script = str(Path(__file__).with_name("machine.py"))
-            self.run(number, script, f"{number}.json", str(number), RINGCAST_SPLIT_BRAIN=split_brain, **variables)
+            self.start(number, {"RINGCAST_SPLIT_BRAIN": split_brain})
+
+    def start(self, number: int, variables: dict[str, str], through: Sequence[str] = ()) -> None:
+        variables = variables | {"RINGCAST_LISTEN": "0.0.0.0:7400", "RINGCAST_SECRET_FILE": "lab.secret"}
+        script = str(Path(__file__).with_name("machine.py"))
+        self.run(number, script, f"{number}.json", str(number), through=through, **variables)
 
     def power_off(self, number: int) -> None:
         self.hosts[number].set_cable(is_in=False)  # first, so that nobody sees its connections close
@@ -90,6 +96,12 @@ class Lab:
 
     def are_one_within(self, seconds: float, what: str) -> None:
         self.within(seconds, what, lambda: self.serve_as_one(range(len(self.hosts))))
+
+
+def _end(process: subprocess.Popen[bytes]) -> None:
+    """Kill a process with its children."""
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
 
 
 @contextlib.contextmanager
@@ -141,6 +153,15 @@ def test_machines_without_dhcp_meet(tmp_path: Path) -> None:
             lab.set_address(number, f"169.254.7.{number + 1}", 16)
         lab.start_all("majority")
         lab.are_one_within(START, "the start")
+
+
+def test_both_logs_name_the_clock_of_a_board_that_is_days_behind(tmp_path: Path) -> None:
+    days_behind = [program("faketime"), "-m", "--exclude-monotonic", "-f", "-3d"]
+    with machines(2, tmp_path) as lab:
+        lab.start(0, {})
+        lab.start(1, {}, through=days_behind)
+        lab.within(START, "both logs advise", lambda: all("Set the clocks" in lab.output(number) for number in (0, 1)))
+        assert "same secret" not in lab.output(0) + lab.output(1)
 
 
 @pytest.mark.smoke

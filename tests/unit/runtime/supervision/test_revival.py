@@ -14,6 +14,7 @@ from ringcast.runtime.node.assembly import Parts
 from ringcast.runtime.supervision import stop_log
 from ringcast.runtime.transport.verbs import STOPS
 from ringcast.testing import Cluster, cluster, simulated
+from tests.lan.addresses import give_new_address
 
 HERE: dict[str, Any] = {"hosts": [__name__]}
 CONTINUE: dict[str, Any] = {"split_brain": "continue", **HERE}
@@ -105,6 +106,25 @@ async def test_a_node_that_was_cut_off_does_not_bring_back_what_the_majority_has
             await c.node(2).stop(ref)
         await heal(c)
         assert running(c) == {"/0": 1}
+
+
+@pytest.mark.parametrize(("count", "moved"), [(2, 1), (2, 2), (3, 2)])
+@simulated
+async def test_all_is_back_soon_after_machines_get_new_addresses(count: int, moved: int) -> None:
+    async with cluster(0, config=NodeConfig(profile="lan"), **HERE) as c:
+        c.sim.machine("router")  # takes 127.0.0.1, an address that no machine can lose
+        for _ in range(count):
+            await c.add()
+        await c.node(0).spawn(props(Device), name="device")
+        await c.node(0).ref(Device, "always").keep()
+        await c.settled()
+        for node in c.nodes[:moved]:
+            give_new_address(c, node)
+        await asyncio.sleep(12)
+        await c.settled(0.1)
+        assert running(c) == {"/device": 1, "always": 1}
+        if moved == 1:
+            assert c.node(1).stats()["membership_fences"] == 0
 
 
 @simulated
