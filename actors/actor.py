@@ -230,6 +230,7 @@ class ActorType:
         can_travel: False for a by-value class that cannot be pickled, and so runs only in this process.
         failures: Exceptions that fail the actor even when a caller receives them.
         verbs: The messages of the handles of its runs, by name; see `run_verbs`.
+        aliases: For each handler that has several names, as a renamed one does, its other names by each name.
     """
 
     cls: type[Actor]
@@ -241,6 +242,11 @@ class ActorType:
     can_travel: bool
     failures: tuple[type[BaseException], ...]
     verbs: dict[str, Message] = field(default_factory=dict[str, Message])
+    aliases: dict[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])
+
+    def names_of(self, name: str) -> tuple[str, ...]:
+        """Return a handler's name, and then its aliases. What was stored before a renaming is under one of those."""
+        return (name, *self.aliases.get(name, ()))
 
 
 _types: weakref.WeakKeyDictionary[type[Actor], ActorType] = weakref.WeakKeyDictionary()
@@ -310,9 +316,21 @@ def _read(cls: type[Actor]) -> ActorType:
             and parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
         )
     failures: tuple[type[BaseException], ...] = (Fatal, *options.restart_on)
-    return ActorType(
-        cls, name, messages, options, required, by_value, can_travel, failures, verbs_of(messages.values())
-    )
+    verbs = verbs_of(messages.values())
+    return ActorType(cls, name, messages, options, required, by_value, can_travel, failures, verbs, _aliases(messages))
+
+
+def _aliases(messages: dict[str, Message]) -> dict[str, tuple[str, ...]]:
+    """Return the other names of each handler that is in its class under several, as after ``old_name = new_name``."""
+    names_by_handler: dict[int, list[str]] = {}
+    for name, message in messages.items():
+        names_by_handler.setdefault(id(message.attribute), []).append(name)
+    return {
+        name: tuple(other for other in names if other != name)
+        for names in names_by_handler.values()
+        for name in names
+        if len(names) > 1
+    }
 
 
 def _handler_of(cls: type, name: str, value: Any) -> Method | None:

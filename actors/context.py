@@ -415,6 +415,33 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         policy = checked_policy(name, tries, once, timeout, backoff, retry_if)
         return self._steps("step()").step(name, functools.partial(call, *args), policy)
 
+    def patched(self: Context[DurableActor[Any]], name: str) -> Coroutine[Any, Any, bool]:
+        """In a workflow, return whether this run takes a changed piece of code: ``if await patched("receipt"): …``.
+
+        It is False if the run had already started a later step under code without this call, and otherwise True. The
+        answer is recorded under `name`. The call may be removed again once no run is left that needs the old code.
+
+        Raises:
+            RuntimeError: If called outside a workflow, inside a step, or twice with one name.
+        """
+        return cast("Coroutine[Any, Any, bool]", self._steps("patched()").patched(name))
+
+    def continue_as_new(
+        self: Context[DurableActor[Any]], /, *args: Any, **kwargs: Any
+    ) -> Coroutine[Any, Any, NoReturn]:
+        """Start the workflow's handler again with these arguments and an empty history. Awaiting it does not return.
+
+        The run keeps its id, its handles, its callers, its followers and its place under ``overlap=``, and a pending
+        cancellation carries over. Its steps may use their names again, and get new ids. The old round ends as if the
+        run left memory, so a step in a ``finally`` around this call does not run.
+
+        Raises:
+            RuntimeError: If another step of the run is still running, or if called outside a workflow or in a step.
+            TypeError: If the arguments do not fit the handler.
+            CodecError: If they cannot be stored.
+        """
+        return cast("Coroutine[Any, Any, NoReturn]", self._steps("continue_as_new()").continue_as_new(args, kwargs))
+
     def emit(self, item: object) -> None:
         """Give an item to the followers of a workflow's run, inside a step: ``self.context.emit(token)``.
 

@@ -62,6 +62,14 @@ class RunOptions(ResumableOptions):
 
     overlap: Overlap = "allow"
     keep: float | None = None
+    strict: ClassVar[bool] = False
+
+
+class StrictRunOptions(RunOptions):
+    """The options of a workflow with ``strict=True``. A further field would change the pickles of other handlers."""
+
+    __slots__ = ()
+    strict = True
 
 
 _USUAL = RunOptions()
@@ -148,6 +156,7 @@ def handler(
     from_sql: bool = False,
     overlap: Overlap = "allow",
     keep: float | timedelta | None = None,
+    strict: bool = False,
 ) -> Callable[[C], C]: ...
 @overload
 def handler(
@@ -177,6 +186,7 @@ def handler(
     from_sql: bool = False,
     overlap: Overlap = "allow",
     keep: float | timedelta | None = None,
+    strict: bool = False,
 ) -> Any:
     """Set options on a message of an actor class: ``@handler(read_only=True)``.
 
@@ -209,6 +219,9 @@ def handler(
             side, and with ``"queue"`` one at a time, in order. ``"replace"`` cancels that run, and begins when it has
             ended. ``"skip"`` joins it, and begins none.
         keep: For how long an ended run stays, with its outcome, steps and events; see `RunHandle`.
+        strict: Block a run of this workflow, before it starts any step, if a deployment has changed the part of the
+            code that it has passed. By default new steps are inserted there, and removed ones are skipped. See
+            `Context.patched` for making such a change.
 
     Raises:
         TypeError: If `timeout` is not a positive number, `expose` is not a bool, the target is not a function, or a
@@ -235,8 +248,13 @@ def handler(
     kind = {None: HandlerOptions, True: SharingOptions, False: UnsharingOptions}[shares_commit]
     kind = ResumableOptions if resumable else BackgroundOptions if background else kind
     options = kind(limit, read_only, reentrant, cancellable, expose)
-    if overlap != "allow" or keep is not None:
-        options = _with_run_options(options, overlap, keep.total_seconds() if isinstance(keep, timedelta) else keep)
+    if not isinstance(strict, bool):
+        raise TypeError(f"@handler(strict={strict!r}): give True or False")
+    if strict and not resumable:
+        raise TypeError("@handler(strict=True) is for workflows: add resumable=True, or remove the option")
+    if overlap != "allow" or keep is not None or strict:
+        keep_seconds = keep.total_seconds() if isinstance(keep, timedelta) else keep
+        options = _with_run_options(options, overlap, keep_seconds, is_strict=strict)
 
     def mark(function: F) -> F:
         if not (callable(function) or hasattr(function, "__get__")) or isinstance(function, (type, property)):
@@ -249,14 +267,15 @@ def handler(
     return mark if function is None else mark(function)
 
 
-def _with_run_options(options: HandlerOptions, overlap: Overlap, keep: float | None) -> RunOptions:
+def _with_run_options(options: HandlerOptions, overlap: Overlap, keep: float | None, *, is_strict: bool) -> RunOptions:
     if not options.resumable:
         raise TypeError("@handler(overlap=…, keep=…) is for runs: add resumable=True, or remove the option")
     if overlap not in get_args(Overlap):
         raise TypeError(f"@handler(overlap={overlap!r}): give one of {', '.join(map(repr, get_args(Overlap)))}")
     if keep is not None and not is_timeout(keep):
         raise TypeError(f"@handler(keep={keep!r}): give a positive timedelta or number of seconds, or None")
-    return RunOptions(options.timeout, expose=options.expose, overlap=overlap, keep=keep and min(keep, KEEP_MAX))
+    kind = StrictRunOptions if is_strict else RunOptions
+    return kind(options.timeout, expose=options.expose, overlap=overlap, keep=keep and min(keep, KEEP_MAX))
 
 
 def is_timeout(value: object) -> bool:

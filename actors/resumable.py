@@ -88,6 +88,10 @@ class CurrentRun:
         """Wait for a condition on the actor's state, between steps; see `Context.until`."""
         return cast("Coroutine[Any, Any, A | None]", self._context.until(condition, timeout, name=name))
 
+    def patched(self, name: str) -> Coroutine[Any, Any, bool]:
+        """Return whether the run takes a changed piece of code, between steps; see `Context.patched`."""
+        return cast("Coroutine[Any, Any, bool]", self._context.patched(name))
+
     def emit(self, item: object) -> None:
         """Give an item to the run's followers, inside a step; see `Context.emit`."""
         emit(item)

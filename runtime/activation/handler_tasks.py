@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from ...actors.turn import BetweenSteps, current_turn, running_turn
 from ..flow.slices import CHECK, SHORT, Job, consume, run_slice
+from .sentry_tasks import INERT_LOOP, is_sentrys, wrapped_by_sentry
 from .thread_starts import start_threads_outside_turns
 
 if TYPE_CHECKING:
@@ -203,26 +204,58 @@ def _tracking(inner: Any) -> Callable[..., Any]:
         turn = running_turn() if context is None else context.get(current_turn)
         if turn is None and inner is None and not options and not eager_start:
             return asyncio.Task(coro, loop=loop, context=context)
-        branch: Any = None
-        if turn is not None and type(coro) is CoroutineType:
-            branch = turn.steps.add_task(coro) if type(turn) is BetweenSteps else None
-            own = cast("Any", branch or coro)
-            coro = GuardedCoroutine(own, turn.cell, is_writing=not turn.envelope.message.options.read_only)
+        if loop is INERT_LOOP:  # Sentry's factory lies between two of these, and this task is only for show
+            return asyncio.Task(coro, loop=loop)
         if context is not None:
             options["context"] = context
         if eager_start is not _ABSENT:
             options["eager_start"] = eager_start
-        if branch is not None and (inner is None or inner is _EAGER):
-            if inner is _EAGER:
-                options["eager_start"] = options.get("eager_start") is not False
-            task = branch.create_task(coro, loop=loop, **options)
+        is_coroutine = type(coro) is CoroutineType
+        if type(turn) is BetweenSteps and is_coroutine:
+            task = _create_workflow_task(turn, inner, loop, coro, options)
         else:
+            if turn is not None and is_coroutine:
+                coro = GuardedCoroutine(coro, turn.cell, is_writing=not turn.envelope.message.options.read_only)
             task = asyncio.Task(coro, loop=loop, **options) if inner is None else inner(loop, coro, **options)
         if turn is not None:
             _track(turn.cell, task)
         return task
 
     return create_task if inner is None else _FactoryProxy(create_task, inner)
+
+
+def _create_workflow_task(
+    turn: BetweenSteps, inner: Any, loop: asyncio.AbstractEventLoop, coro: Any, options: dict[str, Any]
+) -> Task:
+    """Create a task that workflow code starts between its steps. `inner` is the application's factory, if any."""
+    tasks = turn.steps.scheduler.tasks
+    if tasks.being_created is not None:
+        # The application has put its factory on top of ours, and ours has wrapped that again. The outer layer has
+        # registered this task already.
+        return cast("Task", tasks.being_created.create_task(coro, loop=loop, **options))
+
+    if is_sentrys(inner):
+        wrapper, name = wrapped_by_sentry(inner, coro)
+        task: Task = _create_workflow_task(turn, None, loop, wrapper, options | {"name": options.get("name") or name})
+        # If the task is cancelled before it starts, the wrapper never awaits the coroutine, and Python would warn.
+        task.add_done_callback(lambda _: coro.close(), context=contextvars.Context())
+        return task
+
+    workflow_task = turn.steps.add_task(coro)
+    guarded = GuardedCoroutine(workflow_task, turn.cell, is_writing=True)
+    if inner is None or inner is _EAGER:
+        if inner is _EAGER:
+            options["eager_start"] = options.get("eager_start") is not False
+        return cast("Task", workflow_task.create_task(guarded, loop=loop, **options))
+
+    tasks.being_created = workflow_task
+    try:
+        task = cast("Task", inner(loop, guarded, **options))
+    finally:
+        tasks.being_created = None
+    # That factory may wrap the coroutine, and the task may be cancelled before the wrapper has started it.
+    task.add_done_callback(lambda _: workflow_task.end(None), context=contextvars.Context())
+    return task
 
 
 class _FactoryProxy:

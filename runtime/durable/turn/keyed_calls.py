@@ -61,7 +61,7 @@ async def run_keyed(cell: TransactionalCell, sink: Remembered, envelope: Envelop
         return await cell.invoke(envelope)
 
     # The row often knows that it has no such reply, which saves a read. It does not know that of a step's receipt.
-    if step is not None or cell.row.may_have_reply(key):
+    if step is not None or cell.row.may_have_reply(key) or method in cell.kind.actor.aliases:
         found = await stored_reply(cell, sink, envelope)
         if found is not None:
             return found[0]
@@ -134,8 +134,10 @@ async def stored_reply(
     if StepAsk.of(envelope) is not None:
         # A receipt outlives the ordinary reply, and is found even if the handler was renamed.
         found = await reply_in_receipt(cell, envelope, sink.key)
-    if found is None:
-        found = await _read_reply(cell, reply_key(envelope.message.name, sink.key))
+    # The first call may have come before the handler was renamed, or may have used its old name.
+    for name in cell.kind.actor.names_of(envelope.message.name):
+        if found is None:
+            found = await _read_reply(cell, reply_key(name, sink.key))
     if found is None:
         return None
     arguments, value, *failure = cell.store.codec.unpack_stored(found, value_at=1)

@@ -67,13 +67,6 @@ Found = WorkflowRun | ArchivedRun | StoredReply
 """A run that is live, one that is archived, or one of which only the reply is left."""
 
 
-def names_of(cell: TransactionalCell, handler: Message) -> list[str]:
-    """Return a workflow's name, and then its aliases. A run that began before a renaming is stored under one."""
-    handlers = cell.kind.actor.messages
-    aliases = [name for name, other in handlers.items() if other.function is handler.function]
-    return list(dict.fromkeys([handler.name, *aliases]))
-
-
 def key_prefix_of(envelope: Envelope) -> str | None:
     """Return the prefix with which the idempotency keys of a message's sender are stored.
 
@@ -107,7 +100,7 @@ class _Search:
         self._cell = runner.cell
         self._table = runner.table
         self._handler = handler
-        self._names = names_of(runner.cell, handler)
+        self._names = runner.cell.kind.actor.names_of(handler.name)
 
         sharing_prefixes = [MEMBER]
         if id.startswith(FOR_HTTP_USER):
@@ -198,8 +191,11 @@ class _Search:
         if self._own_key is None:
             return None
         store = self._cell.store
-        reply = await store.reply(self._cell.row.name, reply_key(self._handler.name, self._own_key))
-        if reply is None:
+        for name in self._names:
+            reply = await store.reply(self._cell.row.name, reply_key(name, self._own_key))
+            if reply is not None:
+                break
+        else:
             return None
         _arguments_digest, *outcome = store.codec.unpack_stored(reply, value_at=1)
         return StoredReply(*outcome[:3])

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from ..history.archive import ArchivedRun, items_under, stored_records
+from ..history.format import EXTRAS_RECORD, extras_in
 from ..history.keys import CALL, OUTCOME, STEPS, archive_item
 from ..history.records import CANCEL, PARENT, RunHeader, RunMetadata, StepRecord
 from ..history.rewind import for_restart
@@ -58,6 +59,7 @@ async def stage_retry_of_archived(runner: WorkflowRunner, archived: ArchivedRun,
 
     # Read the run back. Its parent, if it had one, has got its outcome and waits no more.
     history = [record for record in await stored_records(cell.store, cell.row.name, id) if record.kind != PARENT]
+    stored_by_name = {record.name: record for record in history}
     changes = _rewind_to(from_step, history, archived.metadata)
     unchanged = [record for record in history if record.name not in changes]
     page_keys = [key async for key, _ in items_under(cell.store, cell.row.name, archive_item(id, STEPS))]
@@ -74,6 +76,8 @@ async def stage_retry_of_archived(runner: WorkflowRunner, archived: ArchivedRun,
     header = RunHeader(old.method, old.began, old.key, old.arguments, is_cancelled=is_cancelled)
     last_order = int(max((record.order for record in unchanged), default=0))
     run = WorkflowRun(id, header, call, last_order=last_order)
+    if EXTRAS_RECORD in stored_by_name:  # The keys of its records depend on its round.
+        run.extras = extras_in(stored_by_name[EXTRAS_RECORD])
     table.stage_new(run, is_started=True, events=archived.metadata.events, joined=archived.metadata.joined)
     runner.queues.stage_return(run)
     for record in unchanged:
@@ -81,3 +85,4 @@ async def stage_retry_of_archived(runner: WorkflowRunner, archived: ArchivedRun,
     for changed in changes.values():
         if changed is not None:
             table.stage_record(run, changed)
+    table.stage_extras(run, rewound_until=run.last_order)

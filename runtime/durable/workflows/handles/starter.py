@@ -28,7 +28,7 @@ from ..history.records import RunHeader, keys_of
 from ..lifecycle.parent_wakeups import parent_in, parent_record
 from ..lifecycle.run import WorkflowRun
 from .admission import RunAdmission
-from .lookup import id_for, names_of, outcome_of
+from .lookup import id_for, outcome_of
 from .requests import answer
 
 if TYPE_CHECKING:
@@ -93,12 +93,13 @@ class RunStarter:
         return None
 
     def _live_run(self, method: str | None, sink: Remembered, envelope: Envelope) -> WorkflowRun | None:
-        """Return the live run that has a call's idempotency key, at the workflow `method` or with None at any.
+        """Return the live run that has a call's idempotency key, at `method` or its aliases, or with None at any.
 
         Raises:
             WrongArguments: If the key was first used with other arguments.
         """
-        run = self._table.with_key(method, sink.key)
+        names = [None] if method is None else self._cell.kind.actor.names_of(method)
+        run = next(filter(None, (self._table.with_key(name, sink.key) for name in names)), None)
         if run is not None:
             check_same_arguments(self._cell, keys_of(run.header, run.metadata)[sink.key], sink, envelope)
         return run
@@ -136,7 +137,7 @@ class RunStarter:
         cell = self._cell
         if cell.row.is_new and not self._table.has_archived:
             return None  # This saves a read for an actor that was never stored before.
-        items = [key_item(name, sink.key) for name in names_of(cell, envelope.message)]
+        items = [key_item(name, sink.key) for name in cell.kind.actor.names_of(envelope.message.name)]
         found = await find_archived(cell.store, cell.row.name, items, cell.host.dates.earliest())
         if not found:
             return None

@@ -149,7 +149,8 @@ class RunStreams:
             async for events in self._live_events(found, follower):
                 yield events
         elif isinstance(found, ArchivedRun) and found.metadata.events:
-            async for page in stored_events(self._cell.store, self._cell.row.name, found.id):
+            async for index, page in stored_events(self._cell.store, self._cell.row.name, found.id):
+                follower.skip_to(index)
                 yield follower.read(page)
         # The follower may have seen items that a crash has lost, of a step that emitted nothing afterwards.
         if follower.may_need_restarts:
@@ -163,13 +164,14 @@ class RunStreams:
         last_heartbeat = -1  # So a heartbeat comes at once, and the follower knows that the run was found.
         last_sent = -math.inf
         while True:
+            follower.skip_to(log.first)
             events = log.part(follower.index, BATCH_BYTES)
             if events:
                 comes_quickly = monotonic() < last_sent + GATHER
                 last_sent = monotonic()
                 yield follower.read(events)
                 # A model emits tokens faster than it pays to send them singly. So let some more arrive.
-                if comes_quickly and follower.index == len(log.events):
+                if comes_quickly and follower.index == log.end:
                     await asyncio.sleep(GATHER)
                     last_sent = monotonic()
             elif run not in self._runner.table or run.header.error is not None:

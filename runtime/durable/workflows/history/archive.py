@@ -121,10 +121,11 @@ async def stored_records(store: NodeStore, row: str, id: str) -> list[StepRecord
     return records
 
 
-async def stored_events(store: NodeStore, row: str, id: str) -> AsyncIterator[list[EmittedEvent]]:
-    """Yield the saved events that a run has emitted, page by page. The run need not have ended."""
-    async for _, page in items_under(store, row, archive_item(id, EVENTS)):
-        yield read_page(page)
+async def stored_events(store: NodeStore, row: str, id: str) -> AsyncIterator[tuple[int, list[EmittedEvent]]]:
+    """Yield each page of the saved events of a run, with the index of its first event. The run need not have ended."""
+    prefix = archive_item(id, EVENTS)
+    async for key, page in items_under(store, row, prefix):
+        yield int(key.removeprefix(prefix), 16), read_page(page)
 
 
 async def items_under(store: NodeStore, row: str, prefix: str, most: int = 4) -> AsyncIterator[Item]:

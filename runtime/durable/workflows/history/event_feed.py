@@ -13,10 +13,10 @@ from .event_log import OVERHEAD, EmittedEvent, EventLog
 
 if TYPE_CHECKING:
     from ..actor_host import ActorHost
-    from .records import RunHeader, RunMetadata
+    from .records import RunExtras, RunHeader, RunMetadata
 
 STEPS_IN_A_RUN = 8
-"""One try of a step may emit ``max_state_bytes``, and a whole run this many times as much."""
+"""One try of a step may emit ``max_state_bytes``, and one round of a run this many times as much."""
 
 
 class EmittingRun(Protocol):
@@ -25,6 +25,7 @@ class EmittingRun(Protocol):
     id: str
     header: RunHeader
     metadata: RunMetadata
+    extras: RunExtras
 
 
 class EventFeed:
@@ -47,9 +48,13 @@ class EventFeed:
         async with self._loading:
             if self.log is None:
                 events: list[EmittedEvent] = []
-                async for page in stored_events(self._actor.store, self._actor.row_name, self._run.id):
+                first = 0
+                async for index, page in stored_events(self._actor.store, self._actor.row_name, self._run.id):
+                    if index != first + len(events):  # The pages before this one were dropped, and are being deleted.
+                        first = index
+                        events = []
                     events += page
-                self.log = EventLog(events)
+                self.log = EventLog(events, first, self._run.extras.round_first_event)
             return self.log
 
     async def begin_try(self, step: str) -> None:

@@ -29,6 +29,12 @@ OVERHEAD = 32
 PAGE_BYTES = 256 << 10
 """About the most bytes of one stored page."""
 
+EVENTS_KEPT = 1000
+"""A run that continues as new keeps at least so many events of its earlier rounds, for followers that come late."""
+
+EVENT_BYTES_KEPT = 1 << 20
+"""It keeps fewer if they take more bytes than this. The events of the round that has just ended always stay."""
+
 _TAG_LENGTH = 8
 
 _POSITION = re.compile(
@@ -59,21 +65,47 @@ FollowerEvent: TypeAlias = tuple[str, str, bytes | None]
 
 
 class EventLog:
-    """All events of one run, saved or not.
+    """The events of one run, saved or not. An event's *index* counts from the beginning of the run.
 
     Attributes:
         events: The events, in order.
-        size: The bytes of all items, also of those that a restart has discarded.
-        shown: For each step that has emitted since its last restart, the bytes of those items.
+        first: The index of the first of them. It is above 0 once a run that continues as new has dropped old events.
+        size: The bytes of all items of the present round, also of those that a restart has discarded.
+        shown: For each step of the present round that has emitted since its last restart, the bytes of those items.
     """
 
-    def __init__(self, saved: Iterable[EmittedEvent] = ()) -> None:
-        """Begin with the events that were read from the store."""
+    def __init__(self, saved: Iterable[EmittedEvent] = (), first: int = 0, round_first: int = 0) -> None:
+        """Begin with the stored events from the index `first` on. The present round begins at `round_first`."""
         self.events: list[EmittedEvent] = []
+        self.first = first
         self.size = 0
         self.shown: dict[str, int] = {}
+        self._round_first = first
         for event in saved:
             self.add(event)
+            if self.end == round_first:
+                self.begin_round()
+
+    @property
+    def end(self) -> int:
+        """The index that the next event will have."""
+        return self.first + len(self.events)
+
+    def begin_round(self) -> None:
+        """Let the steps of a new round start with nothing emitted, even if they have the names of earlier ones."""
+        self._round_first = self.end
+        self.size = 0
+        self.shown = {}
+
+    def is_full_since(self, index: int) -> bool:
+        """Return whether the events from `index` on are enough to keep, so that the earlier ones may be dropped."""
+        count = self.end - index
+        return count >= EVENTS_KEPT or len(self.part(index, EVENT_BYTES_KEPT)) < count
+
+    def drop_before(self, index: int) -> None:
+        """Forget the events of earlier rounds before `index`."""
+        del self.events[: index - self.first]
+        self.first = index
 
     def add(self, event: EmittedEvent) -> None:
         """Append an event, and keep the counts of bytes up to date."""
@@ -88,7 +120,7 @@ class EventLog:
     def items_of(self, step: str) -> list[bytes]:
         """Return the encoded items that a step has emitted since its last restart."""
         items: list[bytes] = []
-        for event in self.events:
+        for event in self.events[self._round_first - self.first :]:
             if event.step != step:
                 continue
             if event.item is None:
@@ -99,6 +131,7 @@ class EventLog:
 
     def part(self, start: int, most_bytes: int) -> list[EmittedEvent]:
         """Return the events from index `start` on, up to and including the one with which they reach `most_bytes`."""
+        start -= self.first
         end = start
         size = 0
         while end < len(self.events) and size < most_bytes:
@@ -174,6 +207,10 @@ class Follower:
             unsaved_tags = _split_tags(found["unsaved"])
             self._resume_point = _ResumePoint(int(found["epoch"], 16), int(found["count"], 16), unsaved_tags)
             self._pending_restarts = dict.fromkeys(_split_tags(found["pending"]))
+
+    def skip_to(self, index: int) -> None:
+        """Continue at `index` if the follower is behind it, because the events before that have been dropped."""
+        self.index = max(self.index, index)
 
     def read(self, events: Sequence[EmittedEvent]) -> list[FollowerEvent]:
         """Take the next events of the log, and return those to send: the new ones, and restarts for lost items."""

@@ -4,7 +4,8 @@ The runs of an actor are items of its row. In the order of their keys, each run 
 
 * ``<run id>``: its header, which is written again when its status changes.
 * ``<run id>:``: its call, which is written once.
-* ``<run id>:<step id>``: one item for each record.
+* ``<run id>:<step id>``: one item for each record. After ``continue_as_new`` that is ``<run id>:r<round><step id>``,
+  except for the few records that outlast a round.
 
 Nodes of release 0.3 read the same items, and reject a header or a record that has more fields than they know. So what
 was added later is stored in disguise, and this module turns each disguise into a named field:
@@ -18,36 +19,57 @@ field                      stored as
 `survived_cancel`          ``ran`` = 0.000001
 `is_reopened`              ``ran`` = -1
 the whole `RunMetadata`    an internal record. 0.3 ignores records that no step asks for, and deletes them with the run.
+`RunExtras`, a patch       internal records with the order 0, for which no release waits. Each holds a map.
+`TimerOrigin`              a map as the result of a timer's record, which earlier releases do not read
+`RunExtras.needs`          also as words behind an ``@`` in that record's kind. Release 0.4 expects a number there, so
+                           it blocks the run, and its error quotes those words.
 =========================  ==========================================================================================
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 import msgpack
 
 from .records import (
     CANCEL,
+    EXTRAS,
     INTERNAL,
+    KNOWN_NEEDS,
+    PARENT,
+    PATCH,
     STEP,
     TIMER,
     Cancellation,
+    RunExtras,
     RunHeader,
     RunMetadata,
     StepRecord,
     StepStatus,
     StoredRun,
+    TimerOrigin,
+    step_id,
 )
 
 METADATA_RECORD = f"{INTERNAL}facts"
 """The name of the record that holds a run's metadata."""
 
+EXTRAS_RECORD = f"{INTERNAL}{EXTRAS}"
+"""The name of the record that holds a run's extras."""
+
+LASTING_RECORDS = frozenset({METADATA_RECORD, EXTRAS_RECORD, f"{INTERNAL}{PARENT}"})
+"""The names of the records that belong to a whole run, and not to one of its rounds."""
+
+NOTE_ORDER = 0
+"""The order of a note. It lies before the beginning of every replay."""
+
 UNREADABLE_HEADER = RunHeader("?", 0.0)
 """Stands in for a header that is damaged."""
 
 _RUN_ID_LENGTH = 32
+_STEP_ID_LENGTH = 32
 _PARKED_KIND = "child"
 _RAN_IF_SURVIVED_CANCEL = 1e-6
 _RAN_IF_REOPENED = -1.0
@@ -57,6 +79,8 @@ _NONE = type(None)
 _HEADER_TYPES = (str, _NUMBER, (str, _NONE), (bytes, _NONE), bool, bool, int, (str, _NONE), (list, _NONE))
 _RECORD_TYPES = (str, str, int, int, (*_NUMBER, _NONE), (bytes, list, _NONE), _NUMBER, _NUMBER)
 _BAD_VALUE = "a field has a value that it cannot have"
+
+_Fields = TypeVar("_Fields", RunExtras, TimerOrigin)
 
 _Packer = cast("Any", msgpack).Packer
 _unpack: Callable[..., Any] = cast("Any", msgpack).unpackb
@@ -136,7 +160,103 @@ def metadata_record(metadata: RunMetadata) -> StepRecord:
     return StepRecord(METADATA_RECORD, "facts", StepStatus.DONE, outcome=encode_metadata(metadata))
 
 
+# ---- notes ----
+
+
+def _decode_map(value: object, default: _Fields) -> _Fields:
+    """Return `default` with the fields that a stored map has. Fields of later releases are ignored."""
+    stored = decode(value) if isinstance(value, bytes) else None
+    if not isinstance(stored, dict):
+        raise ValueError(_BAD_VALUE)
+    fields: dict[str, Any] = {}
+    for name, usual in zip(default._fields, default, strict=True):
+        found: Any = cast("dict[str, Any]", stored).get(name, usual)
+        field_type: Any = type(usual)
+        try:
+            fields[name] = field_type(found)
+        except TypeError:
+            raise ValueError(_BAD_VALUE) from None
+    return default._replace(**fields)
+
+
+def extras_record(extras: RunExtras) -> StepRecord:
+    """Return the note in which a run's extras are stored."""
+    return StepRecord(EXTRAS_RECORD, EXTRAS, StepStatus.DONE, outcome=encode(extras._asdict()), order=NOTE_ORDER)
+
+
+def extras_in(record: StepRecord) -> RunExtras:
+    """Return the extras that their note holds, or raise `ValueError` if it is damaged."""
+    return _decode_map(record.outcome, RunExtras())
+
+
+def patch_name(name: str) -> str:
+    """Return the name of the note that holds the answer of ``context.patched(name)``."""
+    return f"{INTERNAL}{PATCH} {name}"
+
+
+def patch_record(name: str, is_patched: bool) -> StepRecord:
+    """Return the note with the answer of ``context.patched(name)``."""
+    outcome = encode({"is_patched": is_patched})
+    return StepRecord(patch_name(name), PATCH, StepStatus.DONE, outcome=outcome, order=NOTE_ORDER)
+
+
+def patch_answer(record: StepRecord) -> bool:
+    """Return the answer that a `patch_record` holds."""
+    return bool(decode(record.outcome)["is_patched"])
+
+
+def encode_timer_origin(origin: TimerOrigin) -> bytes:
+    """Return the outcome for the record of a timer that has fired."""
+    return encode(origin._asdict())
+
+
+def timer_origin(record: StepRecord) -> TimerOrigin | None:
+    """Return where the timer of a record was set. None if it has not fired, or release 0.4 has recorded it."""
+    return None if record.outcome is None else _decode_map(record.outcome, TimerOrigin(0, ""))
+
+
 # ---- records ----
+
+
+def record_suffix(run_id: str, round: int, name: str) -> str:
+    """Return what follows ``<run id>:`` in the key of a record's item."""
+    if round == 0 or name in LASTING_RECORDS:
+        return step_id(run_id, name)
+    return _round_prefix(round) + step_id(run_id, name, round)
+
+
+def extras_key(header_key: str) -> str:
+    """Return the key of the item with a run's extras, given that of its header."""
+    return f"{header_key}:{step_id(header_key[-_RUN_ID_LENGTH:], EXTRAS_RECORD)}"
+
+
+def _round_prefix(round: int) -> str:
+    """Return how the `record_suffix` begins in a round after the first. It sorts behind all step ids."""
+    return f"r{round:010x}"
+
+
+def round_ranges(run_id: str, round: int) -> list[tuple[str, str]]:
+    """Return ranges of suffixes that cover the records of one round. Each excludes its start, and includes its end."""
+    if round:
+        return [(_round_prefix(round), f"{_round_prefix(round)}g")]  # "g" sorts behind all hexadecimal digits
+    # The records that outlast a round lie among those of the first, and must be left out.
+    lasting = sorted(step_id(run_id, name) for name in LASTING_RECORDS)
+    just_before = [f"{int(suffix, 16) - 1:032x}" for suffix in lasting]
+    return list(zip(["", *lasting], [*just_before, "g"], strict=True))
+
+
+def round_of(suffix: str) -> int:
+    """Return the round that a `record_suffix` belongs to."""
+    return int(suffix[1:-_STEP_ID_LENGTH], 16) if suffix.startswith("r") else 0
+
+
+def encode_live_record(record: StepRecord) -> bytes:
+    """Encode a record of a run that has not ended. If the run needs newer features, release 0.4 cannot read this."""
+    needs = extras_in(record).needs if record.kind == EXTRAS else ()
+    if needs:
+        words = f"NOT DAMAGED: this run uses {' and '.join(needs)}; upgrade this node's ringcast, and do not drop it"
+        record = record._replace(kind=f"{EXTRAS}@{words}")
+    return encode_record(record)
 
 
 def encode_record(record: StepRecord) -> bytes:
@@ -165,6 +285,8 @@ def decode_record(value: bytes) -> StepRecord:
     if order < 0 or not _outcome_fits_status(outcome, status):
         raise ValueError(_BAD_VALUE)
 
+    if name == EXTRAS_RECORD:
+        stored_kind = EXTRAS  # without the words for release 0.4
     kind_and_attempt, *hexadecimal = stored_kind.split("@")
     task, *times = [int(number, 16) for number in hexadecimal] or [0]
     kind, _, attempt = kind_and_attempt.partition(" ")
@@ -220,37 +342,54 @@ def cancellations(records: Iterable[StepRecord]) -> list[Cancellation]:
 # ---- whole runs ----
 
 
-def read_runs(prefix: str, items: Iterable[tuple[str, bytes]]) -> list[StoredRun]:
-    """Decode items whose keys begin with `prefix`, in the order of their keys. Return their runs, oldest first.
+class RunDecoder:
+    """Decodes the items of a row's runs one at a time. They must come in the order of their keys.
 
     A damaged item is noted in its run's `damage`, and affects no other run.
     """
-    runs: dict[str, StoredRun] = {}
-    id_end = len(prefix) + _RUN_ID_LENGTH
-    for key, value in items:
-        run_id = key[len(prefix) : id_end]
-        suffix = key[id_end:]
-        if not suffix:
-            runs[run_id] = StoredRun(run_id, UNREADABLE_HEADER)
-        run = runs.get(run_id)
+
+    def __init__(self, prefix: str) -> None:
+        """`prefix` is how the keys of all these items begin."""
+        self._id_start = len(prefix)
+        self._id_end = len(prefix) + _RUN_ID_LENGTH
+        self._runs: dict[str, StoredRun] = {}
+
+    def runs(self) -> list[StoredRun]:
+        """Return the runs, oldest first."""
+        return sorted(self._runs.values(), key=lambda run: run.header.began)
+
+    def add(self, key: str, value: bytes) -> None:
+        """Decode the next item into its run."""
+        run_id = key[self._id_start : self._id_end]
+        rest = key[self._id_end :]
+        if not rest:
+            self._runs[run_id] = StoredRun(run_id, UNREADABLE_HEADER)
+        run = self._runs.get(run_id)
         if run is None:
-            continue  # a long run has ended: its header is gone, and its records are still being deleted
+            return  # a long run has ended: its header is gone, and its records are still being deleted
         try:
-            _add_item(run, suffix, value)
+            if not rest:
+                run.header = decode_header(value)
+            elif rest == ":":
+                run.call = value
+            else:
+                _add_record(run, decode_record(value), round_of(rest[1:]))
         except ValueError as error:
             run.damage = f"its item {key} is damaged ({error}); restore the store, or drop the run"
-    return sorted(runs.values(), key=lambda run: run.header.began)
 
 
-def _add_item(run: StoredRun, suffix: str, value: bytes) -> None:
-    """Decode one item into its run. `suffix` is what follows the run's id in the item's key."""
-    if not suffix:
-        run.header = decode_header(value)
-    elif suffix == ":":
-        run.call = value
-    else:
-        record = decode_record(value)
-        if record.name == METADATA_RECORD:
-            run.metadata = decode_metadata(record.outcome)
-        else:
-            run.records[record.name] = record
+def _add_record(run: StoredRun, record: StepRecord, round: int) -> None:
+    """Add a decoded record to its run, unless it is left over from an earlier round and still being deleted."""
+    if record.name == METADATA_RECORD:
+        run.metadata = decode_metadata(record.outcome)
+        return
+    if record.name == EXTRAS_RECORD:
+        run.extras = extras_in(record)
+        if run.extras.round:  # the keys of round 0 lie on both sides of this one, and those of later rounds behind it
+            run.records = {name: one for name, one in run.records.items() if name in LASTING_RECORDS}
+        unknown = sorted(set(run.extras.needs) - KNOWN_NEEDS)
+        if unknown:
+            run.damage = f"it uses {' and '.join(unknown)}, which needs a newer ringcast on this node"
+    if round == run.extras.round or record.name in LASTING_RECORDS:
+        run.records[record.name] = record
+        run.last_order = max(run.last_order, int(record.order))

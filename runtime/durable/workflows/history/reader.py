@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+
 from ...rows.row_items import RUNS, RowItems
-from .format import read_runs
+from .format import RunDecoder
 from .records import StoredRun
+
+SLICE = 256
+"""How many items are decoded before the event loop may do other work."""
 
 
 async def stored_runs(items: RowItems, run_id: str = "") -> list[StoredRun]:
@@ -20,5 +25,11 @@ async def stored_runs(items: RowItems, run_id: str = "") -> list[StoredRun]:
     else:
         start = prefix
         end = key_range.bound
-    found = [item async for item in items.between(start, end, key_range.largest)]
-    return [run for run in read_runs(prefix, found) if run.id.startswith(run_id)]
+    decoder = RunDecoder(prefix)
+    count = 0
+    async for key, value in items.between(start, end, key_range.largest):
+        decoder.add(key, value)
+        count += 1
+        if count % SLICE == 0:
+            await asyncio.sleep(0)  # a store in this process may answer without ever suspending
+    return [run for run in decoder.runs() if run.id.startswith(run_id)]

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 
 from ....stores import ItemStore
 from ...rows.row_items import PAGE, decode
-from .format import decode_record
+from .format import decode_record, extras_in, extras_key, round_of
 from .records import StepRecord, StepStatus
 
 Receipt = tuple[str, str, bytes]
@@ -21,14 +21,29 @@ Receipt = tuple[str, str, bytes]
 async def waiting_steps(store: ItemStore, row: str, items: list[str]) -> dict[str, StepRecord | None]:
     """Read the records of some steps, by their keys `items` in an actor's `row`.
 
-    A step whose run has ended is left out of the result. One whose record is not saved yet, or is damaged, gets None.
+    A step is left out of the result if its run has ended, or has continued as new since. One whose record is not saved
+    yet, or is damaged, gets None.
     """
     run_keys = {item: item.rpartition(":")[0] for item in items}
-    keys = list(dict.fromkeys([*run_keys.values(), *items]))
+    extras_keys = {run_key: extras_key(run_key) for run_key in run_keys.values()}
+    keys = list(dict.fromkeys([*extras_keys, *extras_keys.values(), *items]))
     found: dict[str, bytes] = {}
     for start in range(0, len(keys), PAGE):
         found |= await store.find_items(row, keys[start : start + PAGE])
-    return {item: _decode_if_sound(found.get(item)) for item in items if run_keys[item] in found}
+    return {
+        item: _decode_if_sound(found.get(item))
+        for item, run_key in run_keys.items()
+        if run_key in found and not _is_of_earlier_round(item, found.get(extras_keys[run_key]))
+    }
+
+
+def _is_of_earlier_round(item: str, stored_extras: bytes | None) -> bool:
+    """Return whether the record with the key `item` belongs to a round that its run has left behind."""
+    try:
+        present_round = 0 if stored_extras is None else extras_in(decode_record(stored_extras)).round
+        return round_of(item.rpartition(":")[2]) < present_round
+    except ValueError:
+        return False
 
 
 def _decode_if_sound(value: bytes | None) -> StepRecord | None:

@@ -5,7 +5,7 @@ is found by the step's name and not by its position, so a deployment may move st
 this is stored.
 
 Whatever else a run must remember is an *internal* record, which no step asks for: a cancellation, a timer of asyncio, a
-cluster lock, or the parent workflow that waits for this one.
+cluster lock, an answer of ``patched``, or the parent workflow that waits for this one.
 """
 
 from __future__ import annotations
@@ -28,6 +28,14 @@ LOCK = "lock"
 CANCEL = "cancel"
 TIMER = "timer"
 PARENT = "parent"
+PATCH = "patch"
+EXTRAS = "extras"
+
+# The values in `RunExtras.needs`. They are stored, and appear in the errors of nodes that lack them.
+NEEDS_STRICT = "strict=True"
+NEEDS_PATCHED = "patched()"
+NEEDS_ROUNDS = "continue_as_new()"
+KNOWN_NEEDS = frozenset({NEEDS_STRICT, NEEDS_PATCHED, NEEDS_ROUNDS})
 
 TIMES_MAX = 40
 """The most `StepRecord.times` that are kept: those of a step's first try, and of its latest tries."""
@@ -83,6 +91,43 @@ class RunMetadata(NamedTuple):
 
 
 NO_METADATA = RunMetadata()
+
+
+class RunExtras(NamedTuple):
+    """The facts about a run that release 0.4 does not know. Most runs have none, and then none are stored.
+
+    Attributes:
+        needs: The features without which a node must not execute the run.
+        round: How often the run has continued as new. Each round has a history and step ids of its own.
+        skipped_until: The run has passed by unreachable records up to this order, before it had ``strict=True``.
+        rewound_until: The end of the history when an operator last retried the run, which leaves gaps in it.
+        has_warned_of_length: Whether it was logged that the history is long.
+        round_first_event: The index of the first event that the present round has emitted, or will.
+        kept_from_event: The index of the first event that stays when old events are next dropped.
+    """
+
+    needs: tuple[str, ...] = ()
+    round: int = 0
+    skipped_until: float = 0.0
+    rewound_until: float = 0.0
+    has_warned_of_length: bool = False
+    round_first_event: int = 0
+    kept_from_event: int = 0
+
+
+NO_EXTRAS = RunExtras()
+
+
+class TimerOrigin(NamedTuple):
+    """Where a timer that has fired was set. It helps to recognise that timer after a deployment.
+
+    Attributes:
+        siblings: How many tasks the parent of its task had started by then.
+        after_step: The name of the last step whose outcome its task had got.
+    """
+
+    siblings: int
+    after_step: str
 
 
 def keys_of(header: RunHeader, metadata: RunMetadata) -> dict[str, bytes | None]:
@@ -177,6 +222,11 @@ class StepRecord(NamedTuple):
         return self.name[0] == INTERNAL
 
     @property
+    def is_note(self) -> bool:
+        """Whether the record only holds a fact. It is no outcome, so no replay waits for the handler to reach it."""
+        return self.kind in (PARENT, PATCH, EXTRAS)
+
+    @property
     def has_result(self) -> bool:
         """Whether this is a step or a wait of the handler that has succeeded."""
         return self.status == _DONE and not self.is_internal
@@ -256,6 +306,7 @@ class StoredRun:
         call: Its arguments, trace and caller, still encoded.
         records: Its history, by name.
         damage: If some item of it could not be read, a message for the operator.
+        last_order: The highest whole number among the orders of its records.
     """
 
     id: str
@@ -264,6 +315,8 @@ class StoredRun:
     records: dict[str, StepRecord] = field(default_factory=dict[str, StepRecord])
     damage: str | None = None
     metadata: RunMetadata = NO_METADATA
+    extras: RunExtras = NO_EXTRAS
+    last_order: int = 0
 
 
 def as_text(failure: list[Any]) -> str:
@@ -273,9 +326,11 @@ def as_text(failure: list[Any]) -> str:
 
 
 @functools.lru_cache(1024)  # each id is needed three times: for the call, for the record, and when the run ends
-def step_id(run_id: str, name: str) -> str:
-    """Return the id of a run's step. It is the same in each execution, so it serves as an idempotency key."""
-    return hashlib.blake2b(f"{run_id}{name}".encode(), digest_size=16).hexdigest()
+def step_id(run_id: str, name: str, round: int = 0) -> str:
+    """Return the id of a step in one round of a run. It is the same in each execution, so it is an idempotency key."""
+    text = f"{run_id}{name}".encode()
+    salt = round.to_bytes(16)  # all zeros is the same as no salt, so round 0 has the ids of earlier releases
+    return hashlib.blake2b(text, digest_size=16, salt=salt).hexdigest()
 
 
 def call_key(id_of_step: str, attempt: int) -> str:

@@ -59,6 +59,8 @@ class RunEvent(enum.Enum):
     """It has done nothing but wait for a while."""
     CANCELLED = "cancelled"
     """Somebody has asked it to cancel."""
+    CONTINUED = "continued"
+    """It has continued as new. A cancellation that carries over is a further event."""
     RAISED = "raised"
     """Its handler has raised, and no caller is there to learn of that."""
     RETRIED = "retried"
@@ -114,6 +116,8 @@ def after(header: RunHeader, event: RunEvent, error: str = "", failure: list[Any
             return header._replace(is_suspended=False, crashes=0)
         case RunEvent.SUSPENDED:
             return header._replace(is_suspended=True, crashes=0)
+        case RunEvent.CONTINUED:
+            return header._replace(is_cancelled=False, is_suspended=False, crashes=0)
         case RunEvent.RAISED:
             return header._replace(error=error, failure=failure, crashes=0)
         case _:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from ..history.event_feed import EventFeed
-from ..history.records import INTERNAL, NO_METADATA, RunHeader, RunMetadata, StepRecord
+from ..history.records import INTERNAL, NO_EXTRAS, NO_METADATA, RunExtras, RunHeader, RunMetadata, StepRecord
 from ..history.status import RunStatus, status_of
 from ..replay.idleness import BUSY, Idleness
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True, eq=False)
 class WorkflowRun:
-    """A run that has not ended. Its header, metadata and records are those of the last write.
+    """A run that has not ended. Its header, metadata, extras and records are those of the last write.
 
     Attributes:
         id: A random text that names it for good.
@@ -42,6 +42,7 @@ class WorkflowRun:
     call: bytes
     records: dict[str, StepRecord] = field(default_factory=dict[str, StepRecord])
     metadata: RunMetadata = NO_METADATA
+    extras: RunExtras = NO_EXTRAS
     call_bytes: int = 0
     last_order: int = 0
     cause: object = None

@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
+from contextvars import Context
+from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
+
+from ringcast.errors import StoreError
+
+from ..history.records import step_id
+from .rounds import begin_round_in_memory, stage_continuation
 
 if TYPE_CHECKING:
     from ...turn.cell import TransactionalCell
     from ..actor_host import ActorHost
     from ..history.event_feed import EventFeed
-    from ..history.records import StepRecord
+    from ..history.records import RunExtras, StepRecord
     from ..replay.run_host import Change, Progress
     from .finisher import RunFinisher
     from .history_writer import HistoryWriter
@@ -35,6 +42,10 @@ class Runner(Protocol):
 
     def block(self, run: WorkflowRun, reason: str) -> None:
         """Leave a run as it is stored, because the deployed code does not fit it."""
+        ...
+
+    def start_next_round(self, run: WorkflowRun) -> None:
+        """Give a run a new execution after it has continued as new."""
         ...
 
     def restart(self, run: WorkflowRun) -> None:
@@ -97,6 +108,19 @@ class RunBinding:
         """Add a record to the open transaction, at the place `order` or else at the end of the history."""
         self._runner.table.stage_record(self._run, record, order)
 
+    @property
+    def extras(self) -> RunExtras:
+        """The run's extras as of the last write."""
+        return self._run.extras
+
+    def stage_extras(self, *, need: str | None = None, **changes: Any) -> None:
+        """Change fields of the run's extras in the open transaction."""
+        self._runner.table.stage_extras(self._run, need=need, **changes)
+
+    def step_id(self, name: str) -> str:
+        """Return the id of the step with this name, in the run's present round."""
+        return step_id(self.id, name, self._run.extras.round)
+
     def record_key(self, name: str) -> str:
         """Return the key in the actor's row of the record with this name."""
         return self._runner.table.record_key(self._run, name)
@@ -145,6 +169,33 @@ class RunBinding:
     def block(self, reason: str) -> None:
         """Evict the execution and leave the run as it is stored."""
         self._runner.block(self._run, reason)
+
+    def continue_as_new(self, call: bytes, delivered_until: float, *, is_cancellation_pending: bool) -> None:
+        """Replace the run's call and empty its history in one write, and then give it a new execution."""
+        runner = self._runner
+        run = self._run
+        kept_from = run.extras.kept_from_event
+
+        def start_if_saved(saved: asyncio.Future[None]) -> None:
+            if not saved.cancelled():
+                begin_round_in_memory(run, kept_from)
+                runner.start_next_round(run)
+
+        def save() -> None:
+            stage = partial(stage_continuation, runner.table, run, call, delivered_until, is_cancellation_pending)
+            self.save(stage).add_done_callback(start_if_saved, context=Context())
+
+        async def load_events_and_save() -> None:
+            with suppress(StoreError):  # then a later round drops the old events
+                await self.feed().loaded()
+            save()
+
+        # Only the log of events tells whether old ones are to be dropped now.
+        has_emitted = run.metadata.events > run.extras.round_first_event
+        if has_emitted and self.feed().log is None:
+            runner.actor.background(load_events_and_save())
+        else:
+            save()
 
     def restart(self) -> None:
         """Start a new execution from the stored history."""

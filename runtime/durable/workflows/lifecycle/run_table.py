@@ -13,10 +13,29 @@ from typing import Any
 
 from ....stores import Write
 from ...rows.row_items import PAGE, RUNS, Extent, RowItems
-from ..history.format import METADATA_RECORD, cancellation_record, encode_header, encode_record, metadata_record
+from ..history.format import (
+    LASTING_RECORDS,
+    METADATA_RECORD,
+    cancellation_record,
+    encode_header,
+    encode_live_record,
+    encode_record,
+    extras_record,
+    metadata_record,
+    record_suffix,
+    round_ranges,
+)
 from ..history.keys import EVENTS, IndexEntry, archive_item
 from ..history.reader import stored_runs
-from ..history.records import Cancellation, RunHeader, RunMetadata, StepRecord, keys_of, step_id
+from ..history.records import (
+    NEEDS_ROUNDS,
+    Cancellation,
+    RunExtras,
+    RunHeader,
+    RunMetadata,
+    StepRecord,
+    keys_of,
+)
 from ..history.status import RunEvent, after, status_of
 from .run import WorkflowRun
 
@@ -36,16 +55,27 @@ class StagedChanges:
         metadata: The new metadata of runs.
         records: The run, the name and the new value of each changed record, in order. None removes the record.
         entries: The entries of the class's index that are added (True) or removed (False).
+        extras: The new extras of runs.
+        calls: The new encoded calls of runs that continue as new.
     """
 
     headers: dict[WorkflowRun, RunHeader | None] = field(default_factory=dict[WorkflowRun, RunHeader | None])
     metadata: dict[WorkflowRun, RunMetadata] = field(default_factory=dict[WorkflowRun, RunMetadata])
     records: list[tuple[WorkflowRun, str, StepRecord | None]] = field(default_factory=lambda: [])
     entries: dict[str, bool] = field(default_factory=dict[str, bool])
+    extras: dict[WorkflowRun, RunExtras] = field(default_factory=dict[WorkflowRun, RunExtras])
+    calls: dict[WorkflowRun, bytes] = field(default_factory=dict[WorkflowRun, bytes])
 
     def copy(self) -> StagedChanges:
         """Return a copy that later changes do not affect."""
-        return StagedChanges(dict(self.headers), dict(self.metadata), list(self.records), dict(self.entries))
+        return StagedChanges(
+            dict(self.headers),
+            dict(self.metadata),
+            list(self.records),
+            dict(self.entries),
+            dict(self.extras),
+            dict(self.calls),
+        )
 
 
 class RunTable:
@@ -110,7 +140,7 @@ class RunTable:
 
     def record_key(self, run: WorkflowRun, name: str) -> str:
         """Return the key of the item that holds one of a run's records."""
-        return f"{self._prefix}{run.id}:{step_id(run.id, name)}"
+        return f"{self._prefix}{run.id}:{record_suffix(run.id, self.extras(run).round, name)}"
 
     def is_listed(self, run: WorkflowRun) -> bool:
         """Return whether the index lists a run under its present status. Release 0.3 does not keep the index."""
@@ -119,9 +149,9 @@ class RunTable:
     async def load(self) -> None:
         """Read the stored runs with their histories."""
         for stored in await stored_runs(self._items):
-            run = WorkflowRun(stored.id, stored.header, stored.call, stored.records, stored.metadata)
+            run = WorkflowRun(stored.id, stored.header, stored.call, stored.records, stored.metadata, stored.extras)
             run.blocked_reason = stored.damage
-            run.last_order = int(max((record.order for record in run.records.values()), default=0))
+            run.last_order = stored.last_order
             self._last_began = max(self._last_began, run.header.began, run.metadata.retried)
             self._add(run)
 
@@ -173,6 +203,10 @@ class RunTable:
         """Return a run's metadata with the staged changes."""
         return self._staged.metadata.get(run, run.metadata)
 
+    def extras(self, run: WorkflowRun) -> RunExtras:
+        """Return a run's extras with the staged changes."""
+        return self._staged.extras.get(run, run.extras)
+
     def records(self, run: WorkflowRun) -> list[StepRecord]:
         """Return a run's records with the staged changes."""
         staged = {name: record for owner, name, record in self._staged.records if owner is run}
@@ -208,6 +242,18 @@ class RunTable:
             self._staged.metadata[run] = new
             self._set_record_item(run, METADATA_RECORD, encode_record(metadata_record(new)))
 
+    def stage_extras(self, run: WorkflowRun, *, need: str | None = None, **changes: Any) -> None:
+        """Change some fields of a run's extras. `need` adds a feature without which no node may execute the run."""
+        old = self.extras(run)
+        new = old._replace(**changes)
+        if need is not None and need not in new.needs:
+            new = new._replace(needs=(*new.needs, need))
+        if new != old and self.header(run) is not None:
+            record = extras_record(new)
+            self._staged.extras[run] = new
+            self._staged.records.append((run, record.name, record))
+            self._set_record_item(run, record.name, encode_live_record(record))
+
     def _index_entry(self, run: WorkflowRun, header: RunHeader, metadata: RunMetadata) -> str:
         """Return the key of the entry that lists a run under its status; empty if this actor's runs are not listed."""
         if not self._is_listed:
@@ -235,7 +281,7 @@ class RunTable:
             run.last_order += 1
             order = run.last_order
         record = record.numbered(order)
-        self._set_record_item(run, record.name, encode_record(record))
+        self._set_record_item(run, record.name, encode_live_record(record))
         self._staged.records.append((run, record.name, record))
         self.staged_wakeup = None  # the run is active, so after a crash it must be resumed at once
         if run.feed is not None:
@@ -258,17 +304,44 @@ class RunTable:
         """Add the events that a run's steps have emitted since its last write."""
         log = None if run.feed is None else run.feed.log
         saved_count = self.metadata(run).events
-        if log is None or len(log.events) <= saved_count or self.header(run) is None:
+        if log is None or log.end <= saved_count or self.header(run) is None:
             return
         for first, page in log.pages(saved_count):
             self._items.changes[archive_item(run.id, EVENTS, first)] = page
-        self.stage_metadata(run, events=len(log.events))
+        self.stage_metadata(run, events=log.end)
+
+    def stage_dropping_events(self, run: WorkflowRun, before: int) -> None:
+        """Have later writes delete a run's events before the index `before`, at which a page must begin."""
+        if before:
+            last_key = archive_item(run.id, EVENTS, before - 1)
+            self._items.discard(archive_item(run.id, EVENTS), last_key, _EVENT_PAGE_BYTES)
 
     def stage_archive_changes(self, items: Mapping[str, bytes | None], entries: Mapping[str, bool]) -> None:
         """Write or remove (None) items of archived runs, and add (True) or remove their entries in the index."""
         self.has_archived = True
         self._items.changes |= items
         self._staged.entries |= entries
+
+    def stage_next_round(self, run: WorkflowRun, call: bytes) -> None:
+        """Replace a run's call, and remove all records but those that outlast a round."""
+        if self.header(run) is None:
+            return
+        round = self.extras(run).round
+        names = [record.name for record in self.records(run) if record.name not in LASTING_RECORDS]
+        self._staged.records += [(run, name, None) for name in names]
+        if len(names) <= PAGE:
+            for name in names:
+                self._set_record_item(run, name, None)
+        else:  # too many for one write, so later writes delete them
+            start = f"{self._prefix}{run.id}:"
+            for after_suffix, last_suffix in round_ranges(run.id, round):
+                self._items.discard(start + after_suffix, start + last_suffix, self._items.extents[RUNS].largest)
+
+        self._set_item(f"{run.id}:", call)
+        self._staged.calls[run] = call
+        self.stage_extras(run, need=NEEDS_ROUNDS, round=round + 1, skipped_until=0.0, rewound_until=0.0)
+        self.stage_event(run, RunEvent.CONTINUED)
+        self.staged_wakeup = None  # the run is active, so after a crash it must be resumed at once
 
     def stage_end(self, run: WorkflowRun, *, is_archived: bool = False) -> None:
         """Remove a run with its history. Its emitted events stay only if it `is_archived`."""
@@ -285,9 +358,9 @@ class RunTable:
         largest_item = items.extents[RUNS].largest  # read it first, because the extent goes with its last run
         self._set_item(run.id, None, added_runs=-1)
         header_key = self._prefix + run.id
-        if len(names) > PAGE or run.blocked_reason is not None:
-            # There are too many records for one write, or damaged ones whose names are not known. Later writes delete
-            # the whole range of keys. ";" sorts right after ":".
+        if len(names) > PAGE or run.blocked_reason is not None or self.extras(run).round:
+            # There are too many records for one write, or there may be some whose names are not known: damaged ones,
+            # or those of an earlier round. Later writes delete the whole range of keys. ";" sorts right after ":".
             items.discard(header_key, f"{header_key};", largest_item)
         else:
             items.changes[f"{header_key}:"] = None
@@ -295,7 +368,7 @@ class RunTable:
                 items.changes[self.record_key(run, name)] = None
 
     def _set_record_item(self, run: WorkflowRun, name: str, value: bytes | None) -> None:
-        self._set_item(f"{run.id}:{step_id(run.id, name)}", value)
+        self._set_item(f"{run.id}:{record_suffix(run.id, self.extras(run).round, name)}", value)
 
     def _set_item(self, key: str, value: bytes | None, added_runs: int = 0) -> None:
         """Write or remove (None) an item. Keep the number of runs and the largest size in the row's head true."""
@@ -331,6 +404,13 @@ class RunTable:
             if has_new_keys and run in self:
                 self._add_keys(run)
 
+        for run, extras in staged.extras.items():
+            run.extras = extras
+        for run, call in staged.calls.items():
+            self.call_bytes += len(call) - run.call_bytes
+            run.call = call
+            run.call_bytes = len(call)
+
         for run, name, record in staged.records:
             if record is None:
                 run.records.pop(name, None)
@@ -353,7 +433,7 @@ class RunTable:
 
     def roll_back(self) -> None:
         """Forget the staged changes. The row's items undo their own."""
-        self._staged = StagedChanges({}, {}, [], {})
+        self._staged = StagedChanges({}, {}, [], {}, {}, {})
         self.staged_wakeup = None
 
     def draft(self) -> StagedChanges:

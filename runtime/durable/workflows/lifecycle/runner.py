@@ -8,6 +8,7 @@ The runner takes part in each transaction of the actor, so changes to runs are s
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import math
 from collections.abc import Iterator
@@ -16,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled, StoreError
 
+from .....actors.messages import run_options
 from .....actors.signatures import why_not_bound
 from .....security.identity import Identity
 from ....activation.delivery import Unanswered
@@ -24,11 +26,12 @@ from ...rows.printable import printable
 from ...rows.row_items import AT_ONCE
 from ...turn.participant import Participant, Stage
 from ..history.keys import id_of
-from ..history.records import Cancellation, RunHeader
+from ..history.records import NEEDS_STRICT, Cancellation, RunHeader
 from ..history.status import RunEvent, RunStatus
 from ..replay.active_step import OPEN
 from ..replay.execution import Execution
 from ..replay.handler_task import start_handler
+from ..replay.outline import HistoryOutline
 from ..steps.workflow_api import WorkflowApi
 from .cell_host import CellHost
 from .failed_runs import FailedRuns
@@ -48,6 +51,9 @@ if TYPE_CHECKING:
     from ..actor_host import ActorHost
     from .node_services import NodeServices
     from .run import WorkflowRun
+
+OUTLINE_SLICE = 512
+"""How many records are prepared for a replay before the event loop may do other work."""
 
 
 class WorkflowRunner(Participant):
@@ -120,7 +126,7 @@ class WorkflowRunner(Participant):
 
     def start_run(self, run: WorkflowRun) -> None:
         """Give a run an execution, or block it if its handler or its arguments no longer fit."""
-        if self.is_closed or run not in self.table or self.finisher.is_ending(run):
+        if not self._may_execute(run):
             return
         handler = self._handler_of(run)
         if handler is None or not handler.options.resumable:
@@ -132,7 +138,47 @@ class WorkflowRunner(Participant):
         except Exception as error:  # whatever is wrong with this call must not affect the other runs
             self.block(run, f"its arguments do not fit its handler: {error}")
             return
-        execution = Execution(self.actor, RunBinding(self, run), call)
+        self._mark_if_strict(run, handler)
+        if len(run.records) <= OUTLINE_SLICE:
+            self._execute(run, call, HistoryOutline(run.records.values()))
+        else:
+            self.actor.background(self._outline_and_execute(run, call))
+
+    def _mark_if_strict(self, run: WorkflowRun, handler: Message) -> None:
+        """Store whether a run's handler has ``strict=True``, so that a node which would ignore that blocks the run."""
+        is_strict = run_options(handler).strict
+        if is_strict == (NEEDS_STRICT in run.extras.needs):
+            return
+
+        def stage() -> None:
+            others = tuple(need for need in self.table.extras(run).needs if need != NEEDS_STRICT)
+            self.table.stage_extras(run, needs=others, need=NEEDS_STRICT if is_strict else None)
+
+        self.writer.save_soon(stage, run)
+
+    async def _outline_and_execute(self, run: WorkflowRun, call: Envelope) -> None:
+        """Prepare a long history for its replay in slices, so that the event loop is not stalled, and then start it."""
+        while True:
+            last_order = run.last_order
+            records = list(run.records.values())
+            outline = HistoryOutline()
+            for start in range(0, len(records), OUTLINE_SLICE):
+                for record in records[start : start + OUTLINE_SLICE]:
+                    outline.add(record)
+                await asyncio.sleep(0)
+            # A cancellation may have been saved meanwhile. One that is still being saved reaches the execution later.
+            if run.last_order == last_order and len(run.records) == len(records):
+                break
+        if self._may_execute(run):
+            self._execute(run, call, outline)
+
+    def _may_execute(self, run: WorkflowRun) -> bool:
+        """Return whether the activation goes on, and a run has neither ended nor is about to."""
+        return not self.is_closed and run in self.table and not self.finisher.is_ending(run)
+
+    def _execute(self, run: WorkflowRun, call: Envelope, outline: HistoryOutline) -> None:
+        """Start an execution of a run's decoded call, with the outline of its history."""
+        execution = Execution(self.actor, RunBinding(self, run), call, outline)
         run.execution = execution
         start_handler(execution, WorkflowApi(execution))
         # The execution has what it needs. A run may wait for months, so it keeps no second copy.
@@ -156,6 +202,13 @@ class WorkflowRunner(Participant):
             run_id=id_of(run.id, run.header.key),
         )
         return Envelope(handler, args, kwargs, sink, trace=trace, cause=run.cause)
+
+    def start_next_round(self, run: WorkflowRun) -> None:
+        """Give a run a new execution, now that its new call and its emptied history are saved."""
+        run.execution = None
+        run.progress_before_replay = None
+        run.records = dict(run.records)  # a dict keeps the memory of the entries that were removed from it
+        self.start_run(run)
 
     def restart(self, run: WorkflowRun) -> None:
         """Give a run a new execution in this activation. Its arguments and results are read from the store first."""
@@ -242,6 +295,7 @@ class WorkflowRunner(Participant):
         """Resume a failed run in the open transaction. If its handler has a queue, it goes to the back of that."""
         self.queues.stage_return(run)
         self.table.stage_metadata(run, failed=())
+        self.table.stage_extras(run, rewound_until=run.last_order)
         self.table.stage_event(run, RunEvent.RETRIED)
 
     def waiting_asks(self) -> Iterator[Envelope]:

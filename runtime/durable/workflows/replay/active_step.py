@@ -57,6 +57,11 @@ class StepWait(NamedTuple):
 class CallWork(Protocol):
     """The work of a step that calls a function, a method or another actor."""
 
+    @property
+    def runs_as_turn(self) -> bool:
+        """Whether it calls a method of the actor, whose own turn saves the outcome."""
+        ...
+
     def cancel_child(self, step: ActiveStep) -> Coroutine[Any, Any, None] | None:
         """Return a coroutine that cancels the step's child workflow, or None if there is no child to cancel."""
         ...

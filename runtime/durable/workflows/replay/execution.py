@@ -18,15 +18,18 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from ringcast.clock import unix_time
 from ringcast.errors import CodecError
 
-from .....actors.messages import BackgroundOptions, Message
+from .....actors.messages import BackgroundOptions, Message, run_options
 from .....actors.turn import Turn
 from ...turn.awaited_calls import AwaitedCalls
 from ...turn.stored_errors import causes, stored_error
-from ..history.records import CANCEL, StepRecord, StepStatus, step_id
+from ..history.records import CANCEL, StepRecord, StepStatus
 from .active_step import ENDING, INTERRUPTED, SAVED, ActiveStep
+from .deviations import Deviations
 from .idleness import IdleTracker
 from .interruption import Interrupted
 from .lock_blocks import LockBlocks
+from .outline import HistoryOutline
+from .runaways import STEPS_AFTER_EVICTION_MAX
 from .scheduler import ReplayScheduler
 
 if TYPE_CHECKING:
@@ -36,6 +39,9 @@ if TYPE_CHECKING:
 
 FAILURES_KEPT = 64
 """The most exceptions of steps that an execution remembers, to tell later which steps have made its run fail."""
+
+LONG_HISTORY = 10_000
+"""The number of records above which a run is advised to continue as new."""
 
 _IMMUTABLE_TYPES = frozenset({type(None), bool, int, float, str})
 _CACHED_RESULT_BYTES = 1024
@@ -71,6 +77,7 @@ class Execution:
         engine_turn: The running turn whenever the engine's own code executes for this run.
         steps: The steps that the handler has reached, and whose outcomes it has not got yet, by name.
         reached: The names of all steps that the handler has reached.
+        deviations: Is told where the code departs from the history.
         awaited_calls: Finds steps that the handler has forgotten to await.
         task: The task that runs the handler, until that has returned.
         is_evicted: Whether the execution is over. Its steps then raise `CancelledError`.
@@ -80,7 +87,8 @@ class Execution:
         unrecorded: The steps that have been reached, and have no record in the history yet. It is an ordered set.
     """
 
-    def __init__(self, actor: ActorHost, run: RunHost, envelope: Envelope) -> None:
+    def __init__(self, actor: ActorHost, run: RunHost, envelope: Envelope, outline: HistoryOutline) -> None:
+        """`outline` describes the run's history as it is now."""
         self.actor = actor
         self.run = run
         self.envelope = envelope
@@ -88,9 +96,13 @@ class Execution:
         self.engine_turn = actor.new_turn(EngineTurn, envelope)
         self.steps: dict[str, ActiveStep] = {}
         self.reached: set[str] = set()
-        self.scheduler = ReplayScheduler(actor.loop, self, run.id, run.records, self.reached)
+        handler = envelope.message
+        self.deviations = Deviations(actor, run, handler.name, is_strict=run_options(handler).strict)
+        self.scheduler = ReplayScheduler(actor.loop, self, run.id, run.records, outline, self.reached, self.deviations)
         self.lock_blocks = LockBlocks()
-        self.idle_tracker = IdleTracker(actor, run, self.scheduler, self.steps, self.lock_blocks)
+        self.idle_tracker = IdleTracker(
+            actor, run, self.scheduler, self.steps, self.lock_blocks, outline.open_steps.values()
+        )
         self.awaited_calls = AwaitedCalls()
         self.task: asyncio.Task[None] | None = None
         self.is_evicted = False
@@ -98,6 +110,7 @@ class Execution:
         self.has_saved_outcome = False
         self.step_failures: dict[str, BaseException] = {}
         self.unrecorded: dict[ActiveStep, None] = {}
+        self._has_checked_length = False
         self._cached_result: tuple[bytes, object] = (b"", None)
         """The encoding and the value of the latest immutable result, which need not be decoded again."""
 
@@ -118,7 +131,7 @@ class Execution:
 
     def has_step(self, id_of_step: str | None) -> bool:
         """Return whether the step with this id is under way in this execution."""
-        return id_of_step is not None and any(step_id(self.run.id, name) == id_of_step for name in self.steps)
+        return id_of_step is not None and any(self.run.step_id(name) == id_of_step for name in self.steps)
 
     def unawaited_step_error(self) -> RuntimeError:
         """Close the steps that the handler has forgotten to await, and return the error to raise for that."""
@@ -150,12 +163,27 @@ class Execution:
             has_unsaved_result = step.phase is ENDING and step.is_outside and step.record.status == StepStatus.DONE
             if has_unsaved_result and not has_ended:
                 # Its function has taken effect. The next execution on this node saves the result, and spares the call.
-                self.run.unsaved_steps.keep(step_id(self.run.id, name), step.record, self.run.emitted_items(name))
+                self.run.unsaved_steps.keep(self.run.step_id(name), step.record, self.run.emitted_items(name))
             if not step.was_cancelled:
                 step.task.cancel()
             step.wake()
         if self.task is not None and not self.task.cancelling():
             self.task.cancel()
+
+    async def refuse_step(self) -> NoReturn:
+        """Raise `CancelledError` for a step after the eviction. Stop a task that keeps swallowing that."""
+        workflow_task = self.scheduler.tasks.by_task.get(asyncio.current_task(self.actor.loop))
+        if workflow_task is not None:
+            workflow_task.steps_after_eviction += 1
+            if workflow_task.steps_after_eviction > STEPS_AFTER_EVICTION_MAX:
+                self.actor.log.error(
+                    "a workflow swallows the CancelledError that unloads it, so its memory cannot be freed",
+                    actor=self.actor.name,
+                    method=self.message.name,
+                    advice="catch Exception around steps, and not BaseException or everything",
+                )
+                await asyncio.sleep(0)  # `WorkflowTask` does not resume it
+        raise asyncio.CancelledError
 
     async def wait_for_eviction(self) -> NoReturn:
         """Suspend the running task until it is cancelled, because it must do nothing more in this execution."""
@@ -282,9 +310,11 @@ class Execution:
 
     def outcome_saved(self, record: StepRecord) -> None:
         """Take an outcome that the store has just accepted, and queue it for delivery to the handler."""
-        if self.is_evicted:
+        if self.is_evicted or record.is_note:
             return
         self.has_saved_outcome = True
+        if len(self.run.records) > LONG_HISTORY and not self._has_checked_length:
+            self._warn_of_long_history()
         step = self.steps.get(record.name)
         if step is not None:
             step.record = record
@@ -294,6 +324,20 @@ class Execution:
         if record.kind == CANCEL:
             # The work stops at once, although the handler learns of the cancellation only at its place in the history.
             self.interrupt_steps()
+
+    def _warn_of_long_history(self) -> None:
+        """Log that the history has grown long, unless some execution of this run has done so already."""
+        self._has_checked_length = True
+        if not self.run.extras.has_warned_of_length:
+            self.actor.log.warning(
+                "a run's history is long, and each wake-up of its actor replays all of it",
+                actor=self.actor.name,
+                method=self.message.name,
+                id=self.run.id,
+                records=len(self.run.records),
+                advice="let the workflow call context.continue_as_new() from time to time",
+            )
+            self.run.save_soon(partial(self.run.stage_extras, has_warned_of_length=True))
 
     # ---- encoding outcomes ----
 

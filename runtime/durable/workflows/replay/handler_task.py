@@ -53,6 +53,10 @@ async def _run_handler(execution: Execution) -> None:
     execution.task = None  # or the eviction below would cancel this very task
     if execution.run.forces_replay and force_replay(execution):
         return
+    if execution.deviations.is_strict:
+        ending = "returned" if error is None else f"raised {error!r:.200}"
+        if execution.scheduler.block_if_steps_are_unreached(f"{ending} without coming to it"):
+            return
     _warn_of_unreached_records(execution)
     if error is None:
         _warn_of_unfinished_steps(execution)

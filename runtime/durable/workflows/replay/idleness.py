@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringcast.clock import monotonic
 
-from ..history.records import UNTIL
+from ..history.records import UNTIL, StepRecord
 from .active_step import ActiveStep, StepWait
 
 if TYPE_CHECKING:
@@ -51,15 +51,16 @@ class IdleTracker:
         scheduler: ReplayScheduler,
         steps: dict[str, ActiveStep],
         lock_blocks: LockBlocks,
+        open_steps: Iterable[StepRecord],
     ) -> None:
-        """`steps` and `lock_blocks` are the execution's own, which change as it runs."""
+        """`steps` and `lock_blocks` are the execution's own, and change as it runs. `open_steps` are recorded ones."""
         self.last_active = monotonic()
         self._actor = actor
         self._run = run
         self._scheduler = scheduler
         self._steps = steps
         self._lock_blocks = lock_blocks
-        self._unreached_conditions = {one.name for one in run.records.values() if one.kind == UNTIL and one.is_open}
+        self._unreached_conditions = {one.name for one in open_steps if one.kind == UNTIL}
         """The conditions that the run was waiting for when this execution began, and has not come back to yet."""
         self._at_eviction: tuple[Idleness, list[StepWait]] | None = None
         self._has_warned_of_timeout = False

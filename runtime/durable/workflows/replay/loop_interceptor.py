@@ -63,6 +63,11 @@ class LoopInterceptor:
             interceptor = loop._ringcast_interceptor = cls(loop)
         return interceptor
 
+    @property
+    def is_open(self) -> bool:
+        """Whether workflow code is executing."""
+        return self._depth > 0
+
     def open(self) -> None:
         """Start to divert callbacks, because workflow code is about to execute."""
         self._depth += 1

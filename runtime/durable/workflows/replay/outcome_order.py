@@ -14,7 +14,8 @@ without waiting for the store.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterable
+import math
+from collections.abc import Callable
 from typing import NamedTuple
 
 # The gaps between fractional numbers. A float holds both exactly for the first 16 million records of a run.
@@ -38,12 +39,12 @@ class OutcomeOrder:
 
     __slots__ = ("_expected", "_last_inserted", "_offered", "position")
 
-    def __init__(self, saved: Iterable[tuple[float, str]] = ()) -> None:
-        """Expect the outcomes that earlier executions have saved, given by number and name."""
+    def __init__(self, saved: list[tuple[float, str]]) -> None:
+        """Expect the outcomes that earlier executions have saved. `saved` is a heap, which this object takes over."""
         self.position = 0.0
         self._last_inserted = 0.0
         # Both are heaps. A delivered outcome stays in `_expected` until `next_expected` comes across it.
-        self._expected = sorted(saved)
+        self._expected = saved
         self._offered: list[tuple[float, str]] = []
 
     def expect(self, number: float, name: str) -> None:
@@ -115,15 +116,28 @@ class OutcomeOrder:
         """Stop waiting for the outcome that `next_expected` has just returned, because no task reaches its step."""
         self.position, _ = heapq.heappop(self._expected)
 
-    def number_inserted_step(self) -> float:
-        """Return a number for the record of an inserted step: after the position, and before the next whole number."""
-        self._last_inserted = max(self._last_inserted, self.position) + _INSERTED_STEP_GAP
+    def number_inserted_step(self, next_number_after: Callable[[float], float]) -> float:
+        """Return a number for the record of an inserted step: after the position, and before the next recorded outcome.
+
+        `next_number_after` returns the lowest number above a given one that a recorded outcome may have.
+        """
+        last = max(self._last_inserted, self.position)
+        self._last_inserted = _number_between(last, next_number_after(last), _INSERTED_STEP_GAP, parts=64)
         return self._last_inserted
 
-    def deliver_timer(self) -> float:
-        """Record that a timer fires now, and return the number for its record: just after the position."""
-        self.position += _TIMER_GAP
+    def deliver_timer(self, next_number_after: Callable[[float], float]) -> float:
+        """Record that a timer fires now, and return the number for its record: just after the position.
+
+        That is also before any inserted step which is still being saved.
+        """
+        self.position = _number_between(self.position, next_number_after(self.position), _TIMER_GAP, parts=4096)
         return self.position
+
+
+def _number_between(low: float, high: float, gap: float, parts: int) -> float:
+    """Return `low` plus `gap`, or plus less if `high` is so near that the gap would not fit `parts` times."""
+    # A timer that has fired lies just behind the position, and a step that is inserted there must not overtake it.
+    return max(low + min(gap, (high - low) / parts), math.nextafter(low, math.inf))
 
 
 def is_inserted(number: float) -> bool:

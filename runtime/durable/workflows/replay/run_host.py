@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 if TYPE_CHECKING:
     from ..history.event_feed import EventFeed
-    from ..history.records import StepRecord
+    from ..history.records import RunExtras, StepRecord
     from ..history.unsaved_steps import UnsavedSteps
 
 Change = Callable[[], object]
@@ -64,6 +64,19 @@ class RunHost(Protocol):
         """Add a record to the open transaction, at the place `order` or else at the end of the history."""
         ...
 
+    @property
+    def extras(self) -> RunExtras:
+        """The run's extras as of the last write."""
+        ...
+
+    def stage_extras(self, *, need: str | None = None, **changes: Any) -> None:
+        """Change fields of the run's extras in the open transaction. `need` adds a feature that a node must have."""
+        ...
+
+    def step_id(self, name: str) -> str:
+        """Return the id of the step with this name, in the run's present round."""
+        ...
+
     def record_key(self, name: str) -> str:
         """Return the key in the actor's row of the record with this name."""
         ...
@@ -110,6 +123,16 @@ class RunHost(Protocol):
 
     def block(self, reason: str) -> None:
         """Evict the execution and leave the run as it is stored, because the deployed code does not fit it."""
+        ...
+
+    def continue_as_new(self, call: bytes, delivered_until: float, *, is_cancellation_pending: bool) -> None:
+        """Replace the run's call and empty its history, and then execute it. The execution must have been evicted.
+
+        Args:
+            call: The new call, encoded.
+            delivered_until: The order of the last outcome that the handler has got. Later cancellations carry over.
+            is_cancellation_pending: Whether the last one before that has not been raised yet, and carries over too.
+        """
         ...
 
     def restart(self) -> None:

@@ -16,15 +16,20 @@ from contextvars import Context
 from functools import partial
 from typing import Any, Protocol
 
-from ..history.records import CANCEL, PARENT, TIMER, StepRecord
+from ..history.records import CANCEL, TIMER, StepRecord
 from .active_step import ActiveStep
+from .deviations import Deviations, describe
 from .loop_interceptor import LoopInterceptor
-from .outcome_order import OutcomeOrder, Place, is_inserted
+from .outcome_order import OutcomeOrder, is_inserted
+from .outline import HistoryOutline
 from .ready_queue import SLICE, ReadyQueue
-from .stall import StallRules, StallState
-from .stalled_replay import HistoryOutline, PendingSteps, StalledReplay
+from .stall import StallRules, StallState, StrictStallRules
+from .stalled_replay import PendingSteps, StalledReplay
 from .tasks import WorkflowTasks
-from .timers import TIMER_PREFIX, PendingTimers, WorkflowTimer, fired_record
+from .timers import TIMER_PREFIX, PendingTimers, WorkflowTimer, fired_record, task_path_in
+
+STEPS_REPORTED_MAX = 100
+"""After so many new steps, an open step that is still not reached counts as removed, and they are no longer logged."""
 
 
 class SchedulerOwner(Protocol):
@@ -66,32 +71,53 @@ class ReplayScheduler:
         owner: SchedulerOwner,
         run_id: str,
         records: dict[str, StepRecord],
+        outline: HistoryOutline,
         reached: Container[str],
+        deviations: Deviations,
     ) -> None:
-        """Prepare to replay a run's `records`. `reached` will hold the names of the steps that the handler reaches."""
-        # The record of the parent is only a note. No task ever waits for it.
-        outcomes = [record for record in records.values() if not record.is_open and record.kind != PARENT]
-        self.order = OutcomeOrder((record.order, record.name) for record in outcomes)
+        """Prepare a replay.
+
+        Args:
+            loop: The event loop.
+            owner: The execution.
+            run_id: The id of its run.
+            records: The run's history, by name. It grows as records are saved.
+            outline: Describes that history as it is now.
+            reached: Will hold the names of the steps that the handler reaches.
+            deviations: Is told where the code departs from the history.
+        """
+        self.order = OutcomeOrder(outline.outcomes)
         self.interceptor = LoopInterceptor.of(loop)
         self.ready_queue = ReadyQueue(loop, self.interceptor, self._advance)
         self.tasks = WorkflowTasks(self.interceptor, run_id)
-        self.timers = PendingTimers()
+        self.timers = PendingTimers(records, outline, self.tasks)
         self.holds = 0
         self.locks_awaited = 0
         self.is_closed = False
         self._loop = loop
         self._owner = owner
-        self._history = HistoryOutline(records, outcomes, reached)
+        self._records = records
+        self._history = outline
+        self._reached = reached
+        self._deviations = deviations
+        excused_until = max(deviations.skipped_until, deviations.rewound_until)
+        self._unreached_open_steps = {
+            name: one for name, one in outline.open_steps.items() if one.order > excused_until
+        }
+        """The steps that were under way in the previous execution, and that the handler has not come back to yet."""
+        self._steps_reported = 0
+        self._has_fired_new_timer = False
         self._steps = PendingSteps()
-        self._stall_rules = StallRules()
+        self._stall_rules = StrictStallRules() if deviations.is_strict else StallRules()
         self._stall_alarm: asyncio.TimerHandle | None = None
         self._deliveries: dict[str, Callable[[], object]] = {}
         """For each outcome that a task waits for, by name: the function that delivers it."""
+        self._recorded_timers: dict[str, WorkflowTimer] = {}
+        """The timers that have claimed the record of a timer which has fired, by the name of that record."""
         self._arriving: set[str] = set()
         """The steps whose outcomes have just been saved, and whose tasks have yet to ask for them."""
-        for record in outcomes:
-            if record.kind == CANCEL:
-                self._offer_cancellation(record)
+        for record in outline.cancellations:
+            self._offer_cancellation(record)
 
     @property
     def is_idle(self) -> bool:
@@ -124,6 +150,7 @@ class ReplayScheduler:
                 timer.fire()
         self.timers.clear()
         self._deliveries.clear()
+        self._recorded_timers.clear()
         self._steps.known.clear()
         self._steps.new.clear()
 
@@ -134,7 +161,9 @@ class ReplayScheduler:
 
         `is_new` says that no earlier execution has recorded the step at this place.
         """
-        if self.order.is_empty and self._try_shortcut():
+        if self._unreached_open_steps and self._unreached_open_steps.pop(step.record.name, None) is not None:
+            self._stall_rules.end_stall()
+        if self.order.is_empty and not self._unreached_open_steps and self._try_shortcut():
             return True
         waiting = self._steps.new if is_new else self._steps.known
         waiting.append(step)
@@ -145,12 +174,53 @@ class ReplayScheduler:
         """Return whether a step may return its saved outcome to the handler at once. If not, it is released later."""
         record = step.record
         self._arriving.discard(record.name)
+        if self._steps.new and self._deviations.is_strict and self._block_if_step_was_added_before(step):
+            return False
         # Without the limit of a slice, the replay of a long history would never let the event loop run.
         if self._try_shortcut() and self.ready_queue.spent < SLICE and self.order.deliver_directly(record.order):
             self._record_delivery(record.name, record.order)
             return True
         self._offer(record, step.release)
         return False
+
+    def _block_if_step_was_added_before(self, step: ActiveStep) -> bool:
+        """Block a strict run if a new step waits beside a replayed `step`, although it would have a record by now.
+
+        Saving an outcome also records all steps that were reached before it and are still open. A step that is started
+        in a task of its own stalls no replay, so only this shows that a deployment has put it into the run's past.
+        """
+        record = step.record
+        is_replayed = self._deviations.rewound_until < record.order <= self._history.last_outcome
+        # Release 0.3 recorded neither times nor open steps, and a method's own turn may overtake their records.
+        proves_it = is_replayed and bool(record.times) and not (step.call is not None and step.call.runs_as_turn)
+        # If a thread or the clock has had a say, the tasks may have come to their steps in another order this time.
+        if not proves_it or self.tasks.has_waited_outside or self._has_fired_new_timer:
+            return False
+        added = next((one.record for one in self._steps.new if one.record.name not in self._records), None)
+        if added is not None:
+            self._deviations.block(record, f"came to {describe(added)} before it, which has no record")
+        return added is not None
+
+    def has_recorded_later_work(self) -> bool:
+        """Return whether the history has a step, a timer or a lock that lies ahead, and that no task has reached.
+
+        If so, an earlier execution has passed the place where the handler is now.
+        """
+        position = self.order.position
+        if self._history.last_unreached_step(self._reached) > position:
+            return True
+        return self._history.last_unreached_timer_or_lock(self._deliveries) > position
+
+    def block_if_steps_are_unreached(self, instead: str) -> bool:
+        """At the end of a strict handler, block the run if it has left out a recorded step. Return whether it has."""
+        deviations = self._deviations
+        excused_until = max(deviations.skipped_until, deviations.rewound_until)
+        if self._history.last_unreached_step(self._reached) <= excused_until:
+            return False
+        unreached = (one for one in self._records.values() if not one.is_internal and one.name not in self._reached)
+        first = min((one for one in unreached if one.order > excused_until), key=lambda record: record.order)
+        deviations.block(first, instead)
+        return True
 
     def _try_shortcut(self) -> bool:
         """Return whether the running task is the only thing that could act, so that it need not wait its turn.
@@ -163,7 +233,9 @@ class ReplayScheduler:
 
     def order_for(self, step: ActiveStep) -> float | None:
         """Return the place in the history for a step's next record, or None if it goes to the end as usual."""
-        return self.order.number_inserted_step() if step in self._steps.inserted else None
+        if step not in self._steps.inserted:
+            return None
+        return self.order.number_inserted_step(self._history.next_number_after)
 
     def outcome_saved(self, record: StepRecord, step: ActiveStep | None) -> None:
         """Take an outcome that has just been saved: that of `step`, or else a cancellation or a timer."""
@@ -212,7 +284,7 @@ class ReplayScheduler:
 
         # 1. Deliver the next outcome of the history, if a task waits for it.
         name = self.order.deliverable
-        if name is not None and (not self.holds or name.startswith(TIMER_PREFIX)):
+        if name is not None and self._may_deliver_now(name):
             self._record_delivery(name, self.order.deliver())
             deliver = self._deliveries.pop(name)
             deliver()
@@ -229,12 +301,42 @@ class ReplayScheduler:
         # 3. At the end of the history, let the waiting steps start.
         expected = self.order.next_expected
         if expected is None:
+            if self._unreached_open_steps:
+                unreached = next(iter(self._unreached_open_steps.values()))
+                if self._deviations.is_strict:
+                    return self._handle_stall(unreached)
+                self._report_steps_before(unreached)
             return self._start_waiting_steps()
 
         # 4. No task waits for the next outcome. That is a stall, unless its task is just about to ask for it.
         if expected.name in self._arriving:
             return False
-        return self._handle_stall(expected)
+        return self._handle_stall(self._records[expected.name])
+
+    def _may_deliver_now(self, name: str) -> bool:
+        """Return whether nothing holds back the outcome whose turn it is."""
+        timer = self._recorded_timers.get(name)
+        if timer is None:
+            return not self.holds
+        # If the timer's task is in a step that a deployment has added, that step comes first. The timer may be a new
+        # timeout around it, which only looks like the recorded one. This counts as a stall, until that is skipped.
+        is_skipped = self._records[name].order <= self.order.position
+        added = [*self._steps.new, *self._steps.inserted]
+        return is_skipped or not any(step.workflow_task.identity is timer.task for step in added)
+
+    def _report_steps_before(self, unreached: StepRecord) -> None:
+        """Log the new steps that are about to start although a step which was under way has not been reached again."""
+        pending = self._steps
+        is_on_its_way = self.tasks.has_outside_wait or any(timer.is_sleep for timer in self.timers.new)
+        if not pending.new or is_on_its_way:
+            return
+        for step in pending.new:
+            self._deviations.log_inserted(step.record.name, before=unreached)
+        # That step may also be gone for good, and the run goes on without it.
+        self._deviations.accept_gaps_until(self._history.last_step)
+        self._steps_reported += len(pending.new)
+        if self._steps_reported >= STEPS_REPORTED_MAX:
+            self._unreached_open_steps.clear()
 
     def _start_waiting_steps(self) -> bool:
         """Start all steps that wait for the end of the replay, in the order of the code. Return if there were any."""
@@ -249,35 +351,60 @@ class ReplayScheduler:
 
     # ---- a stalled replay ----
 
-    def _handle_stall(self, missing: Place) -> bool:
+    def _handle_stall(self, missing: StepRecord) -> bool:
         """Carry out what the stall rules decide about an outcome that no task has reached. Return if tasks can run."""
         now = self._loop.time()
-        stalled = StalledReplay(missing, self._history, self._steps, self.timers, self.tasks, self._deliveries)
+        stalled = StalledReplay(
+            missing=missing,
+            records=self._records,
+            reached=self._reached,
+            history=self._history,
+            steps=self._steps,
+            timers=self.timers,
+            tasks=self.tasks,
+            offered=self._deliveries,
+            deviations=self._deviations,
+        )
         decision = self._stall_rules.decide(stalled, now)
         match decision.state:
             case StallState.INSERTING_OWN_STEPS:
-                self._insert(stalled.new_steps_of_own_task())
+                self._insert(stalled.new_steps_of_own_task(), before=missing)
             case StallState.INSERTING_ALL_STEPS:
-                self._insert(self._steps.new)
+                self._insert(self._steps.new, before=missing)
+            case StallState.FIRING_MATCHING_TIMER:
+                self._fire_in_place_of(missing, self.timers.match_for(missing))
             case StallState.FIRING_CHANGED_TIMEOUT:
-                timer = stalled.changed_timeout()
-                assert timer is not None, "the rules have just found it"
-                self.order.skip()
-                self._fire(timer)
+                self._fire_in_place_of(missing, stalled.changed_timeout())
             case StallState.SKIPPING:
+                self._deviations.log_skipped(missing)
                 self._skip()
+            case StallState.BLOCKED:
+                self._deviations.block(missing, stalled.what_happened_instead())
+                return False
             case _:
                 if decision.until is not None:
                     self._check_again_in(decision.until - now)
-                return False
+                # A new sleep that looks like a recorded one was held back so far. But it may be what is in the way.
+                sleep = next((one for one in self.timers.due if one.is_sleep and one in self.timers.new), None)
+                if sleep is None or decision.state is not StallState.AWAITING_NEW_SLEEP:
+                    return False
+                self._fire_and_record(sleep)
         return True
 
-    def _insert(self, steps: list[ActiveStep]) -> None:
+    def _fire_in_place_of(self, record: StepRecord, timer: WorkflowTimer | None) -> None:
+        """Deliver the next recorded outcome, a timer that has fired, by firing a timer that has another name."""
+        assert timer is not None, "the rules have just found it"
+        self.order.skip()
+        timer.task.recognise(task_path_in(record))
+        self._fire(timer)
+
+    def _insert(self, steps: list[ActiveStep], before: StepRecord) -> None:
         """Start new steps during the replay. Their records will go in front of the next recorded outcome."""
         pending = self._steps
         pending.inserted.update(dict.fromkeys(steps))
         pending.new = [step for step in pending.new if step not in pending.inserted]
         for step in steps:
+            self._deviations.log_inserted(step.record.name, before)
             step.release()
 
     def _skip(self) -> None:
@@ -301,11 +428,20 @@ class ReplayScheduler:
         self, when: float, callback: Callable[..., object], args: tuple[Any, ...], context: Context
     ) -> WorkflowTimer:
         """Set a timer for workflow code. If the history says that it has fired, it does so at the same place again."""
-        timer = WorkflowTimer(self, self._loop, when, callback, args, context)
-        record = self.timers.add(timer, self.tasks.name_next, self._history.records, self.order.position)
+        timer = WorkflowTimer(self, self._loop, when, callback, args, context, self.tasks.running_identity())
+        record = self.timers.add(timer, self.order.position)
         if record is not None:
-            self._offer(record, partial(self._fire, timer))
+            self._recorded_timers[record.name] = timer
+            self._offer(record, partial(self._fire_recorded, record))
         return timer
+
+    def _fire_recorded(self, record: StepRecord) -> None:
+        """Fire the timer that has claimed a record, now that it is that record's turn."""
+        timer = self._recorded_timers.pop(record.name)
+        # If it was cancelled, the record was not its own: a deployment has added it in front of a timer just like it.
+        if timer.cancelled():
+            timer = self.timers.match_for(record) or timer
+        self._fire(timer)
 
     def timer_is_due(self, timer: WorkflowTimer) -> None:
         """Take a timer whose time has come. It fires when the workflow has no outcome to get first."""
@@ -326,13 +462,17 @@ class ReplayScheduler:
         # During a replay it normally waits, since in the earlier execution all recorded outcomes came before it.
         # But a new sleep may stand between a task and its next outcome, and a new timeout may be the one for which an
         # abandoned step holds the replay.
-        if timer in self.timers.new and (timer.is_sleep or self.holds):
-            return True
+        if timer in self.timers.new:
+            if self.holds:
+                return True
+            if timer.is_sleep and not self.timers.may_be_recorded(timer, self.order.position):
+                return True
         # And if an inserted step hangs, the timeout around it must be able to end it.
         return self._stall_rules.is_overdue(self._loop.time()) and self._steps.runs_inserted_step
 
     def _fire(self, timer: WorkflowTimer) -> None:
         self.timers.fired_in_a_row += 1
+        timer.task.is_confirmed = True
         self.timers.remove(timer)
         timer.fire()
 
@@ -341,6 +481,8 @@ class ReplayScheduler:
         # Unlike a step's outcome, it is delivered before it is saved. It may be the timeout of a step that holds the
         # actor's turn, and nothing can be saved until that step ends.
         self._fire(timer)
+        self._has_fired_new_timer = True
         if timer.name:
             self.holds += 1  # no step may act on the timer until `outcome_saved` has seen its record
-            self._owner.save_timer(fired_record(timer, self.order.deliver_timer()))
+            order = self.order.deliver_timer(self._history.next_number_after)
+            self._owner.save_timer(fired_record(timer, order))

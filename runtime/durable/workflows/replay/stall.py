@@ -5,12 +5,14 @@ history. Unchanged code stalls only for a moment, while it awaits something outs
 has changed the handler, and the engine must infer how. It tries these explanations in turn:
 
 1. *Steps were added* in front of that outcome. They are started, and their outcomes are inserted into the history.
-2. *The handler is on its way*, through a new `asyncio.sleep` or a wait for something outside. It gets some seconds.
-3. *A timeout has changed* its delay, or its number within its task. The new timeout fires in the place of the old one.
-   This can happen without a deployment, if the delay is computed from a deadline.
-4. *The step was removed.* Its outcome is skipped.
+2. *A timer has got another name*, because tasks or timers were added before it. It fires in the place of the record.
+3. *The handler is on its way*, through a new `asyncio.sleep` or a wait for something outside. It gets some seconds.
+4. *A timeout has changed* its delay. The new timeout fires in the place of the old one. This can happen without a
+   deployment, if the delay is computed from a deadline.
+5. *The step was removed.* Its outcome is skipped.
 
-`StallRules.decide` picks one of these, and the scheduler carries it out.
+`StallRules.decide` picks one of these, and the scheduler carries it out. For a workflow with ``strict=True``,
+`StrictStallRules` neither inserts nor skips, and blocks the run instead.
 """
 
 from __future__ import annotations
@@ -41,10 +43,14 @@ class StallState(enum.Enum):
     """Wait for an `asyncio.sleep` of which the history knows nothing."""
     AWAITING_OUTSIDE = "awaiting outside"
     """Wait for a task that awaits something outside the workflow."""
+    FIRING_MATCHING_TIMER = "firing matching timer"
+    """The missing outcome is a timer that has fired. Fire the one that has its kind and delay under another name."""
     FIRING_CHANGED_TIMEOUT = "firing changed timeout"
     """The missing outcome is a timeout that has fired. Fire the one that the code has set in its place."""
     SKIPPING = "skipping"
     """Give up on the missing outcome, and continue with the next one."""
+    BLOCKED = "blocked"
+    """Stop the run, until code is deployed that matches its history."""
 
 
 class Decision(NamedTuple):
@@ -132,6 +138,21 @@ class Situation(Protocol):
         ...
 
     @property
+    def has_matching_timer(self) -> bool:
+        """Whether the missing outcome is a timer, and the code has set one like it under another name."""
+        ...
+
+    @property
+    def was_skipped_before(self) -> bool:
+        """Whether the run has passed the missing outcome by already, before its handler was made strict."""
+        ...
+
+    @property
+    def seconds_needed(self) -> float:
+        """How long unchanged code may need to reach the missing outcome, going by its sleeps and recorded times."""
+        ...
+
+    @property
     def has_changed_timeout(self) -> bool:
         """Whether the missing outcome is a timeout, and the code has set another timeout in its place."""
         ...
@@ -165,6 +186,11 @@ class StallRules:
         inserting = self._choose_insertion(situation, now)
         if inserting is not None:
             return Decision(inserting)
+
+        # An inserted step that executes may still lead to the very timer that the record means.
+        if not situation.runs_inserted_step and situation.has_matching_timer:
+            self.end_stall()
+            return Decision(StallState.FIRING_MATCHING_TIMER)
 
         if not situation.keeps_anything_waiting:
             if not situation.has_inserted_steps:
@@ -220,6 +246,31 @@ class StallRules:
             if situation.has_outside_wait:
                 return StallState.AWAITING_OUTSIDE, REPLAY_TIMEOUT
         return StallState.SKIPPING, 0.0
+
+
+class StrictStallRules(StallRules):
+    """The rules for ``strict=True``: a replay matches its history, or the run is blocked before any step starts."""
+
+    __slots__ = ()
+
+    def decide(self, situation: Situation, now: float) -> Decision:
+        """Return what a replay that is stalled at the monotonic time `now` does next."""
+        self._stalled_at = min(self._stalled_at, now)
+        if situation.has_matching_timer:
+            self.end_stall()
+            return Decision(StallState.FIRING_MATCHING_TIMER)
+
+        # Unchanged code must never be blocked, so it gets more time here than by default, and for each stall anew.
+        if situation.has_new_sleep or situation.has_outside_wait:
+            deadline = self._stalled_at + STALL_MAX + situation.seconds_needed
+            if now < deadline:
+                state = StallState.AWAITING_NEW_SLEEP if situation.has_new_sleep else StallState.AWAITING_OUTSIDE
+                return Decision(state, until=deadline)
+
+        if situation.has_changed_timeout:
+            self.end_stall()
+            return Decision(StallState.FIRING_CHANGED_TIMEOUT)
+        return Decision(StallState.SKIPPING if situation.was_skipped_before else StallState.BLOCKED)
 
 
 def _may_be_in_the_past(situation: Situation) -> bool:

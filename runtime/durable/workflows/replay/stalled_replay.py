@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-import bisect
 from collections.abc import Collection, Container
 from dataclasses import dataclass, field
 
 from ..history.records import INTERNAL, TIMER, StepRecord, StepStatus
 from .active_step import ActiveStep
-from .outcome_order import Place
+from .deviations import Deviations, describe
+from .outline import HistoryOutline
 from .stall import Situation
 from .tasks import WorkflowTasks
 from .timers import PendingTimers, WorkflowTimer, is_set_by, is_timeout
+
+SECONDS_NEEDED_MAX = 3600.0
+"""The most time that the recorded times may add to the wait of a strict replay."""
 
 
 @dataclass(slots=True)
@@ -34,82 +37,53 @@ class PendingSteps:
         return any(step.wait is None for step in self.inserted)
 
 
-class HistoryOutline:
-    """Landmarks in the history with which an execution began. They spare each stall a scan of all records.
-
-    Attributes:
-        records: The run's records by name, with those that this execution adds.
-        last_outcome: The order of the last outcome. The replay is over once that is delivered.
-        last_step: The order of the last record of a step of the handler.
-        last_cancellation: The order of the last cancellation, also of one that has come since.
-    """
-
-    def __init__(self, records: dict[str, StepRecord], outcomes: list[StepRecord], reached: Container[str]) -> None:
-        """`outcomes` are those among `records`. `reached` will hold the names of the steps that the handler reaches."""
-        self.records = records
-        self._reached = reached
-        self._unreached = sorted((record.order, record.name) for record in records.values() if not record.is_internal)
-        self._abandoned = sorted((one.order, one.name) for one in outcomes if one.status == StepStatus.ABANDONED)
-        self.last_outcome = max((record.order for record in outcomes), default=0.0)
-        self.last_step = self._unreached[-1][0] if self._unreached else 0.0
-        self.last_cancellation = 0.0
-
-    def last_unreached_step(self) -> float:
-        """Return the order of the last recorded step that the handler has not reached, or 0 if there is none."""
-        while self._unreached:
-            order, name = self._unreached[-1]
-            if name not in self._reached:
-                return order
-            self._unreached.pop()
-        return 0.0
-
-    def abandoned_step_after(self, record: StepRecord) -> str | None:
-        """Return the name of the first step that the handler had cancelled after a record, if any."""
-        index = bisect.bisect(self._abandoned, (record.order, record.name))
-        return self._abandoned[index][1] if index < len(self._abandoned) else None
-
-
 @dataclass(slots=True)
 class StalledReplay(Situation):
     """One execution at the moment of a stall.
 
     Attributes:
-        missing: The next outcome in the history, whose step no task has reached.
+        missing: The record that no task has reached, although it is next in the history.
+        records: The whole history, by name.
+        reached: The names of the steps that the handler has reached.
         offered: The names of the later outcomes for which tasks are waiting.
     """
 
-    missing: Place
+    missing: StepRecord
+    records: dict[str, StepRecord]
+    reached: Container[str]
     history: HistoryOutline
     steps: PendingSteps
     timers: PendingTimers
     tasks: WorkflowTasks
     offered: Collection[str]
-
-    @property
-    def _record(self) -> StepRecord:
-        return self.history.records[self.missing.name]
+    deviations: Deviations
 
     # ---- the history after the missing outcome ----
 
     @property
     def has_unreached_later_step(self) -> bool:
         """Whether the history has a later step that this replay has not reached either."""
-        return self.history.last_unreached_step() > self.missing.number
+        return self.history.last_unreached_step(self.reached) > self.missing.order
 
     @property
     def has_later_step(self) -> bool:
         """Whether the history has any later step."""
-        return self.history.last_step > self.missing.number
+        return self.history.last_step > self.missing.order
 
     @property
     def has_later_cancellation(self) -> bool:
         """Whether the run was cancelled after the missing outcome."""
-        return self.history.last_cancellation >= self.missing.number
+        return self.history.last_cancellation >= self.missing.order
 
     @property
     def was_abandoned(self) -> bool:
         """Whether the missing outcome is that of a step which the handler had cancelled."""
-        return self._record.status == StepStatus.ABANDONED
+        return self.missing.status == StepStatus.ABANDONED
+
+    @property
+    def was_skipped_before(self) -> bool:
+        """Whether the run has passed the missing outcome by already, before its handler was made strict."""
+        return self.missing.order <= self.deviations.skipped_until
 
     # ---- the task that had recorded the missing outcome ----
 
@@ -119,8 +93,8 @@ class StalledReplay(Situation):
 
     def _is_of_own_task(self, step: ActiveStep) -> bool:
         """Return whether a step belongs to the task that had recorded the missing outcome."""
-        record = self._record
-        path = step.workflow_task.path
+        record = self.missing
+        path = step.workflow_task.identity.path
         return is_set_by(record, path) if record.kind == TIMER else record.task == path
 
     @property
@@ -136,13 +110,35 @@ class StalledReplay(Situation):
     @property
     def own_task_has_moved_on(self) -> bool:
         """Whether the task of the missing step already waits for the outcome of a later step."""
-        missing = self._record
+        missing = self.missing
         if missing.is_internal:
             return False
-        later = (self.history.records.get(name) for name in self.offered if name[0] != INTERNAL)
+        later = (self.records.get(name) for name in self.offered if name[0] != INTERNAL)
         return any(record is not None and record.task == missing.task for record in later)
 
+    @property
+    def seconds_needed(self) -> float:
+        """The longest new sleep, plus twice the time that the missing step's task first took to get to that step."""
+        longest_sleep = max((timer.delay for timer in self.timers.new if timer.is_sleep), default=0.0)
+        missing = self.missing
+        own_task = next((task.identity for task in self.tasks.alive if task.identity.path == missing.task), None)
+        previous = None if own_task is None else self.records.get(own_task.last_step)
+        if previous is None or not (previous.times and missing.times):
+            return longest_sleep
+        seconds_between = max(missing.times[0] - previous.times[-1], 0) / 1000
+        return longest_sleep + min(2 * seconds_between, SECONDS_NEEDED_MAX)
+
     # ---- all tasks ----
+
+    def what_happened_instead(self) -> str:
+        """Return the end of a sentence that tells an operator what the handler did in place of the missing record."""
+        if self.steps.new:
+            return f"came to {describe(self.steps.new[0].record)}, which has no record"
+        later = [self.records[name] for name in self.offered if name[0] != INTERNAL]
+        later += [step.record for step in self.steps.known]
+        if later:
+            return f"did not come to it, and waits in {describe(later[0])}"
+        return "did not come to it, and waits for something that is no step"
 
     @property
     def has_new_steps(self) -> bool:
@@ -175,14 +171,20 @@ class StalledReplay(Situation):
         return self.tasks.has_outside_wait
 
     @property
+    def has_matching_timer(self) -> bool:
+        """Whether the missing outcome is a timer, and the code has set one like it under another name."""
+        is_unclaimed_timer = self.missing.kind == TIMER and self.missing.name not in self.offered
+        return is_unclaimed_timer and self.timers.match_for(self.missing) is not None
+
+    @property
     def has_changed_timeout(self) -> bool:
         """Whether `changed_timeout` finds one."""
         return self.changed_timeout() is not None
 
     def changed_timeout(self) -> WorkflowTimer | None:
         """If the missing outcome is a timeout that has fired, return the timeout that the code now sets instead."""
-        record = self._record
-        if not is_timeout(record):
+        record = self.missing
+        if not is_timeout(record) or record.name in self.offered:
             return None
         # The handler must be back in the step that the timeout had cut off. Otherwise its whole block may be gone.
         cut_off_step = self.history.abandoned_step_after(record)

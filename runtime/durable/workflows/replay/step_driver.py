@@ -60,18 +60,25 @@ async def run_step(
         must_run: Start at once, and let no cancellation interrupt the work. Releasing a lock needs that.
     """
     if execution.is_evicted:
-        raise asyncio.CancelledError
+        await execution.refuse_step()
     scheduler = execution.scheduler
     records = execution.run.records
     task = asyncio.current_task(execution.actor.loop)
     assert task is not None, "a step is awaited in a task"
     workflow_task = scheduler.tasks.of(task)
+    identity = workflow_task.identity
 
     record = records.get(name)
     has_record = record is not None
     if record is None:
         due = None if seconds is None else execution.actor.now() + seconds
-        record = StepRecord(name, kind, due=due, task=workflow_task.path)
+        record = StepRecord(name, kind, due=due, task=identity.path)
+        identity.is_confirmed = True
+    else:
+        identity.recognise(record.task)
+        if record.kind != kind and execution.deviations.is_strict:
+            execution.deviations.block(record, f"uses that name for a {kind}")
+            await execution.wait_for_eviction()
     # A step that an earlier execution had inserted, and has not finished, must be inserted again.
     is_new = not has_record or is_inserted(record.order)
     step = ActiveStep(record, len(execution.reached), task, workflow_task, call)
@@ -101,6 +108,8 @@ async def run_step(
 
         # 3. Hand the outcome over.
         record = step.record
+        if not is_inserted(record.order):
+            identity.last_step = name
         if record.status != _DONE or step.cancellation is not None:
             await _raise_unless_succeeded(execution, step)
         try:
@@ -230,6 +239,9 @@ async def _is_abandoned_again(execution: Execution, step: ActiveStep) -> bool:
         scheduler.holds -= 1
         scheduler.check_soon()
 
+    if step.cancellation is None and execution.deviations.is_strict:
+        execution.deviations.block(step.record, "no longer cancels it, as it had done")
+        await execution.wait_for_eviction()
     if step.cancellation is None:
         execution.actor.log.warning(
             "a step runs after all, although an earlier pass has cancelled it: has a release changed that?",

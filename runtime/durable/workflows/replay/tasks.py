@@ -22,7 +22,9 @@ from ringcast.errors import RunCancelled
 from ...turn.stored_errors import leaves
 from .awaiting import awaits_own_tasks, awaits_signal
 from .loop_interceptor import LoopInterceptor
-from .task_order import StableHashTask, start_coroutines_in_order
+from .runaways import STEPS_AFTER_EVICTION_MAX, never_finalize
+from .task_identity import TaskIdentity
+from .task_order import StableHashTask, keep_order_in_asyncio_sets
 
 
 class WorkflowTask(Generator[Any, Any, Any]):
@@ -31,23 +33,23 @@ class WorkflowTask(Generator[Any, Any, Any]):
     Attributes:
         is_in_step: Whether the task is inside a step.
         has_cancelled_child: Whether a task that it has started has got a `RunCancelled` which is still pending here.
-        path: A digest of its place in the tree of tasks, such as "the second task that the handler has started". It is
-            the same in each execution, and is stored in records.
+        steps_after_eviction: How many steps it has reached since its execution was evicted.
+        identity: Recognises it again in a later execution.
     """
 
     __slots__ = (
         "_awaited",
         "_child_cancellations",
         "_coro",
-        "_counts",
         "_is_cancellation_pending",
         "_parent",
         "_task",
         "_tasks",
         "_tracebacks_before",
         "has_cancelled_child",
+        "identity",
         "is_in_step",
-        "path",
+        "steps_after_eviction",
     )
 
     def __init__(self, tasks: WorkflowTasks, coro: Any, parent: WorkflowTask | None) -> None:
@@ -56,14 +58,12 @@ class WorkflowTask(Generator[Any, Any, Any]):
         self._coro = coro
         self._parent = parent
         self.is_in_step = False
+        self.steps_after_eviction = 0
         self.has_cancelled_child = False
-        self.path: int = 0
+        self.identity: TaskIdentity = TaskIdentity(None if parent is None else parent.identity)
         self._is_cancellation_pending: bool = tasks.cancellations > 0
         if parent is not None:
-            self.path = (parent.path * 1_000_003 + parent._count("task")) % 2**61
             self._is_cancellation_pending = parent.is_cancellation_pending
-        self._counts: dict[str, int] = {}
-        """How many tasks, sleeps and timeouts it has created."""
         self._task: asyncio.Task[Any] | None = None
         self._awaited: object = None
         """The future on which the coroutine is suspended."""
@@ -72,19 +72,9 @@ class WorkflowTask(Generator[Any, Any, Any]):
         self._tracebacks_before: list[TracebackType | None] = []
         """While the task runs: the tracebacks that those exceptions had when it was resumed."""
 
-    def _count(self, what: str) -> int:
-        """Count one more task, sleep or timeout that this task has created, and return its number, from 1."""
-        count = self._counts.get(what, 0) + 1
-        self._counts[what] = count
-        return count
-
-    def name_next(self, what: str) -> str:
-        """Return a name for the task's next ``sleep`` or ``timeout``, which is the same in each execution."""
-        return f"{what} {self._count(what)} of task {self.path:x}"
-
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
         """Create the asyncio task, with a hash that is the same in each execution. `coro` wraps this proxy."""
-        return StableHashTask(coro, self._tasks.hash_seed + self.path, **options)
+        return StableHashTask(coro, self.identity, self._tasks.hash_seed, **options)
 
     # ---- cancellation of the run ----
 
@@ -139,11 +129,18 @@ class WorkflowTask(Generator[Any, Any, Any]):
         interceptor = self._tasks.interceptor
         if self._task is None:
             self.bind(asyncio.current_task())
+            self._tasks.being_created = None  # an eager task starts inside the factory, and may start further ones
         if self._child_cancellations:
             self._tracebacks_before = [error.__traceback__ for error in self._child_cancellations]
+        # Whatever the workflow causes itself runs from its ready queue, which has opened the interceptor already.
+        if not (self.is_in_step or interceptor.is_open or self._awaited is None):
+            self._tasks.has_waited_outside = True
         interceptor.open()
         try:
             self._awaited = send_or_throw(*args)
+            if self.steps_after_eviction > STEPS_AFTER_EVICTION_MAX:
+                never_finalize(self._coro)
+                raise asyncio.CancelledError  # ends the task, and leaves the coroutine suspended for good
         except BaseException as error:  # a normal return too, which is a `StopIteration`
             self.end(error)
             raise
@@ -206,14 +203,20 @@ class WorkflowTasks:
         cancellations: How many cancellations of the run this execution has delivered.
         self_contained_blocks: How many blocks of `CurrentRun.self_contained` are open. Inside one, the workflow has
             declared that the events and queues which it waits for are its own.
+        being_created: The task for which the application's task factory is being called, if any.
+        root: The identity of the handler itself, once that has started.
+        has_waited_outside: Whether something outside the workflow has woken a task between its steps.
         hash_seed: Keeps the hashes of its tasks apart from those of other runs, with which they share asyncio's sets.
     """
 
     def __init__(self, interceptor: LoopInterceptor, run_id: str) -> None:
-        start_coroutines_in_order()
+        keep_order_in_asyncio_sets()
         self.interceptor = interceptor
         self.alive: dict[WorkflowTask, None] = {}
         self.by_task: dict[object, WorkflowTask] = {}
+        self.being_created: WorkflowTask | None = None
+        self.root: TaskIdentity | None = None
+        self.has_waited_outside = False
         self.cancellations = 0
         self.self_contained_blocks = 0
         self.hash_seed = zlib.crc32(run_id.encode())
@@ -222,6 +225,7 @@ class WorkflowTasks:
         """Return the proxy that a new task must run instead of `coro`. The running task becomes its parent."""
         workflow_task = WorkflowTask(self, coro, self.by_task.get(asyncio.current_task()))
         self.alive[workflow_task] = None
+        self.root = self.root or workflow_task.identity
         return workflow_task
 
     def of(self, task: asyncio.Task[Any]) -> WorkflowTask:
@@ -237,10 +241,15 @@ class WorkflowTasks:
         task.add_done_callback(lambda _: adopted.end(None))  # nothing drives the proxy, so it would not see the end
         return adopted
 
-    def name_next(self, what: str) -> str:
-        """Return a name for the running task's next ``sleep`` or ``timeout``. A callback counts as the oldest task."""
-        owner = self.by_task.get(asyncio.current_task()) or next(iter(self.alive), None)
-        return what if owner is None else owner.name_next(what)
+    @property
+    def have_moved(self) -> bool:
+        """Whether some task has turned out to have another place in the tree of tasks than in the history."""
+        return self.root is not None and self.root.has_moved_tasks
+
+    def running_identity(self) -> TaskIdentity:
+        """Return the identity of the running task. A callback counts as the oldest task."""
+        running = self.by_task.get(asyncio.current_task()) or next(iter(self.alive), None)
+        return TaskIdentity(None) if running is None else running.identity
 
     def cancel(self) -> None:
         """Make a `RunCancelled` pending in each task."""

@@ -22,7 +22,7 @@ from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallTimeout, CodecError, S
 
 from .....actors.step_policy import StepPolicy
 from ...turn.stored_errors import is_final
-from ..history.records import StepRecord, StepStatus, step_id
+from ..history.records import StepRecord, StepStatus
 from ..replay.active_step import ActiveStep
 from ..replay.execution import Execution
 from .argument_copies import ArgumentCopies
@@ -57,7 +57,7 @@ class StepCall:
         record = step.record
 
         # An earlier activation on this node may have got the result, and have ended before it could save that.
-        unsaved = execution.run.unsaved_steps.take(step_id(execution.run.id, record.name))
+        unsaved = execution.run.unsaved_steps.take(execution.run.step_id(record.name))
         if unsaved is not None:
             await self._save_earlier_result(step, *unsaved)
             return
@@ -77,6 +77,11 @@ class StepCall:
             except ActivationEnding:
                 # This waits outside the try's scope, because the activation cannot end while that is open.
                 await execution.wait_for_eviction()
+
+    @property
+    def runs_as_turn(self) -> bool:
+        """Whether the step calls a method of the actor, whose own turn saves the outcome."""
+        return self._target.is_own_method
 
     def cancel_child(self, step: ActiveStep) -> Coroutine[Any, Any, None] | None:
         """Return a coroutine that cancels the step's child workflow, or None if there is no child to cancel."""

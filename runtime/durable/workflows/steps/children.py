@@ -9,7 +9,7 @@ from ringcast.errors import RingcastError, UnknownRun
 
 from .....actors.run_handle import cancel_child
 from ..history.format import cancellations
-from ..history.records import StepRecord, step_id
+from ..history.records import StepRecord
 from ..replay.execution import Execution
 from .durable_asks import key_of_ask
 from .targets import StepTarget
@@ -28,7 +28,7 @@ def child_cancellation(
     if not requests:
         return None
     # A replay sends the same token, which the child counts once. A further cancellation of this run has another.
-    token = f"{step_id(execution.run.id, record.name)} {requests}"
+    token = f"{execution.run.step_id(record.name)} {requests}"
     key = key_of_ask(execution, target, record)
     actor = execution.actor
 

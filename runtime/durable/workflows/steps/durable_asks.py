@@ -23,7 +23,7 @@ from .....actors.turn import running_turn
 from .....actors.verbs import using
 from ...turn.step_receipts import StepAsk, is_parking
 from ...turn.stored_errors import is_final
-from ..history.records import StepRecord, call_key, step_id
+from ..history.records import StepRecord, call_key
 from ..replay.active_step import ActiveStep, StepWait
 from ..replay.execution import Execution
 from .outages import UNAVAILABLE, has_used_up_its_time, pause_before_repetition
@@ -33,7 +33,7 @@ from .try_scope import wait_until_may_call
 
 def key_of_ask(execution: Execution, target: StepTarget, record: StepRecord) -> str:
     """Return the idempotency key with which a step asks: the program's own, or else one from the step's id."""
-    return target.own_key or call_key(step_id(execution.run.id, record.name), record.attempt)
+    return target.own_key or call_key(execution.run.step_id(record.name), record.attempt)
 
 
 async def ask_until_answered(execution: Execution, step: ActiveStep, target: StepTarget, policy: StepPolicy) -> Any:

@@ -8,7 +8,6 @@ from .....actors.call_limits import LimitedCalls, limited_calls
 from .....actors.turn import AskingStep, Turn
 from ....activation.delivery import Unanswered
 from ....activation.envelope import Envelope
-from ..history.records import step_id
 from ..replay.active_step import ActiveStep
 from ..replay.as_turn import AsTurn
 from ..replay.execution import Execution
@@ -47,7 +46,7 @@ class TryScope(AsTurn):
         # `context` and `current_run()` read what they tell from the sink of the running turn.
         sink = Unanswered(
             run_call.sink.peer,
-            step_id(execution.run.id, step.record.name),
+            execution.run.step_id(step.record.name),
             run_call.sink.caller,
             run_call.sink.run_id,
             try_number,

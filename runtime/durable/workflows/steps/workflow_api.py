@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from ...rows.printable import printable
 from ..history.records import SLEEP, STEP, UNTIL
 from ..replay.step_driver import run_step
 from .calls import StepCall
+from .continuation import continue_as_new
 from .locks import RunLocks
+from .patches import is_patched
 from .waits import perform_wait
 
 if TYPE_CHECKING:
@@ -32,13 +34,14 @@ class WorkflowApi:
         counts: How often `CurrentRun.numbered` has been given each name.
     """
 
-    __slots__ = ("_execution", "counts", "locks", "scheduler")
+    __slots__ = ("_execution", "_patches", "counts", "locks", "scheduler")
 
     def __init__(self, execution: Execution) -> None:
         self._execution = execution
         self.scheduler = execution.scheduler
         self.locks = RunLocks(execution)
         self.counts: dict[str, int] = {}
+        self._patches: set[str] = set()
 
     def step(self, name: str, call: Callable[[], Any], policy: StepPolicy) -> Coroutine[Any, Any, Any]:
         """Return the coroutine of a step that calls `call`, which is bound to its arguments."""
@@ -57,15 +60,43 @@ class WorkflowApi:
         execution.awaited_calls.add(step)
         return step
 
+    def patched(self, name: str) -> Coroutine[Any, Any, bool]:
+        """Return the coroutine that tells whether the run takes the changed code which is known by `name`."""
+        execution = self._execution
+        self._check_name(name, "patch")
+        name = printable(name)
+        if name in self._patches:
+            raise RuntimeError(
+                f"{execution.name} calls patched({name!r}) twice, and each answer is found by its name: keep the "
+                f'answer in a variable, or in a loop add the item or the round, as in f"{name} {{n}}"'
+            )
+        self._patches.add(name)
+        answer = is_patched(execution, name)
+        execution.awaited_calls.add(answer)
+        return answer
+
+    def continue_as_new(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Coroutine[Any, Any, NoReturn]:
+        """Return the coroutine that starts the handler again with new arguments and an empty history."""
+        execution = self._execution
+        if execution.awaited_calls.has_dropped_call:
+            raise execution.unawaited_step_error()
+        continuing = continue_as_new(execution, args, kwargs)
+        execution.awaited_calls.add(continuing)
+        return continuing
+
     def add_task(self, coro: Any) -> WorkflowTask:
         """Return the proxy that a new task of the workflow must run instead of its coroutine."""
         return self.scheduler.tasks.add(coro)
 
+    def _check_name(self, name: object, kind: str) -> None:
+        if not isinstance(name, str) or not 0 < len(name) <= NAME_MAX:
+            workflow = self._execution.name
+            raise TypeError(f"{workflow}: a {kind} takes a name of 1 to {NAME_MAX} characters, not {name!r:.100}")
+
     def _claim_name(self, name: str, kind: str) -> str:
         """Mark a step as reached, and return the name of its record. Raise if the handler has made a mistake."""
         execution = self._execution
-        if not isinstance(name, str) or not 0 < len(name) <= NAME_MAX:
-            raise TypeError(f"{execution.name}: a {kind} takes a name of 1 to {NAME_MAX} characters, not {name!r:.100}")
+        self._check_name(name, kind)
         name = printable(name)
         if name in execution.reached:
             raise RuntimeError(

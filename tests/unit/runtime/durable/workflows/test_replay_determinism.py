@@ -64,7 +64,8 @@ async def replay(story: Story, **change: Any) -> None:
         release.update(change)
         await c.ref(Job, 1).poke()
         await asyncio.sleep(1)
-        assert [entry.event for entry in c.sim.log if entry.level in ("warning", "error")] == []
+        logged = [entry.event for entry in c.sim.log if entry.level in ("warning", "error")]
+        assert logged == ["a run skips a record that its code no longer reaches"] * (story is dropped_timeout)
     assert calls.pop("activation") == 2
     assert set(calls.values()) == {1}
 

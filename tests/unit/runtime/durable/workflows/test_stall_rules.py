@@ -4,10 +4,18 @@ from __future__ import annotations
 
 import itertools
 from dataclasses import dataclass, fields, replace
+from typing import Any
 
 import pytest
 
-from ringcast.runtime.durable.workflows.replay.stall import REPLAY_TIMEOUT, STALL_MAX, Decision, StallRules, StallState
+from ringcast.runtime.durable.workflows.replay.stall import (
+    REPLAY_TIMEOUT,
+    STALL_MAX,
+    Decision,
+    StallRules,
+    StallState,
+    StrictStallRules,
+)
 
 
 @dataclass(frozen=True)
@@ -28,8 +36,13 @@ class Stall:
     has_new_sleep: bool = False
     has_outside_wait: bool = False
     has_changed_timeout: bool = False
+    has_matching_timer: bool = False
+    was_skipped_before: bool = False
+    seconds_needed: float = 0.0
 
 
+QUESTIONS = [one.name for one in fields(Stall) if one.name not in ("was_skipped_before", "seconds_needed")]
+FIRING = (StallState.FIRING_CHANGED_TIMEOUT, StallState.FIRING_MATCHING_TIMER)
 ADDED = Stall(has_new_steps=True, has_later_step=True)
 INSERTED = Stall(has_inserted_steps=True)
 OUTSIDE = Stall(has_outside_wait=True)
@@ -56,6 +69,10 @@ CASES = {
     ),
     "a new sleep gets time": (replace(OUTSIDE, has_new_sleep=True), StallState.AWAITING_NEW_SLEEP),
     "so does an outside wait": (OUTSIDE, StallState.AWAITING_OUTSIDE),
+    "a timer under another name fires at once": (
+        replace(OUTSIDE, has_matching_timer=True),
+        StallState.FIRING_MATCHING_TIMER,
+    ),
     "a changed timeout fires": (Stall(has_changed_timeout=True), StallState.FIRING_CHANGED_TIMEOUT),
 }
 
@@ -100,15 +117,39 @@ def test_steps_of_all_tasks_are_inserted_together_after_many_stalls() -> None:
 
 
 def test_in_any_situation_a_stall_ends_unless_it_is_harmless_or_a_step_executes() -> None:
-    for answers in itertools.product([False, True], repeat=len(fields(Stall))):
-        situation = Stall(*answers)
+    for answers in itertools.product([False, True], repeat=len(QUESTIONS)):
+        situation = replace(Stall(), **dict[str, Any](zip(QUESTIONS, answers, strict=True)))
         rules = StallRules()
         first = rules.decide(situation, 0.0)
         assert first.until is None or first.until <= STALL_MAX
-        if not situation.keeps_anything_waiting or first.state is StallState.FIRING_CHANGED_TIMEOUT:
+        if not situation.keeps_anything_waiting or first.state in FIRING:
             continue
         last = rules.decide(situation, STALL_MAX + 1)
         if situation.runs_inserted_step:
             assert last == Decision(StallState.AWAITING_INSERTED_STEPS)
         else:
-            assert last.state in (StallState.SKIPPING, StallState.FIRING_CHANGED_TIMEOUT)
+            assert last.state in (StallState.SKIPPING, *FIRING)
+
+
+@pytest.mark.parametrize(
+    ("situation", "state"),
+    [
+        (Stall(), StallState.BLOCKED),
+        (ADDED, StallState.BLOCKED),
+        (Stall(keeps_anything_waiting=False), StallState.BLOCKED),
+        (Stall(was_skipped_before=True), StallState.SKIPPING),
+        (Stall(has_matching_timer=True), StallState.FIRING_MATCHING_TIMER),
+        (Stall(has_changed_timeout=True), StallState.FIRING_CHANGED_TIMEOUT),
+        (Stall(has_new_sleep=True), StallState.AWAITING_NEW_SLEEP),
+        (OUTSIDE, StallState.AWAITING_OUTSIDE),
+    ],
+)
+def test_strict_rules_never_insert_and_skip_nothing_new(situation: Stall, state: StallState) -> None:
+    assert StrictStallRules().decide(situation, 0.0).state is state
+
+
+def test_strict_rules_wait_as_long_as_unchanged_code_may_need() -> None:
+    rules = StrictStallRules()
+    slow = replace(OUTSIDE, seconds_needed=100.0)
+    assert rules.decide(slow, 0.0).until == STALL_MAX + 100
+    assert rules.decide(slow, STALL_MAX + 100).state is StallState.BLOCKED

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 import msgpack
@@ -10,6 +11,8 @@ import pytest
 from ringcast.runtime.durable.rows.printable import printable
 from ringcast.runtime.durable.workflows.handles.description import SHOWN, describe, describe_steps
 from ringcast.runtime.durable.workflows.history.format import (
+    LASTING_RECORDS,
+    RunDecoder,
     cancellation_record,
     cancellations,
     decode_header,
@@ -17,19 +20,25 @@ from ringcast.runtime.durable.workflows.history.format import (
     decode_record,
     encode,
     encode_header,
+    encode_live_record,
     encode_record,
+    extras_record,
     metadata_record,
-    read_runs,
+    record_suffix,
+    round_ranges,
 )
 from ringcast.runtime.durable.workflows.history.records import (
     CANCEL,
+    NEEDS_STRICT,
     TIMER,
     TIMES_MAX,
     Cancellation,
+    RunExtras,
     RunHeader,
     RunMetadata,
     StepRecord,
     StepStatus,
+    StoredRun,
     call_key,
     keys_of,
     step_id,
@@ -38,6 +47,13 @@ from ringcast.runtime.durable.workflows.history.rewind import for_restart, for_r
 
 PREFIX, FIRST, SECOND, ENDED = "p0:", "b" * 32, "a" * 32, "c" * 32
 FAILURE = ["builtins:OSError", "down", "", None]
+
+
+def read_runs(prefix: str, items: Iterable[tuple[str, bytes]]) -> list[StoredRun]:
+    decoder = RunDecoder(prefix)
+    for key, value in items:
+        decoder.add(key, value)
+    return decoder.runs()
 
 
 def test_the_stored_form_stays() -> None:
@@ -234,3 +250,47 @@ def test_the_key_of_a_run_follows_those_of_the_calls_that_have_joined_it() -> No
     metadata = RunMetadata(joined=(("joined", b"1"),))
     assert list(keys_of(RunHeader("place", 1.0, "own", b"2"), metadata).items()) == [("joined", b"1"), ("own", b"2")]
     assert keys_of(RunHeader("place", 1.0), metadata) == {"joined": b"1"}
+
+
+def stored_run(records: dict[StepRecord, int]) -> StoredRun:
+    """Store records, each in a round, and read their run back."""
+    items = {
+        f"{FIRST}:{record_suffix(FIRST, round, record.name)}": encode_live_record(record)
+        for record, round in records.items()
+    }
+    [run] = read_runs("", sorted([(FIRST, encode_header(RunHeader("place", 1.0))), *items.items()]))
+    return run
+
+
+def test_only_the_records_of_the_present_round_are_read() -> None:
+    extras = RunExtras(needs=(NEEDS_STRICT,), round=2)
+    records = {StepRecord(f"step {number} of {round}", "step"): round for number in range(20) for round in range(3)}
+    run = stored_run(records | {extras_record(extras): 2})
+    assert (run.extras, run.damage) == (extras, None)
+    assert {name for name in run.records if name[0] != "\0"} == {f"step {number} of 2" for number in range(20)}
+
+
+@pytest.mark.parametrize("round", range(3))
+def test_the_ranges_of_a_round_hold_its_records_and_no_others(round: int) -> None:
+    def is_covered(its_round: int, name: str) -> bool:
+        return any(after < record_suffix(FIRST, its_round, name) <= last for after, last in round_ranges(FIRST, round))
+
+    names = [f"step {number}" for number in range(100)]
+    assert {(its, is_covered(its, name)) for its in range(3) for name in names} == {(n, n == round) for n in range(3)}
+    assert not any(is_covered(round, name) for name in LASTING_RECORDS)
+
+
+def test_a_node_that_lacks_a_feature_blocks_the_run_and_names_the_feature() -> None:
+    assert "time travel" in str(stored_run({extras_record(RunExtras(needs=("time travel",))): 0}).damage)
+    kind = msgpack.unpackb(encode_live_record(extras_record(RunExtras(needs=(NEEDS_STRICT,)))))[1]
+    with pytest.raises(ValueError, match="strict=True; upgrade"):
+        int(kind.split("@")[1], 16)  # as release 0.4 reads it
+
+
+@pytest.mark.parametrize(
+    ("stored", "is_damaged"), [({"round": 0, "later": 1}, False), ({"round": None}, True), ([], True)]
+)
+def test_extras_may_gain_fields(stored: object, is_damaged: bool) -> None:
+    record = extras_record(RunExtras())._replace(outcome=encode(stored))
+    [run] = read_runs("", [(FIRST, encode_header(RunHeader("place", 1.0))), (f"{FIRST}:1", encode_record(record))])
+    assert (run.damage is not None) == is_damaged

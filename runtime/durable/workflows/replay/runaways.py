@@ -1,0 +1,22 @@
+"""Stops a task that keeps taking steps after its execution was evicted.
+
+After an eviction each step raises `CancelledError` at once, so that the handler's ``finally`` blocks unwind. A loop
+with a bare ``except`` would swallow that for ever, without once letting the event loop run, and so freeze the node.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+STEPS_AFTER_EVICTION_MAX = 500
+"""The steps that one task may take after an eviction. Unwinding takes one for each compensation that is pending."""
+
+
+def never_finalize(coroutine: Any) -> None:
+    """Keep a suspended coroutine alive until the process ends, and also while the interpreter shuts down.
+
+    Freeing it would throw `GeneratorExit` into it. Its loop would swallow that too, and spin where nothing can stop it.
+    """
+    import ctypes  # only here, because few processes ever need it
+
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(coroutine))

@@ -1,0 +1,65 @@
+"""`Context.continue_as_new`: ends one round of a run, so that the next starts with an empty history."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import astuple
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from ringcast.errors import CodecError
+
+from .....actors.signatures import why_not_bound
+from ....activation.delivery import Unanswered
+from ..history.records import INTERNAL
+
+if TYPE_CHECKING:
+    from ..replay.execution import Execution
+
+
+async def continue_as_new(execution: Execution, args: tuple[Any, ...], kwargs: dict[str, Any]) -> NoReturn:
+    """Evict the execution, and have its run start again with new arguments. Raise if that is not possible now."""
+    if execution.is_evicted:
+        await execution.refuse_step()
+    scheduler = execution.scheduler
+    if scheduler.has_recorded_later_work():
+        # Not even the default mode may guess here. The new round would repeat those steps, with new idempotency keys.
+        await execution.block(
+            "it calls continue_as_new() at a place that it had passed before, and would repeat the steps since then. "
+            "Deploy the former code again, or put the call behind context.patched()"
+        )
+    if execution.steps:
+        running = [name.lstrip(INTERNAL) for name in execution.steps][:5]
+        raise RuntimeError(
+            f"{execution.name} calls continue_as_new() while its steps {running} are still running: await them first, "
+            f"or cancel their tasks and await those"
+        )
+    call = _encode_call(execution, args, kwargs)
+
+    task = asyncio.current_task()
+    assert task is not None, "a coroutine is awaited in a task"
+    is_cancellation_pending = scheduler.tasks.of(task).is_cancellation_pending
+    execution.evict(has_ended=True)
+    execution.run.continue_as_new(call, scheduler.order.position, is_cancellation_pending=is_cancellation_pending)
+    task.cancel()  # the eviction cancels the handler's own task, and this may be another
+    await execution.wait_for_eviction()
+
+
+def _encode_call(execution: Execution, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
+    """Encode the call of the next round, which keeps the run's caller and trace. Raise if it could not be executed."""
+    envelope = execution.envelope
+    store = execution.actor.store
+    what = f"{execution.name}: continue_as_new()"
+    function = envelope.message.function
+    mismatch = None if function is None else why_not_bound(function, len(args), *kwargs)
+    if mismatch:
+        raise TypeError(f"{what} takes the arguments of the handler: {mismatch}")
+    assert isinstance(envelope.sink, Unanswered)
+    caller = envelope.sink.caller
+    try:
+        call = store.codec.pack([list(args), kwargs, envelope.trace, caller and astuple(caller)])
+    except CodecError:
+        raise CodecError(f"{what} cannot store its arguments: {store.codec.explain_arguments(args, kwargs)}") from None
+    if len(call) > store.max_state_bytes:
+        limit = f"NodeConfig(max_state_bytes={store.max_state_bytes}) is the most"
+        raise CodecError(f"{what} has arguments of {len(call)} bytes, and {limit}. Pass their location instead")
+    return call

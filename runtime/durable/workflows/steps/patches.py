@@ -1,0 +1,45 @@
+"""`Context.patched`: tells a workflow whether its run takes a changed piece of code, or keeps to the old one.
+
+The answer is a note in the history, and no outcome. It is returned without suspending, so it changes nothing about the
+order in which the workflow's tasks run, and a deployment may remove the call again.
+"""
+
+from __future__ import annotations
+
+from contextvars import Context
+from typing import TYPE_CHECKING
+
+from ..history.format import NOTE_ORDER, patch_answer, patch_name, patch_record
+from ..history.records import NEEDS_PATCHED
+
+if TYPE_CHECKING:
+    from ..replay.execution import Execution
+
+
+async def is_patched(execution: Execution, name: str) -> bool:
+    """Return the recorded answer for `name`. A new one is False if the run has passed this place before, else True."""
+    if execution.is_evicted:
+        await execution.refuse_step()
+    run = execution.run
+    scheduler = execution.scheduler
+    record = run.records.get(patch_name(name))
+    if record is not None:
+        return patch_answer(record)
+
+    answer = not scheduler.has_recorded_later_work()
+
+    def stage() -> None:
+        run.stage_record(patch_record(name, answer), NOTE_ORDER)
+        if answer:  # a node that cannot ask would run the old code, which this run has left behind
+            run.stage_extras(need=NEEDS_PATCHED)
+
+    def release(_: object) -> None:
+        scheduler.holds -= 1
+        scheduler.check_soon()
+
+    saved = run.save(stage)
+    if answer:
+        # No step may start before a True is saved. A replay that found the step without the note would answer False.
+        scheduler.holds += 1
+        saved.add_done_callback(release, context=Context())
+    return answer
