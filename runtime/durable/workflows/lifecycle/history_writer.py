@@ -189,6 +189,7 @@ class HistoryWriter:
         written = self._waiting[: self._staged_count]
         del self._waiting[: self._staged_count]
         self._pause = 0.0
+        self._backoff = None
         for _, _, saved in written:
             if saved is not None and not saved.done():
                 saved.set_result(None)
