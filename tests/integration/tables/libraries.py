@@ -135,5 +135,6 @@ class Database:
     async def open_transactions(self) -> int:
         """Count the application's. Behind a pooler, the store opens a short one on each new connection."""
         query = """SELECT count(*) FROM pg_stat_activity
-            WHERE datname = current_database() AND application_name <> 'ringcast' AND state LIKE 'idle in transaction%'"""
+            WHERE datname = current_database() AND application_name <> 'ringcast'
+            AND state LIKE 'idle in transaction%'"""
         return cast("int", await self.connection.fetchval(query))
