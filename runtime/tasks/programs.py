@@ -69,7 +69,8 @@ class Programs:
         if not self._apps:
             return {}
         self._sources.refresh()
-        used = {name: app.digest for name, app in self._apps.items() if any(map(self._sources.uses, app.modules))}
+        is_used = self._sources.uses_installed
+        used = {name: app.digest for name, app in self._apps.items() if any(map(is_used, app.modules))}
         others = {node: hello.other_apps(used) for node, hello in self._roster.hellos.items()}
         return {node: names for node, names in others.items() if names}
 

@@ -111,8 +111,10 @@ class Sources:
         self._script_imports: list[str] | None = None
         self._named_packages: set[str] = set()
 
-    def uses(self, package: str) -> bool:
-        """Return whether a top-level module is imported, or is named by an ``import`` statement of the application."""
+    def uses_installed(self, package: str) -> bool:
+        """Return whether an installed top-level module is imported, or is named by an ``import`` statement."""
+        if package in self._files:  # a checkout comes before the installation on the import path, and travels as source
+            return False
         return package in sys.modules or package in self._named_packages
 
     def refresh(self) -> None:

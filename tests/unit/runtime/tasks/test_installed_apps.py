@@ -5,14 +5,16 @@ from __future__ import annotations
 import base64
 import hashlib
 import importlib
+import shutil
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import pytest
 from structlog.testing import capture_logs
 
+from ringcast.runtime.tasks.capacity import Hello
 from ringcast.runtime.tasks.installed_apps import installed_apps
 from tests.unit.runtime.tasks.machines import Machine, machine
 
@@ -95,6 +97,34 @@ def test_an_application_that_the_submitter_does_not_import_is_not_compared(far: 
 
 
 @pytest.mark.slow
+def test_a_checkout_that_hides_the_installation_travels_as_source(far: Machine, tmp_path: Path) -> None:
+    install(tmp_path / "site", vat=7)
+    shutil.copytree(tmp_path / "site/webshop", tmp_path / "checkout/webshop")
+    sys.path.append(str(tmp_path / "checkout"))
+    assert priced(far, tmp_path / "site", vat=7, slots=0) == ({(107, "far")}, [])
+
+
+@pytest.mark.parametrize(
+    ("requires", "tags", "differs"),
+    [
+        ("", ("cp311-cp311-linux_x86_64", "cp311-cp311-linux_aarch64"), False),
+        ("", ("cp311-cp311-linux_x86_64", "cp311-cp311-linux_x86_64"), True),
+        ("", ("py3-none-any", "py2-none-any"), True),
+        ("Requires-Dist: ringcast\n", ("cp311-cp311-linux_x86_64", "cp311-cp311-linux_aarch64"), True),
+    ],
+)
+def test_a_compiled_library_is_compared_only_on_its_own_platform(
+    requires: str, tags: tuple[str, str], differs: bool, tmp_path: Path
+) -> None:
+    def digests(vat: int, tag: str) -> dict[str, str]:
+        site = install(tmp_path / str(vat), vat, FROM_A_FOLDER | {"WHEEL": f"Tag: {tag}\n", "METADATA": requires})
+        return {name: app.digest for name, app in installed_apps((site,)).items()}
+
+    worker = Hello("machine", *[cast("Any", 0)] * 8).with_apps(digests(7, tags[0]))
+    assert bool(worker.other_apps(digests(19, tags[1]))) == differs
+
+
+@pytest.mark.slow
 def test_a_node_of_an_earlier_release_runs_only_the_tasks_that_no_other_can(tmp_path: Path) -> None:
     prelude = f"import sys; sys.path.append({install(tmp_path / 'old', vat=19)!r}){OF_RELEASE_0_4}"
     with machine(tmp_path / "far", prelude=prelude, PLACE="far") as far:
@@ -123,4 +153,5 @@ def test_the_digest_covers_data_files_and_nothing_that_depends_on_the_machine(tm
         return installed_apps((install(tmp_path / folder / "site", 7, more=more),))["webshop"].digest
 
     of_machine = {"../bin/webshop": "#!/opt/python", "webshop/__pycache__/pricing.pyc": "", "webshop/fast.so": ""}
+    of_machine["webshop.libs/libz-1a2b.so.1.3"] = ""
     assert digest("plain", {}) == digest("built", of_machine) != digest("rates", {"webshop/rates.json": "{}"})
