@@ -100,7 +100,10 @@ class OwnEntries(Participant):
                 f"{cell.name:.200} is not saved: its key is too long for a class with an index or a view"
             )
         try:
-            state = entries.states.load(cell.key, entries.states.form.schema, packed)
+            if needs_json and entries.has_view:
+                state = entries.states.load(cell.key, entries.states.form.schema, packed)
+            else:
+                state = entries.states.load_for_indexes(cell.key, packed)
         except StoreError as error:
             # A class without an index would save this state too. A build leaves it out in the same way.
             entries.report(error)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 from collections.abc import Mapping
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast, get_origin
 
 import msgpack
@@ -18,6 +20,7 @@ from ...codec.hints import classes_in
 from ...codec.records import kind_of
 from ..rows.row_format import FORMAT, RowFormat, pages_of, split_head
 from ..rows.state_format import StateForm
+from .read_fields import encoded_fields, fields_read_by
 
 if TYPE_CHECKING:
     from ....actors.actor import ActorType
@@ -64,6 +67,18 @@ class SavedStates:
         kind = kind_of(cls.__state_type__)
         self._build = kind.builder(lambda _: None) if kind is not None and kind.code is Code.DATACLASS else None
         """Makes a dataclass of exactly its fields, and returns None for any other content."""
+        self._is_model = kind is not None and kind.code is Code.MODEL
+        self._indexed_fields = fields_read_by((one.function for one in cls.__indexes__), cls.__state_type__)
+
+    def load_for_indexes(self, key: Any, payload: bytes) -> Any:
+        """Like `load` for a state that this code has just encoded, but decode only what the index functions read."""
+        if (names := self._indexed_fields) is not None:
+            with contextlib.suppress(CodecError):  # `load` gives the better reason
+                encoded = encoded_fields(payload, names, is_model=self._is_model)
+                fields = {name: self._codec.unpack_stored(data) for name, data in encoded.items()}
+                if len(fields) == len(names) and DumpedField not in map(type, fields.values()):
+                    return SimpleNamespace(**fields)
+        return self.load(key, self.form.schema, payload)
 
     def _as_it_is(self, payload: bytes) -> object:
         """Return a dataclass that is stored with just its fields, or else None. This takes a third of the time."""
