@@ -15,7 +15,7 @@ import sysconfig
 from collections import Counter, deque
 from collections.abc import Iterator, Sequence
 from itertools import takewhile
-from types import CodeType, FunctionType, MethodType
+from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
 _CONSTANTS = "LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT"
@@ -57,7 +57,7 @@ def _reachable_code(function: object, arguments: Sequence[object]) -> Iterator[C
     while waiting and len(seen) < OBJECTS_MAX:
         one = waiting.popleft()
         kind = _type_of(one)
-        if kind in SCALARS or id(one) in seen:
+        if kind in SCALARS or kind is BuiltinFunctionType or id(one) in seen:
             continue
         seen[id(one)] = one
         if kind is not FunctionType:
@@ -103,7 +103,14 @@ def _named_by(function: FunctionType, owners: list[object]) -> list[object]:
             found.append(cell.cell_contents)
     found += [function.__defaults__, function.__kwdefaults__]
     with_methods = [*filter(_may_have_methods, found), *owners]
-    return found + [inspect.getattr_static(owner, name, None) for owner in with_methods for name in names]
+    return found + [attribute for owner in with_methods for attribute in _attributes_of(owner, names)]
+
+
+def _attributes_of(owner: object, names: Sequence[str]) -> list[object]:
+    """Return some attributes of an object, without running its code."""
+    if type(owner) is ModuleType:  # most owners are, and `getattr_static` is slow
+        return [vars(owner).get(name) for name in names]
+    return [inspect.getattr_static(owner, name, None) for name in names]
 
 
 @functools.lru_cache(maxsize=1024)
