@@ -16,13 +16,21 @@ from typing import Annotated, Any, get_args, get_origin, get_type_hints
 SECRET = "secret"
 """The description of the mark that a type such as ``SecretStr`` is."""
 
+EXCLUDED = "excluded"
+"""The description of the mark ``Field(exclude=True)``."""
+
+ALL_FIELDS = frozenset({"", "*"})
+"""What a ``@model_serializer`` and a ``@field_serializer("*")`` have in place of a field's name."""
+
+_RECORD_ATTRIBUTES = "__dataclass_fields__", "__pydantic_serializer__", "__struct_fields__"
+
 
 def marks_in(hint: Any, *, enters_records: bool) -> set[tuple[str, str]]:
     """Return the marks in a type, each as the field that has it, such as ``Profile.email``, and a description.
 
     Args:
         hint: The type.
-        enters_records: Whether to look into the dataclasses and models that are nested in it.
+        enters_records: Whether to look into dataclasses, models and Structs.
     """
     marks: set[tuple[str, str]] = set()
     seen: dict[tuple[str, int], object] = {}
@@ -34,13 +42,41 @@ def marks_in(hint: Any, *, enters_records: bool) -> set[tuple[str, str]]:
         seen[field, id(part)] = part
         marks.update((field, description) for description in _descriptions(part))
         if _is_class(part):
-            is_record = hasattr(part, "__dataclass_fields__") or hasattr(part, "__pydantic_serializer__")
-            if enters_records or not is_record or part is hint:
+            is_record = any(hasattr(part, name) for name in _RECORD_ATTRIBUTES)
+            if enters_records or not is_record:
                 marks.update((f"{part.__name__}.{name}", mark) for name, mark in _decorated_serializers(part))
                 waiting += [(f"{part.__name__}.{name}", declared) for name, declared in _declarations(part)]
         else:
             waiting += [(field, inner) for inner in _parts_of(part)]
     return marks
+
+
+def needs_pydantic(hint: Any) -> bool:
+    """Return whether a type has an exclusion or a serializer, apart from those that its records heed by themselves."""
+    # A secret needs no help, because its own text is the mask.
+    return any(mark != SECRET for _, mark in marks_in(hint, enters_records=False))
+
+
+def is_excluded(field_type: Any) -> bool:
+    """Return whether a field with this result of `field_types` is always left out."""
+    metadata = get_args(field_type)[1:] if get_origin(field_type) is Annotated else ()
+    return any(EXCLUDED in _descriptions(part) for part in metadata)
+
+
+def field_types(cls: type) -> dict[str, Any]:
+    """Return the types of a plain dataclass's or a Struct's fields. A ``Field(…)`` as a default becomes metadata."""
+    types: dict[str, Any] = {}
+    defaults: dict[str, Any] = {}
+    for name, declared in _declarations(cls):
+        found = defaults if _is_from_pydantic(declared.__class__, "FieldInfo") else types
+        found.setdefault(name, declared)  # a subclass comes before its bases
+    annotated: Any = Annotated
+    return types | {name: annotated[types.get(name, Any), default] for name, default in defaults.items()}
+
+
+def decorated_fields(cls: type) -> set[str]:
+    """Return the fields that a class's own methods serialize; see also `ALL_FIELDS`."""
+    return {field for field, _ in _decorated_serializers(cls)}
 
 
 def _parts_of(hint: Any) -> list[Any]:
@@ -70,8 +106,20 @@ def _declarations(cls: Any) -> Iterator[tuple[str, Any]]:
         for name, written in _annotations_of(base).items():
             # One at a time, so that a name which only type checkers import does not hide the other fields' marks.
             with contextlib.suppress(Exception):  # an annotation is an expression, which can raise anything
-                holder = SimpleNamespace(__annotations__={name: written})
-                yield name, get_type_hints(holder, module, include_extras=True)[name]
+                yield name, _evaluated(written, module)
+
+
+def _evaluated(annotation: Any, module: dict[str, Any]) -> Any:
+    """Return the type that an annotation stands for, with `Any` for each name that the module lacks."""
+    holder = SimpleNamespace(__annotations__={"field": annotation})
+    missing: dict[str, Any] = {}
+    while True:
+        try:
+            return get_type_hints(holder, module, missing, include_extras=True)["field"]
+        except NameError as error:
+            if error.name is None or error.name in missing:
+                raise
+            missing[error.name] = Any
 
 
 def _annotations_of(cls: type) -> dict[str, Any]:
@@ -90,7 +138,7 @@ def _descriptions(part: Any) -> Iterator[str]:
             yield SECRET
     elif _is_from_pydantic(part.__class__, "FieldInfo"):
         if part.exclude:
-            yield "excluded"
+            yield EXCLUDED
         if getattr(part, "exclude_if", None) is not None:
             yield f"excluded if {_name_of(part.exclude_if)}"
     elif _is_from_pydantic(part.__class__, "PlainSerializer") or _is_from_pydantic(part.__class__, "WrapSerializer"):

@@ -15,7 +15,7 @@ from ..indexes.finder import Finder
 from ..indexes.keys import LIST
 from ..indexes.saved_states import bare
 from ..rows.class_names import stored_name
-from ..rows.json_forms import json_text, plain
+from ..rows.json_forms import as_declared, json_text, plain
 from ..rows.row_names import actor_of_row, row_prefix
 from .printed_values import value_of
 
@@ -51,7 +51,7 @@ async def _find(indexes: NodeIndexes, actor: ActorType, request: dict[str, Any])
     lines: list[str] = []
     size, after = 0, None
     async for found in finder.find(index, equal, start, stop, request["reverse"], request["after"], request["limit"]):
-        lines.append(_line(request, key=found.key, value=found.value, state=found.state, cursor=found.cursor))
+        lines.append(_line(request, actor, key=found.key, value=found.value, state=found.state, cursor=found.cursor))
         if (size := size + len(lines[-1])) > PAGE_BYTES or len(lines) == request["limit"]:
             after = found.cursor
             break
@@ -78,7 +78,7 @@ async def _export(indexes: NodeIndexes, actor: ActorType, request: dict[str, Any
         if (payload := bare(row.payload)) is not None and not (named and is_spawned(named[1])):
             key = named and (await indexes.store.keys_in(actor, [row.id]))[0]
             try:
-                lines.append(_line(request, key=key, state=states.load(key, row.schema, payload)))
+                lines.append(_line(request, actor, key=key, state=states.load(key, row.schema, payload)))
             except StoreError as error:
                 errors.append(error.args[0])
             except Exception as error:  # whatever the application's serializers raise
@@ -86,7 +86,8 @@ async def _export(indexes: NodeIndexes, actor: ActorType, request: dict[str, Any
     return {"lines": lines, "errors": errors}
 
 
-def _line(request: dict[str, Any], **fields: object) -> str:
+def _line(request: dict[str, Any], actor: ActorType, **fields: object) -> str:
     if request.get("pydantic"):
-        return json_text(fields)
+        cls: Any = actor.cls
+        return json_text(fields | {"state": as_declared(fields["state"], cls.__state_type__)})
     return json.dumps(plain(fields, lambda data: bytes(data).hex()))

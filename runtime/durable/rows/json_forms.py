@@ -8,21 +8,20 @@ from __future__ import annotations
 
 import dataclasses
 import enum
-import functools
 import json
 import math
 import re
 import sys
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from datetime import date, time, timedelta
-from typing import Any, Optional, cast
+from typing import Any, cast
 
-from ....actors.serialization_marks import SECRET, marks_in
 from ...codec.extensions import Code
 from ...codec.records import content_of, derives
 from ...codec.registered import registered
 from .hex_serializers import Handler, serializer_with_fallback
+from .marked_types import adapter_if_marked, marked_record
 
 _ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+")
 _REFUSED = re.compile("[\x00\ud800-\udfff]")
@@ -90,11 +89,16 @@ def as_pydantic(value: Any) -> Any:
     return as_pydantic(_simpler(value, cls))
 
 
+def as_declared(value: object, declared: Any) -> object:
+    """Hide and mask the parts of a value that its declared type marks, as ``list[Masked]`` does."""
+    if (adapter := adapter_if_marked(declared)) is None:
+        return value
+    return _serialized(value, adapter.serializer, adapter.core_schema)
+
+
 def json_text(value: object, declared: Any = None) -> str:
-    """Return `as_pydantic` as one line of JSON. The value's `declared` type may hide or mask parts of it too."""
-    if declared is not None and declared is not type(value) and (adapter := _adapter_if_marked(declared)) is not None:
-        value = _serialized(value, adapter.serializer, adapter.core_schema)
-    return _encode(as_pydantic(value))
+    """Return `as_pydantic` as one line of JSON, after `as_declared` if the value has a `declared` type."""
+    return _encode(as_pydantic(value if declared is None else as_declared(value, declared)))
 
 
 def _simpler(value: Any, cls: type[Any]) -> object:
@@ -106,11 +110,9 @@ def _simpler(value: Any, cls: type[Any]) -> object:
     if (found := registered(cls)) is not None:
         return found.dump(value)
     if dataclasses.is_dataclass(cls):
-        if (adapter := _adapter_if_marked(cls)) is not None:
-            return _serialized(value, adapter.serializer, adapter.core_schema)
-        return {one.name: getattr(value, one.name, None) for one in dataclasses.fields(cls)}
+        return _fields_of(value, [one.name for one in dataclasses.fields(cls)])
     if derives(cls, "msgspec", "Struct"):
-        return {name: getattr(value, name) for name in cls.__struct_fields__}
+        return _fields_of(value, cls.__struct_fields__)
     if derives(cls, "numpy", "ndarray") or derives(cls, "numpy", "generic"):
         return found_list if type(found_list := value.tolist()) is not cls else float(value)
     if isinstance(value, Mapping):
@@ -118,28 +120,27 @@ def _simpler(value: Any, cls: type[Any]) -> object:
     return list(cast("list[object]", value)) if isinstance(value, _SEQUENCES) else _scalar(value)
 
 
-def _adapter_if_marked(hint: Any) -> Any:
-    """Return pydantic's ``TypeAdapter`` for a type that is no model, if it has an exclusion or a serializer."""
-    try:
-        hash(hint)
-    except TypeError:  # such as a type with a dict as its metadata
-        return _new_adapter_if_marked.__wrapped__(hint)
-    return _new_adapter_if_marked(hint)
+def _fields_of(record: Any, names: Iterable[str]) -> object:
+    """Return the fields of a plain dataclass or a Struct, of which pydantic has written those with marks."""
+    fields = {name: getattr(record, name, None) for name in names}
+    marked = marked_record(record.__class__)
+    if marked is None:
+        return fields
+
+    adapter = marked.adapter
+    if marked.written is None:
+        return _serialized(record, adapter.serializer, adapter.core_schema)
+    written: dict[str, Any] = {}
+    if adapter is not None:
+        given = record if marked.needs_record else {name: fields[name] for name in marked.written if name in fields}
+        written = _serialized(given, adapter.serializer, adapter.core_schema, include=marked.written)
+    left_out = (marked.excluded | marked.written).difference(written)
+    return {name: value for name, value in fields.items() if name not in left_out} | written
 
 
-@functools.lru_cache(1024)
-def _new_adapter_if_marked(hint: Any) -> Any:
-    # A secret needs no help, because its own text is the mask.
-    if all(mark == SECRET for _, mark in marks_in(hint, enters_records=False)):
-        return None
-    pydantic: Any = sys.modules["pydantic"]
-    # A dataclass takes no configuration from an adapter, but it does as a part of another type.
-    return pydantic.TypeAdapter(Optional[hint], config={"arbitrary_types_allowed": True})  # noqa: UP045
-
-
-def _serialized(value: object, serializer: Any, schema: Any) -> object:
+def _serialized(value: object, serializer: Any, schema: Any, include: set[str] | None = None) -> Any:
     """Return what one of pydantic's serializers writes in JSON mode, given the core schema that it was made of."""
-    options = {"mode": "json", "warnings": False, "fallback": as_pydantic}
+    options = {"mode": "json", "warnings": False, "fallback": as_pydantic, "include": include}
     try:
         return serializer.to_python(value, **options)
     except ValueError:  # such as bytes that are no UTF-8; a serializer that raises does so again below

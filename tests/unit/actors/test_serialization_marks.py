@@ -43,7 +43,8 @@ OF_CONTACT = {("Contact.email", "excluded"), ("Contact.tokens", "secret"), ("Con
 @pytest.mark.parametrize(
     ("hint", "outside_nested_records", "everywhere"),
     [
-        (Customer, OF_CUSTOMER, OF_CUSTOMER | OF_CONTACT),
+        (Customer, set[Any](), OF_CUSTOMER | OF_CONTACT),
+        (Annotated[Contact, pydantic.Field(exclude=True)], {("", "excluded")}, {("", "excluded")} | OF_CONTACT),
         (list[Contact], set[Any](), OF_CONTACT),
         (Unmarked, set[Any](), set[Any]()),
     ],

@@ -7,9 +7,10 @@ import enum
 import json
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
-from typing import Any
+from typing import Annotated, Any
 from uuid import UUID
 
+import pydantic
 import pytest
 
 from ringcast import DurableActor, Node, index, stored_list
@@ -122,3 +123,18 @@ async def test_an_export_says_what_it_leaves_out_and_a_pasted_key_gets_a_hint(
         assert "nothing was erased" in said
         await invoke("state", "show", "Label", "--tuple", f'["eu", "{UUID(int=1)}"]', "--node", node.address)
         assert 'write a UUID as {"uuid"' in capsys.readouterr().err
+
+
+class Wallet(DurableActor[list[Annotated[str, pydantic.PlainSerializer(lambda card: card[-4:])]]], name="find.Wallet"):
+    by_size = index(len)
+
+    async def add(self, card: str) -> None:
+        self.state.append(card)
+
+
+async def test_the_form_of_a_view_has_the_masks_of_the_declared_type() -> None:
+    async with Node(discovery=[], hosts=[__name__], store=MemoryStore()) as node:
+        await node.ref(Wallet, "ann").add("4111 1111 1111 1234")
+        for command in (("export", "Wallet"), ("find", "Wallet", "by_size")):
+            result = await invoke("state", *command, "--pydantic", "--node", node.address)
+            assert json.loads(result.stdout)["state"] == ["1234"]

@@ -7,9 +7,10 @@ import enum
 import hashlib
 import json
 import re
+import typing
 from dataclasses import dataclass
 from datetime import UTC, timedelta, timezone
-from typing import Annotated, Any, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import msgspec
 import numpy as np
@@ -21,6 +22,9 @@ from typing_extensions import TypedDict
 
 from ringcast import register
 from ringcast.runtime.durable.rows.json_forms import as_pydantic, json_text, plain
+
+if TYPE_CHECKING:
+    from decimal import Decimal
 
 
 class Status(enum.StrEnum):
@@ -254,6 +258,60 @@ def test_marks_outside_models_are_heeded() -> None:
 
 def test_a_dataclass_without_marks_keeps_the_fields_of_subclasses() -> None:
     assert as_pydantic(Bounded(1, Crate(2, "a"))) == {"count": 1, "box": {"content": 2, "label": "a"}}
+
+
+class Payment(pydantic.BaseModel):
+    card: str = CARD
+
+
+class MaskedPayment(Payment):
+    card: Masked = CARD
+
+
+class Totals(typing.TypedDict):  # pydantic refuses this kind before Python 3.12
+    cents: int
+
+
+class MarkedStruct(msgspec.Struct):
+    card: Masked = CARD
+    note: Hidden = "secret"
+
+
+@dataclass
+class Ledger:
+    totals: Totals
+    fee: Decimal | None
+    pin: Annotated[Decimal | int, pydantic.Field(exclude=True)]
+    card: Masked
+    payment: Payment
+    attached: Any
+
+
+@dataclass
+class DecoratedLedger(Decorated):
+    payment: Payment | None = None
+
+
+@dataclass
+class Summarized:
+    card: Masked = CARD
+
+    @pydantic.model_serializer(mode="wrap")
+    def summary(self, handler: Any) -> str:
+        return f"card {handler(self)['card']}"
+
+
+def test_a_mark_on_one_field_changes_no_other_field() -> None:
+    ledger = Ledger({"cents": 5}, None, 1234, CARD, MaskedPayment(), [Marked(), MarkedStruct(), Summarized()])
+    assert as_pydantic(ledger) == {
+        "totals": {"cents": 5},
+        "fee": None,
+        "card": MASK,
+        "payment": {"card": MASK},
+        "attached": [SCAN, {"card": MASK}, f"card {MASK}"],
+    }
+    decorated = DecoratedLedger(note="secret", price=Marked(), payment=MaskedPayment())
+    assert as_pydantic(decorated) == {"card": MASK, "price": SCAN, "payment": {"card": MASK}}
 
 
 def test_a_huge_integer_costs_only_itself() -> None:
