@@ -64,6 +64,14 @@ class Described(Order):
     customer = cast("Any", property(lambda order: "ANN"))
 
 
+def customer_of(order: Any) -> object:
+    return order.customer
+
+
+def variadic(*orders: Any) -> object:
+    return orders[0].customer
+
+
 def reassigning(order: Any) -> object:
     order = order.note
     return order.customer
@@ -78,7 +86,7 @@ FUNCTIONS: list[tuple[Callable[[Any], object], set[str] | None]] = [
     (lambda order: dataclasses.astuple(order), None),
     (lambda order: sum(len(order.customer) for _ in order.prices), None),
     (lambda order: locals()["order"].customer, None),
-    (lambda *orders: orders[0].customer, None),
+    (variadic, None),
     (operator.attrgetter("customer"), None),
     (reassigning, None),
 ]
@@ -91,7 +99,7 @@ def test_only_a_function_that_just_reads_fields_does_without_the_state(function:
 
 @pytest.mark.parametrize("state", [Shouting, Described, dict[str, str], Order | OrderModel])
 def test_a_state_whose_attributes_are_no_plain_fields_is_decoded_whole(state: Any) -> None:
-    assert fields_read_by([lambda order: order.customer], state) is None
+    assert fields_read_by([customer_of], state) is None
 
 
 class Orders:
