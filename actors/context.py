@@ -305,8 +305,9 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         mailbox are not affected, and neither is the call that cancels.
 
         The runs of a workflow are cancelled with the turn's save, for good. The step that runs or waits raises
-        `RunCancelled`, and later steps still work, to compensate. With `children`, the runs that are their steps are
-        cancelled too, and theirs. `RunHandle.cancel` ends a single run.
+        `RunCancelled`, and later steps still work, to compensate. A further cancellation spares the steps that are
+        taken while that exception is handled. With `children`, the runs that are their steps are cancelled too, and
+        theirs. `RunHandle.cancel` ends a single run.
 
         Returns:
             The number of calls that were cancelled.

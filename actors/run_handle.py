@@ -19,6 +19,7 @@ from ringcast.clock import monotonic
 from ringcast.delays import delays
 from ringcast.errors import (
     MAYBE_EXECUTED,
+    NOT_SENT,
     CallTimeout,
     ConfigError,
     MailboxFull,
@@ -26,6 +27,7 @@ from ringcast.errors import (
     RingcastError,
     StoreError,
     Unreachable,
+    WrongArguments,
 )
 
 from .messages import TIMEOUT_MAX, Message
@@ -52,6 +54,21 @@ PATIENCE = 30.0
 
 FINAL = "is_final"
 """The attribute that marks one of ringcast's errors as the end of a call, rather than a failure to reach the actor."""
+
+ACTOR_IS_BUSY = "is_actor_busy"
+"""The attribute that marks the `CallTimeout` of a cancellation which has arrived, and waits for the end of a turn."""
+
+BUSY_PATIENCE = 600.0
+"""Seconds for which a cancellation is repeated while it only waits for that, unless its ref has a timeout."""
+
+AT_ONCE = "at once"
+"""The option of the stream for a result which asks for an empty item at once, if the run has not ended."""
+
+WITH_STATUS = "with status"
+"""The option of a follower's stream which asks for the run's status as the last item, in place of None."""
+
+FIRST_ANSWER = 5.0
+"""Seconds for which ``result(timeout=0)`` waits for the actor to say whether the run has ended."""
 
 _AWAY = (CallTimeout, MailboxFull, NodeStopped, StoreError, Unreachable)
 
@@ -140,6 +157,8 @@ class RunHandle(Generic[Result_co]):
     async def result(self, timeout: float | timedelta | None = None) -> Result_co:  # noqa: ASYNC109
         """Wait for the run's end, through moves and crashes, and return its result or raise its exception.
 
+        With ``timeout=0`` it does that only if the run has ended already.
+
         Raises:
             UnknownRun: If there is no such run, or if it is not kept any more.
             RunCancelled: If it was cancelled.
@@ -148,12 +167,16 @@ class RunHandle(Generic[Result_co]):
         seconds = None if timeout is None else in_seconds(timeout)
         if seconds is not None and (not isinstance(seconds, int | float) or not seconds >= 0):
             raise ConfigError(f"result(timeout={timeout!r:.100}): give seconds, a timedelta, or None for no limit")
-        scope = asyncio.timeout(None if seconds is None else min(seconds, TIMEOUT_MAX))
+        # A timeout of 0 asks whether the run has ended by now, and even that answer takes a moment.
+        is_poll = seconds == 0
+        scope = asyncio.timeout(None if seconds is None else min(seconds or FIRST_ANSWER, TIMEOUT_MAX))
         try:
-            async with scope, aclosing(self._stream("result", tuple)) as answers:
-                while not (answer := await anext(answers)):
-                    pass
-                return cast("Result_co", answer[0])
+            async with scope, aclosing(self._stream("result", lambda: (None, AT_ONCE) if is_poll else ())) as answers:
+                async for answer in answers:
+                    if answer:
+                        return cast("Result_co", answer[0])
+                    if is_poll:
+                        break
         except TimeoutError:
             if not scope.expired():
                 raise
@@ -167,9 +190,17 @@ class RunHandle(Generic[Result_co]):
             UnknownRun: If there is no such run, or if it is not kept any more.
             WrongArguments: If `after` is not the position of one of this run's events.
         """
-        async with aclosing(self._stream("follow", lambda: (after,))) as batches:
+        async with aclosing(self._follow_to_status(after)) as events:
+            async for event in events:
+                if isinstance(event, RunEvent):
+                    yield event
+
+    async def _follow_to_status(self, after: str | None) -> AsyncGenerator[RunEvent | RunStatus | None, None]:
+        """Yield the events like `follow`, and last the status with which the run has ended. Release 0.4 gives None."""
+        async with aclosing(self._stream("follow", lambda: (after, WITH_STATUS))) as batches:
             async for batch in batches:
-                if batch is None:
+                if batch is None or isinstance(batch, str):
+                    yield cast("RunStatus | None", batch)
                     return
                 for after, step, is_restart, item in batch:
                     yield RunEvent(cast("str", after), step, item, is_restart)
@@ -182,16 +213,28 @@ class RunHandle(Generic[Result_co]):
             for step in found
         ]
 
-    async def cancel(self, children: bool = False) -> bool:
-        """Cancel this run, and with `children` the runs that are its steps, and theirs; see `Context.cancel`.
+    async def cancel(self, children: bool = False, *, force: bool = False) -> bool:
+        """Cancel this run. Each of its tasks gets a `RunCancelled`, and may compensate; see `Context.cancel`.
+
+        Args:
+            children: Also cancel the runs that it has called as steps, and theirs. They may compensate too.
+            force: End this run at once, in any status, without compensation. Only a full member may do that.
 
         Returns:
             True once the cancellation is saved, or False if the run had ended. `result` waits for the end.
 
         Raises:
             UnknownRun: If there is no such run, or if it is not kept any more.
+            NotAllowed: If a client or a limited node asks for `force`.
         """
-        return cast("bool", await self._ask("cancel", bool(children), os.urandom(8).hex()))
+        token = os.urandom(8).hex()
+        if not force:
+            return cast("bool", await self._ask("cancel", bool(children), token))
+        try:
+            return cast("bool", await self._ask("cancel", bool(children), token, "force"))
+        except WrongArguments as error:  # That is how release 0.4 answers the further argument.
+            what = f"{self._name}: cancel(force=True) needs a newer ringcast than 0.4 on the actor's node"
+            raise WrongArguments(what, certainty=NOT_SENT, actor=error.actor, node=error.node) from error
 
     # ---- asking again ----------------------------------------------------------------------------
 
@@ -207,12 +250,14 @@ class RunHandle(Generic[Result_co]):
 
     async def _ask(self, verb: RunVerb, *args: object, patience: float | None = None) -> Any:
         ref: ActorRef = self._ref
-        end, pauses = monotonic() + (patience or (ref._options and ref._options.timeout) or PATIENCE), _pauses()
+        began, pauses = monotonic(), _pauses()
+        given = patience or (ref._options and ref._options.timeout)
         while True:
             try:
                 return await getattr(ref, verb_name(self._handler, verb))(self._unique_id or self.id, *args)
             except _AWAY as error:
-                if not _is_passing(error, ref) or monotonic() + (pause := next(pauses)) >= end:
+                limit = given or (BUSY_PATIENCE if ACTOR_IS_BUSY in vars(error) else PATIENCE)
+                if not _is_passing(error, ref) or monotonic() + (pause := next(pauses)) >= began + limit:
                     raise
             await asyncio.sleep(pause)
 

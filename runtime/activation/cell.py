@@ -603,6 +603,10 @@ class Cell(Mailbox):
             return True
         return False
 
+    def overtakes_mailbox(self, envelope: Envelope) -> bool:
+        """Take a message to a workflow that must not wait in the mailbox, and return whether it was one."""
+        return False
+
     def revoke_call(self, sink: Sink, number: int) -> bool:
         """Cancel a call that its caller is no longer allowed to make. Return whether it was found."""
         return self.cancel_call(sink, number, expired=False)

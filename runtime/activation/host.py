@@ -269,6 +269,7 @@ class Host(Background):
         if envelope.sink is not None and (
             (enter(cell, envelope) if envelope.chain else self.is_leaving and self._refuse_insistent(cell, envelope))
             or apply_key(cell, envelope, once, self.codec)
+            or (envelope.message.options.resumable and cell.overtakes_mailbox(envelope))
             or (cell.backlog is not None and cell.backlog.turns_away(cell, envelope, monotonic()))
             or (self.crowd.line is not None and self.crowd.turns_away(cell, envelope))
             or (self.turns_away is not None and self.turns_away(cell, envelope))

@@ -7,6 +7,8 @@ from typing import Any, get_args
 
 import click
 
+from ringcast.errors import EXECUTED, CallError
+
 from ...actors.run_handle import RunStatus
 from ...security.audit import operator
 from ..reports.run_search import Row, RunSearch
@@ -95,12 +97,14 @@ def show_run(options: QueryOptions, id: str, wanted: str | None) -> None:
 @query_options
 @_names_run
 @click.option("--children", is_flag=True, help="Also cancel the runs that are its steps, and theirs.")
-def cancel(options: QueryOptions, id: str, wanted: str | None, children: bool) -> None:
+@click.option("--force", is_flag=True, help="End it at once, in any status, and skip its compensation.")
+def cancel(options: QueryOptions, id: str, wanted: str | None, children: bool, force: bool) -> None:
     """Cancel one run of a workflow. Its handler gets RunCancelled, and may still compensate.
 
     Exits with code 1 if the run is not found, or has ended.
     """
-    _act(options, id, wanted, "cancel run", "is cancelled", {"children": children})
+    done = "is ended by force" if force else "is cancelled"
+    _act(options, id, wanted, "cancel run", done, {"children": children, "force": force})
 
 
 @runs.command()
@@ -119,7 +123,13 @@ def retry(options: QueryOptions, id: str, wanted: str | None, step: str | None) 
 def _act(options: QueryOptions, id: str, wanted: str | None, what: str, done: str, details: dict[str, Any]) -> None:
     async def ask() -> Row:
         search = RunSearch(options.inquiry())
-        await search.ask_owner(found := await search.with_id(id, wanted), what, by=operator(), **details)
+        found = await search.with_id(id, wanted)
+        answer = await search.ask_owner(found, what, by=operator(), **details)
+        if details.get("force") and not answer.get("is_forced"):
+            raise CallError(
+                f"{_title(found)} is cancelled, but not by force: its node runs ringcast 0.4. Replace that node first",
+                certainty=EXECUTED,
+            )
         return found
 
     found = run(ask())

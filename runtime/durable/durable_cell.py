@@ -191,6 +191,10 @@ class DurableCell(TransactionalCell):
             return True
         return self._withdraw_call(sink, number, expired)
 
+    def overtakes_mailbox(self, envelope: Envelope) -> bool:
+        """If the actor is busy, take a handle's cancellation of a live run ahead of the mailbox, and return True."""
+        return self.task is not None and self.runs is not None and self.runs.overtaking.takes(envelope)
+
     def revoke_call(self, sink: Sink, number: int) -> bool:
         """See `Cell.revoke_call`."""
         return self._withdraw_call(sink, number, expired=False)

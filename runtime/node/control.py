@@ -240,7 +240,8 @@ class Control:
                     done.update(ids=_listed(answer))
             case "cancel run" | "retry run":
                 desk = reports.run_desk(request["class"])
-                with recorded(actor=request["row"], ids=request["unique_id"], step=request.get("from")):
+                forced = {"force": True} if request.get("force") else {}
+                with recorded(actor=request["row"], ids=request["unique_id"], step=request.get("from"), **forced):
                     answer = await desk.act(request, is_retry=what == "retry run")
             case "erase state":
                 from ..durable.retention.erasure import Erasure

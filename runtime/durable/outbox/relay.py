@@ -133,7 +133,7 @@ class Relay(Feature):
 
     def connect(self, system: NodeCalls, locate: Locate, *, is_limited: bool) -> None:
         """Use the node's calls, and answer those of others."""
-        self._system, self._locate, self._is_limited = system, locate, is_limited
+        self._system, self._locate, self.is_limited = system, locate, is_limited
         system.serve(verbs.DELIVER, self._answer)
         system.serve(verbs.DELIVER_TRACED, self._answer)
         system.serve(verbs.DELIVER_FROM, self._answer)
@@ -150,7 +150,7 @@ class Relay(Feature):
 
     def require_sender(self, cell: Cell) -> None:
         """Raise `NotAllowed` on a limited node, whose word on who sent what other nodes do not take."""
-        if self._is_limited:
+        if self.is_limited:
             raise NotAllowed(
                 f"{cell.name} cannot use context.send, because node {self._host.node_id} has a limited credential: "
                 f"host its class on a node that has the cluster's secret"

@@ -6,6 +6,7 @@ from collections.abc import Collection
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
+from .handles.cancelling import Overtaking
 from .handles.description import describe
 from .handles.starter import RunStarter
 from .handles.streams import RunStreams
@@ -23,6 +24,7 @@ class ActorWorkflows(WorkflowRunner):
     Attributes:
         starter: Handles each call of a workflow, and each request of a handle that has one reply.
         streams: Serves the handles that wait for a run's result, or follow its events.
+        overtaking: Takes the cancellations that would otherwise wait in the mailbox.
     """
 
     def __init__(self, node: NodeServices, cell: TransactionalCell, index_id: str | None) -> None:
@@ -30,6 +32,7 @@ class ActorWorkflows(WorkflowRunner):
         super().__init__(node, cell, index_id)
         self.starter = RunStarter(self)
         self.streams = RunStreams(self)
+        self.overtaking = Overtaking(self)
 
     def release_streams(self) -> None:
         """End the streams of handles that would only keep the activation from ending. Those handles ask again."""

@@ -6,6 +6,7 @@ given. Listing and showing read the store, and only cancelling and retrying acti
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
@@ -18,9 +19,10 @@ from ..rows.printable import printable
 from ..rows.row_format import split_head
 from ..rows.row_items import RowItems
 from ..rows.row_names import actor_of_row
+from .handles.cancelling import cancel_ahead_of_mailbox, stage_cancel
 from .handles.description import describe_steps
 from .handles.listing import PAGE, STATUSES, FoundRun
-from .handles.requests import stage_cancel, steps_of
+from .handles.requests import steps_of
 from .handles.retries import stage_retry_of_archived, stage_retry_of_failed
 from .history.archive import ArchivedRun, find_archived, stored_records
 from .history.keys import IndexEntry, archive_item, id_of, is_unique_id
@@ -167,13 +169,18 @@ class OperatorRequests:
         return None
 
     async def act(self, request: Mapping[str, Any], *, is_retry: bool) -> Answer:
-        """Retry a run, perhaps ``from`` a step, or cancel it, perhaps with its ``children``, in a turn of its actor.
+        """Retry a run, perhaps ``from`` a step, or cancel it, perhaps with its ``children`` or by ``force``.
 
         Raises:
             CallError: With the reason, if this node does not own the actor, or if nothing was saved.
         """
         key, id = await self._key_and_id(request)
         cell = cast("TransactionalCell", self._node.relay.cell_of(self._kind, key))
+        cancellation = Cancellation(children=bool(request.get("children")), force=bool(request.get("force")))
+        # Release 0.4 ignores ``force``, and its answer lacks this. So the command can tell the operator.
+        answer = {"is_forced": True} if cancellation.force and not is_retry else {}
+        if not is_retry and await self._cancel_if_active(cell, id, cancellation):
+            return answer
 
         async def stage() -> None:
             runner = self._node.open(cell)
@@ -183,7 +190,7 @@ class OperatorRequests:
             if run is None:
                 raise self._unknown_run(key, id)
             if not is_retry:
-                _stage_cancel(runner, run, Cancellation(children=bool(request.get("children"))))
+                _stage_cancel(runner, run, cancellation)
             elif isinstance(run, WorkflowRun):
                 stage_retry_of_failed(runner, run, request.get("from"))
             else:
@@ -192,7 +199,20 @@ class OperatorRequests:
         why_not_saved = await cell.maintenance.run(stage)
         if why_not_saved is not None:
             raise CallError(f"{cell.name}: {why_not_saved}", certainty=NOT_SENT)
-        return {}
+        runner = self._node.of(cell)
+        if runner is not None and (run := runner.table.get(id)) is not None:
+            runner.end_if_forced(run)
+        return answer
+
+    async def _cancel_if_active(self, cell: TransactionalCell, id: str, request: Cancellation) -> bool:
+        """If a live run's actor is active, cancel the run ahead of its mailbox. Return whether that was saved."""
+        runner = self._node.of(cell) if cell.life.is_serving else None
+        run = None if runner is None else runner.table.get(id)
+        if runner is None or run is None:
+            return False
+        saving = cancel_ahead_of_mailbox(runner, run, request)
+        await asyncio.wait([saving])
+        return not saving.cancelled() and saving.result()
 
     async def _archived(self, cell: TransactionalCell, id: str) -> ArchivedRun | None:
         """Return an actor's archived run, unless it may have expired, so that a sweep could be removing it."""

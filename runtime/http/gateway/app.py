@@ -151,6 +151,8 @@ class _Exchange:
         self._invocation = Invocation(endpoint, actor.key, None, user, self._headers, 0)
         run = runs.RunAddress(app.backend, self._invocation, id)
         if verb == "cancel":
+            if query.get("force", "false") != "false":  # ignoring it would let the user think that it was done
+                raise Problem(403, "Only a full member or an operator may cancel a run by force.", name="NotAllowed")
             if (children := query.get("children", "false")) not in ("true", "false"):
                 raise Problem(422, "`children=` takes true or false.")
             return await self._call(who, actor, run.cancel(children == "true"))

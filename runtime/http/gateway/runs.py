@@ -9,14 +9,23 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from functools import partial
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 from urllib.parse import quote
 
 from starlette.responses import JSONResponse, Response
 
-from ringcast.errors import EXECUTED, NOT_SENT, CallTimeout, MailboxFull, NodeStopped, UnknownRun, Unreachable
+from ringcast.errors import (
+    EXECUTED,
+    NOT_SENT,
+    CallTimeout,
+    MailboxFull,
+    NodeStopped,
+    NotAllowed,
+    UnknownRun,
+    Unreachable,
+)
 
 from ....actors.actor import actor_type
 from ....actors.messages import TIMEOUT_MAX, Message
@@ -155,14 +164,37 @@ def unknown_run() -> Problem:
     return Problem(404, "There is no such run, or it is not kept any more.", name=UnknownRun.__name__)
 
 
+class BadEnd(NamedTuple):
+    """The news that a followed run has failed or was cancelled, so that what it has emitted is incomplete."""
+
+    id: str
+    status: str
+
+
+async def _events_and_bad_end(run: RunHandle[Any], after: str | None) -> AsyncGenerator[RunEvent | BadEnd, None]:
+    """Yield a run's events after a position, and last a `BadEnd` unless it has succeeded."""
+    status: str | None = None
+    async with contextlib.aclosing(run._follow_to_status(after)) as events:
+        async for event in events:
+            if isinstance(event, RunEvent):
+                yield event
+            else:
+                status = event
+    if status is None:  # A node of release 0.4 must be asked, and its `authorize` hook may allow only following.
+        with contextlib.suppress(NotAllowed):
+            status = await run.status()
+    if status in ("failed", "cancelled"):
+        yield BadEnd(run.id, status)
+
+
 class Events:
     """The events of a run. Like a streamed reply, they may be closed while a cancelled task still waits for one."""
 
     def __init__(self, run: RunHandle[Any], after: str | None) -> None:
         """Follow a run behind a position."""
-        self._events = run.follow(after)
+        self._events = _events_and_bad_end(run, after)
 
-    async def __anext__(self) -> RunEvent:
+    async def __anext__(self) -> RunEvent | BadEnd:
         """Return the next event."""
         return await anext(self._events)
 
@@ -172,8 +204,10 @@ class Events:
             await self._events.aclose()
 
 
-def event_lines(event: RunEvent) -> bytes:
+def event_lines(event: RunEvent | BadEnd) -> bytes:
     """Return a run's event as a server-sent one. Its data is one line of JSON, whatever the step and the item are."""
+    if isinstance(event, BadEnd):
+        return b"event: status\ndata: " + json.dumps(event._asdict()).encode()
     start = f'id: {event.position}\ndata: {{"step": {json.dumps(event.step)}'.encode()
     if event.is_restart:
         return b"event: restart\n" + start + b"}"

@@ -92,6 +92,14 @@ async def find_run(runner: WorkflowRunner, handler: Message, id: object, envelop
     return await _Search(runner, handler, id, key_prefix_of(envelope)).find()
 
 
+def find_own_live_run(runner: WorkflowRunner, handler: Message, id: object, envelope: Envelope) -> WorkflowRun | None:
+    """Return the live run that has this unique id, or this idempotency key of the sender's own. It reads no store."""
+    if not isinstance(id, str):
+        return None
+    run = _Search(runner, handler, id, key_prefix_of(envelope)).own_live()
+    return run if run is not None and run.header.method in names_of(runner.cell, handler) else None
+
+
 class _Search:
     """One caller's search for one id."""
 
@@ -122,7 +130,7 @@ class _Search:
 
     async def find(self) -> Found | None:
         """Return the run. The unique id and the caller's own key count first, even if their run has ended."""
-        live = self._table.get(self._id) or self._live_with_key(self._own_key)
+        live = self.own_live()
         if live is not None:
             return live if live.header.method in self._names else None
 
@@ -140,6 +148,10 @@ class _Search:
         if live_of_other is not None:
             return live_of_other
         return next((run for _, run in archived if self._is_member or self._has_handle(run.metadata)), None)
+
+    def own_live(self) -> WorkflowRun | None:
+        """Return the live run of the caller's own idempotency key, or that of the unique id, of whatever workflow."""
+        return self._table.get(self._id) or self._live_with_key(self._own_key)
 
     def _has_handle(self, metadata: RunMetadata) -> bool:
         """Return whether a run is meant to be found by others: it was begun with ``start``, or has ``keep=``."""

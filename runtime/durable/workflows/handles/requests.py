@@ -2,25 +2,26 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING, Any
 
+from ringcast.clock import monotonic
 from ringcast.errors import WrongArguments
 
 from .....actors.run_verbs import RunVerb
 from ....activation.envelope import Envelope
-from ...turn.transaction import transact
 from ..history.archive import ArchivedRun, stored_records
-from ..history.format import cancellations
-from ..history.records import Cancellation
+from ..history.status import RunStatus
 from ..lifecycle.run import WorkflowRun
+from .cancelling import cancel_in_turn, may_force, parse_request, refusal_of_force
 from .description import describe_steps
 from .lookup import Found, find_run, unknown_run
 
 if TYPE_CHECKING:
     from ..lifecycle.runner import WorkflowRunner
 
-TOKEN_MAX = 100
-"""The most characters in the token of a cancellation. It comes from the caller, and is stored."""
+REPLAY_WAIT = 1.0
+"""The most seconds for which ``status`` waits for a replay, which may show that the run is blocked."""
 
 
 async def answer(runner: WorkflowRunner, verb: RunVerb, call: Envelope) -> Any:
@@ -31,14 +32,44 @@ async def answer(runner: WorkflowRunner, verb: RunVerb, call: Envelope) -> Any:
     match verb, call.args:
         case "status", [id]:
             found = await find_run(runner, call.message, id, call)
-            return None if found is None else str(found.status)
+            if isinstance(found, WorkflowRun):
+                await _wait_for_replay(found)
+            return None if found is None else status_for_handle(found)
         case "steps", [id]:
             return await steps_of(runner, await _require_run(runner, id, call))
-        case "cancel", [id, bool(children), str(token)] if len(token) <= TOKEN_MAX:
-            return await _cancel(runner, id, Cancellation(children, token), call)
+        case "cancel", arguments if parsed := parse_request(arguments):
+            id, request = parsed
+            if request.force and not may_force(runner, call):
+                raise refusal_of_force(runner, call)
+            found = await _require_run(runner, id, call)
+            return isinstance(found, WorkflowRun) and await cancel_in_turn(runner, found, request, call)
         case _:
             cell = runner.cell
             raise cell.error(WrongArguments, call.message, f"{cell.name}.{call.message.name}: a malformed {verb}")
+
+
+async def _wait_for_replay(run: WorkflowRun) -> None:
+    """Wait briefly while a run replays its history. The request for its status may be what has activated its actor."""
+    deadline = monotonic() + REPLAY_WAIT
+    if run.execution is None:
+        await asyncio.sleep(0)  # The write that resumes it may have just ended, and its callback starts the execution.
+    while run.records and run.execution is not None and run.execution.is_replaying and monotonic() < deadline:  # noqa: ASYNC110
+        await asyncio.sleep(0.001)
+
+
+def status_for_handle(found: Found) -> str:
+    """Return a run's status. That of a live run takes into account what is not saved, but known."""
+    if not isinstance(found, WorkflowRun):
+        return str(found.status)
+    if found.is_forced:
+        return "cancelled"
+    # A run that was blocked before stays so, until a replay has got through its history with the deployed code.
+    execution = found.execution
+    if execution is None:
+        is_unproven = found.status is RunStatus.RUNNING  # It is about to be resumed.
+    else:
+        is_unproven = not (execution.is_evicted or execution.has_saved_outcome or execution.scheduler.order.is_empty)
+    return "blocked" if found.was_blocked and is_unproven else str(found.status)
 
 
 async def _require_run(runner: WorkflowRunner, id: object, call: Envelope) -> Found:
@@ -47,31 +78,6 @@ async def _require_run(runner: WorkflowRunner, id: object, call: Envelope) -> Fo
     if found is None:
         raise unknown_run(runner.cell, call.message, id)
     return found
-
-
-async def _cancel(runner: WorkflowRunner, id: object, request: Cancellation, call: Envelope) -> bool:
-    """Save the cancellation of a run, and return True. Return False if the run has ended."""
-    run = await _require_run(runner, id, call)
-    if not isinstance(run, WorkflowRun):
-        return False
-
-    async def stage() -> bool:
-        return stage_cancel(runner, run, request)
-
-    is_cancelled: bool = await transact(runner.cell, stage(), call)
-    return is_cancelled
-
-
-def stage_cancel(runner: WorkflowRunner, run: WorkflowRun, request: Cancellation) -> bool:
-    """Add the cancellation of a run to the open transaction. Return False instead if it has ended or failed."""
-    # A handle sends its request again if the reply was lost. That must not count as a second cancellation.
-    if request.token and request in cancellations(run.records.values()):
-        return True
-    has_ended = runner.table.header(run) is None or runner.finisher.is_ending(run)
-    if has_ended or run.header.error is not None:
-        return False
-    runner.table.stage_cancellation(run, request)
-    return True
 
 
 async def steps_of(runner: WorkflowRunner, found: Found) -> list[dict[str, Any]]:

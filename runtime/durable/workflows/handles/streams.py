@@ -3,6 +3,9 @@
 * ``result`` yields ``[]`` now and then while the run goes on, and at its end ``[result]``, or fails with its exception.
 * ``follow`` yields lists of events, which are empty now and then while the run is quiet, and None at its end.
 
+A handle may pass an option, which release 0.4 ignores: for a first ``[]`` at once, or for the run's status instead of
+that None.
+
 The empty items are heartbeats, by which a handle knows that the node is still there. A stream holds no turn. It does
 not keep its actor from moving either: it is cut off, and the handle opens another at the new node.
 """
@@ -19,7 +22,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, CallError, WrongArguments
 
 from .....actors.messages import Message
-from .....actors.run_handle import HEARTBEAT
+from .....actors.run_handle import AT_ONCE, HEARTBEAT, WITH_STATUS
 from .....actors.run_verbs import split_verb
 from ....activation.envelope import ClientSink, Envelope, Sink
 from ....activation.streams import serve_stream
@@ -102,17 +105,17 @@ class RunStreams:
         return any(step.is_outside and step.calling for step in run.execution.steps.values())
 
     async def _items(self, envelope: Envelope) -> AsyncGenerator[Any, None]:
-        """Yield the items of one stream. Its arguments are the run's id, and for ``follow`` a position."""
+        """Yield the items of one stream. Its arguments are the run's id, a position for ``follow``, and an option."""
         cell = self._cell
         name, verb = split_verb(envelope.message.name)
         handler = cell.kind.actor.messages[name]
-        id, after, *_ = (*envelope.args, None, None)
+        id, after, option, *_ = (*envelope.args, None, None, None)
         found = await find_run(self._runner, handler, id, envelope)
         if found is None:
             _fail(envelope, unknown_run(cell, handler, id))
             return
         if verb == "result":
-            async for answer in self._result(envelope, handler, found):
+            async for answer in self._result(envelope, handler, found, answers_at_once=option == AT_ONCE):
                 yield answer
             return
 
@@ -128,7 +131,7 @@ class RunStreams:
                 yield []
             for start in range(0, len(events), BATCH_EVENTS):
                 yield self._as_sent(events[start : start + BATCH_EVENTS])
-        yield None
+        yield _final_status(found) if option == WITH_STATUS else None
 
     # ---- follow ----
 
@@ -184,7 +187,9 @@ class RunStreams:
 
     # ---- result ----
 
-    async def _result(self, envelope: Envelope, handler: Message, found: Found) -> AsyncGenerator[list[Any], None]:
+    async def _result(
+        self, envelope: Envelope, handler: Message, found: Found, *, answers_at_once: bool
+    ) -> AsyncGenerator[list[Any], None]:
         """Yield heartbeats while a run goes on, and then ``[result]``. If it has raised, fail the stream with that."""
         if not isinstance(found, WorkflowRun):
             result, error = await outcome_of(self._cell, handler, found)
@@ -198,7 +203,7 @@ class RunStreams:
             ask = Envelope(handler, sink=waiter, deadline=math.inf)
             self._runner.callers.add(found, ask)
             try:
-                async for heartbeat in self._heartbeats_until_answered(found, handler, waiter):
+                async for heartbeat in self._heartbeats_until_answered(found, handler, waiter, answers_at_once):
                     yield heartbeat
             finally:
                 if ask in found.callers:
@@ -212,7 +217,7 @@ class RunStreams:
             _fail(envelope, error)
 
     async def _heartbeats_until_answered(
-        self, run: WorkflowRun, handler: Message, waiter: _ResultWaiter
+        self, run: WorkflowRun, handler: Message, waiter: _ResultWaiter, starts_with_one: bool
     ) -> AsyncGenerator[list[Any], None]:
         """Yield an empty list at each heartbeat, until `waiter`, a caller of a live run, has got an outcome."""
         cell = self._cell
@@ -221,6 +226,8 @@ class RunStreams:
         if run.header.failure is not None:
             # The run has failed earlier, and was kept because nobody was there to hear of it. Now somebody is.
             self._runner.finisher.finish(run, None, rebuild_error(run.header.failure, cell.store.codec))
+        if starts_with_one and not (run.is_forced or self._runner.finisher.is_ending(run)):
+            last_heartbeat = -1
         while waiter.outcome is None:
             if run.header.error is not None and run.header.failure is None:
                 # It has no exception, because it was stopped for crashing its process. It stays for an operator.
@@ -231,6 +238,13 @@ class RunStreams:
                 yield []
             else:
                 await feed.changed()
+
+
+def _final_status(found: Found) -> str | None:
+    """Return the status of a run whose follower has come to its end."""
+    if not isinstance(found, WorkflowRun):
+        return found.status
+    return found.ended_as or ("failed" if found.header.error is not None else None)
 
 
 def _fail(envelope: Envelope, error: BaseException) -> None:

@@ -147,10 +147,12 @@ class Cancellation(NamedTuple):
     Attributes:
         children: Whether the run's child workflows are cancelled too.
         token: Identifies the request, so that one which is sent again after a lost reply counts once.
+        force: Whether the run is to end at once, without compensation.
     """
 
     children: bool = False
     token: str = ""
+    force: bool = False
 
 
 class StepStatus(enum.IntEnum):

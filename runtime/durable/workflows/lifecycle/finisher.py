@@ -132,7 +132,8 @@ class RunFinisher:
         if error is None:
             outcome = RunOutcome(RunStatus.DONE.value, self._encode_result(run, result))
         else:
-            failure = run.header.failure or self._encode_error(mark_final(error))
+            earlier_failure = None if run.is_forced else run.header.failure
+            failure = earlier_failure or self._encode_error(mark_final(error))
             is_cancellation = all(isinstance(leaf, RunCancelled) for leaf in leaves(error))
             status = end_of(run.header, has_raised=True, is_cancellation=is_cancellation)
             if status is RunStatus.FAILED:
@@ -143,6 +144,7 @@ class RunFinisher:
                 self._log_warning("a run has failed, and its caller is told", run, error=as_text(failure))
             outcome = RunOutcome(status.value, failure, as_text(failure))
 
+        run.ended_as = outcome.status
         may_be_retried = bool(self._options(run).keep) or outcome.status == RunStatus.FAILED
         if may_be_retried and self._archive_seconds(run):
             self._start_task(self._read_back_and_save_end(run, result, error, outcome))

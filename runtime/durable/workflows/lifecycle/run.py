@@ -32,8 +32,11 @@ class WorkflowRun:
         execution: Its execution in this activation, if it has got one. That may have been evicted.
         blocked_reason: Why the deployed code cannot continue it. This is not stored, since other code may fit.
         feed: The events that it emits, once it has emitted any or is followed.
+        was_blocked: Whether the index listed it as blocked when it was loaded.
+        is_forced: Whether a cancellation with ``force=True`` is saved, so that it is about to end.
         is_held: Whether it is queued, and is to get an execution as soon as it no longer is.
         progress_before_replay: For ``cluster(replay=True)``: how far its previous execution had come.
+        ended_as: The status with which it is ending, once that is decided.
         unstored: If its result cannot be stored, the error that is stored in its place.
     """
 
@@ -50,8 +53,11 @@ class WorkflowRun:
     execution: Execution | None = None
     blocked_reason: str | None = None
     feed: EventFeed | None = None
+    was_blocked: bool = False
+    is_forced: bool = False
     is_held: bool = False
     progress_before_replay: Progress | None = None
+    ended_as: str | None = None
     unstored: Exception | None = None
 
     @property

@@ -25,7 +25,7 @@ from ....activation.envelope import Envelope
 from ...rows.printable import printable
 from ...rows.row_items import AT_ONCE
 from ...turn.participant import Participant, Stage
-from ..history.keys import id_of
+from ..history.keys import IndexEntry, id_of
 from ..history.records import NEEDS_STRICT, Cancellation, RunHeader
 from ..history.status import RunEvent, RunStatus
 from ..replay.active_step import OPEN
@@ -36,6 +36,7 @@ from ..steps.workflow_api import WorkflowApi
 from .cell_host import CellHost
 from .failed_runs import FailedRuns
 from .finisher import RunFinisher
+from .forcing import ForcedEnds, has_forced_cancellation
 from .history_writer import HistoryWriter
 from .overlap_queues import OverlapQueues
 from .resumer import RunResumer
@@ -90,6 +91,7 @@ class WorkflowRunner(Participant):
         self.finisher = RunFinisher(cell, self.table, self.writer, self.callers, self.queues, node.parents)
         self.is_closed = False
         self._resumer = RunResumer(self)
+        self._forced_ends = ForcedEnds(self.actor, self.finisher)
         self._failed_runs = FailedRuns(node, cell.kind, cell.key)
         self._state_at_last_write = b""
 
@@ -110,6 +112,8 @@ class WorkflowRunner(Participant):
         for run in self.table:
             self._update_failed_runs(run)
             self.finisher.run_loaded(run)
+            entry = IndexEntry.read(run.metadata.entry)
+            run.was_blocked = entry is not None and entry.status == RunStatus.BLOCKED
             if run.blocked_reason is not None:
                 self._log_blocked(run)
         self.queues.load()
@@ -120,6 +124,8 @@ class WorkflowRunner(Participant):
 
     async def resume(self) -> None:
         """Give each loaded run an execution. Return when the actor may take messages."""
+        for run in list(self.table):
+            self.end_if_forced(run)  # The last activation may have ended between the request and the run's end.
         await self._resumer.resume_all()
 
     # ---- starting and stopping one run ----
@@ -179,6 +185,7 @@ class WorkflowRunner(Participant):
     def _execute(self, run: WorkflowRun, call: Envelope, outline: HistoryOutline) -> None:
         """Start an execution of a run's decoded call, with the outline of its history."""
         execution = Execution(self.actor, RunBinding(self, run), call, outline)
+        execution.is_forced = run.is_forced  # It then only replays, to find the children that are to be cancelled.
         run.execution = execution
         start_handler(execution, WorkflowApi(execution))
         # The execution has what it needs. A run may wait for months, so it keeps no second copy.
@@ -257,7 +264,7 @@ class WorkflowRunner(Participant):
             method=run.header.method,
             id=run.id,
             error=run.stop_reason,
-            advice=f"it goes on with code that fits it; `ringcast state drop {run.id}` removes it",
+            advice=f"it goes on with code that fits it; `ringcast runs cancel {run.id} --force` ends it",
         )
 
     def _update_failed_runs(self, run: WorkflowRun) -> None:
@@ -290,6 +297,11 @@ class WorkflowRunner(Participant):
                     id=run.id,
                 )
         return count
+
+    def end_if_forced(self, run: WorkflowRun) -> None:
+        """If a run's saved history has a cancellation with ``force=True``, end the run without compensation."""
+        if not (self.is_closed or run.is_forced) and run in self.table and has_forced_cancellation(run):
+            self._forced_ends.end(run)
 
     def stage_retry(self, run: WorkflowRun) -> None:
         """Resume a failed run in the open transaction. If its handler has a queue, it goes to the back of that."""

@@ -62,6 +62,11 @@ class CallWork(Protocol):
         """Whether it calls a method of the actor, whose own turn saves the outcome."""
         ...
 
+    @property
+    def has_child(self) -> bool:
+        """Whether the step calls a child workflow."""
+        ...
+
     def cancel_child(self, step: ActiveStep) -> Coroutine[Any, Any, None] | None:
         """Return a coroutine that cancels the step's child workflow, or None if there is no child to cancel."""
         ...
@@ -81,6 +86,7 @@ class ActiveStep:
         scope: Lets a cancellation of the run interrupt the step's work. None until that work starts.
         wait: Set while the step only waits.
         call: Makes its tries. None for a wait or a lock.
+        is_spared: Whether it is part of a compensation, which further cancellations of the run do not interrupt.
         calling: The number of the try that it is making, otherwise 0.
         is_outside: Whether its function is running outside any turn, or has just returned its result from there. Such
             work is not rolled back, so it is worth waiting for when the activation ends.
@@ -94,6 +100,7 @@ class ActiveStep:
         "calling",
         "cancellation",
         "is_outside",
+        "is_spared",
         "number",
         "phase",
         "record",
@@ -122,6 +129,7 @@ class ActiveStep:
         self.wait: StepWait | None = None
         self.calling = 0
         self.is_outside = False
+        self.is_spared = False
         self._cancel_requests_before = task.cancelling()
         self._is_released = False
         self._waiter: asyncio.Future[None] | None = None

@@ -9,15 +9,22 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Iterator
 from types import FrameType
 from typing import Any, cast
 
 _JOINING_MODULES = ("asyncio.tasks", "asyncio.taskgroups")
 """The modules in which `sleep`, `wait`, `as_completed` and task groups are suspended."""
 
-_SIGNAL_WAITS = {("asyncio.locks", "wait"), ("asyncio.queues", "get"), ("anyio._backends._asyncio", "__aexit__")}
-"""The modules and functions in which a task waits for an event, a queue, or a task group of anyio."""
+_PRIMITIVE_MODULES = ("asyncio.locks", "asyncio.queues")
+
+_EVENT_AND_QUEUE_WAITS = {
+    ("asyncio.locks", "wait"),
+    ("asyncio.queues", "get"),
+    ("anyio._backends._asyncio", "__aexit__"),
+}
+"""The modules and functions in which a task waits for an `Event` or a `Condition` (both in ``locks.wait``), for a
+queue, or for a task group of anyio."""
 
 
 def needs_only(awaited: object, own_tasks: Container[object]) -> bool:
@@ -49,19 +56,19 @@ def awaits_own_tasks(coroutine: Any, awaited: object, own_tasks: Container[objec
         coroutine = coroutine.cr_await
 
 
-def awaits_signal(coroutine: Any, awaited: object, own_tasks: Container[object]) -> bool:
-    """Return whether a coroutine waits for an event, a queue or `own_tasks`, and not for a thread or a lock.
+def awaits_event_or_queue(coroutine: Any, awaited: object, own_tasks: Container[object]) -> bool:
+    """Return whether a coroutine waits for an event, a condition, a queue, a timer or `own_tasks`.
 
-    `awaited` is the future that it has last yielded. Unlike `awaits_own_tasks`, this looks through async generators.
+    This is asked to decide whether a run may leave memory inside ``with current_run().self_contained():``. There the
+    workflow has declared that only its own tasks set its events and fill its queues, so such a wait needs nothing from
+    outside. The rules for a cancelled run ask too, to recognise a task group of anyio. A wait for a thread, a lock or a
+    limiter gives False, because something outside the run may end it.
+
+    `awaited` is the future that the coroutine has last yielded. Unlike `awaits_own_tasks`, this looks through async
+    generators.
     """
     innermost: tuple[object, str] = ("", "")
-    while True:
-        if type(coroutine).__name__ == "async_generator_asend":
-            # Only the garbage collector can tell which generator this awaitable belongs to.
-            coroutine = next(held for held in gc.get_referents(coroutine) if hasattr(held, "ag_frame"))
-        frame: FrameType | None = getattr(coroutine, "cr_frame", None) or getattr(coroutine, "ag_frame", None)
-        if frame is None:
-            return innermost in _SIGNAL_WAITS or needs_only(awaited, own_tasks)
+    for frame in _suspended_frames(coroutine):
         module = frame.f_globals.get("__name__")
         function = frame.f_code.co_name
         if function.startswith("acquire"):
@@ -69,6 +76,33 @@ def awaits_signal(coroutine: Any, awaited: object, own_tasks: Container[object])
         if module in _JOINING_MODULES:
             return _joins_only(frame, own_tasks)
         innermost = (module, function)
+    return innermost in _EVENT_AND_QUEUE_WAITS or needs_only(awaited, own_tasks)
+
+
+def awaited_primitive(coroutine: Any) -> object:
+    """Return the event, condition, queue, lock or semaphore of asyncio on which a coroutine waits, or None.
+
+    This is asked in a cancelled run whose tasks all wait. If the run has made that object itself, it is deadlocked.
+    """
+    for frame in _suspended_frames(coroutine):
+        # A limiter of anyio waits on an event that it has just made, but whoever frees a place sets that.
+        if frame.f_code.co_name.startswith("acquire") and frame.f_globals.get("__name__", "").startswith("anyio."):
+            return None
+        if frame.f_globals.get("__name__") in _PRIMITIVE_MODULES:
+            return frame.f_locals.get("self")
+    return None
+
+
+def _suspended_frames(coroutine: Any) -> Iterator[FrameType]:
+    """Yield the frames of a suspended coroutine, from the outermost inwards, also through async generators."""
+    while True:
+        if type(coroutine).__name__ == "async_generator_asend":
+            # Only the garbage collector can tell which generator this awaitable belongs to.
+            coroutine = next(held for held in gc.get_referents(coroutine) if hasattr(held, "ag_frame"))
+        frame: FrameType | None = getattr(coroutine, "cr_frame", None) or getattr(coroutine, "ag_frame", None)
+        if frame is None:
+            return
+        yield frame
         coroutine = getattr(coroutine, "cr_await", None) or getattr(coroutine, "ag_await", None)
 
 

@@ -16,14 +16,15 @@ from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from ringcast.clock import unix_time
-from ringcast.errors import CodecError
+from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled
 
 from .....actors.messages import BackgroundOptions, Message, run_options
 from .....actors.turn import Turn
 from ...turn.awaited_calls import AwaitedCalls
 from ...turn.stored_errors import causes, stored_error
-from ..history.records import CANCEL, StepRecord, StepStatus
-from .active_step import ENDING, INTERRUPTED, SAVED, ActiveStep
+from ..history.records import CANCEL, INTERNAL, StepRecord, StepStatus
+from .active_step import ENDING, INTERRUPTED, OPEN, SAVED, ActiveStep
+from .child_cancellations import ChildCancellations
 from .deviations import Deviations
 from .idleness import IdleTracker
 from .interruption import Interrupted
@@ -81,6 +82,8 @@ class Execution:
         awaited_calls: Finds steps that the handler has forgotten to await.
         task: The task that runs the handler, until that has returned.
         is_evicted: Whether the execution is over. Its steps then raise `CancelledError`.
+        is_forced: Whether the run is being ended by force, so that no further step starts.
+        children: Passes cancellations on to child workflows.
         acted_until: The order of the last outcome that the handler had got when it last reached a step.
         has_saved_outcome: Whether this execution has added any outcome to the history.
         step_failures: The latest exceptions that steps have raised in the handler, by the step's name.
@@ -106,6 +109,10 @@ class Execution:
         self.awaited_calls = AwaitedCalls()
         self.task: asyncio.Task[None] | None = None
         self.is_evicted = False
+        self.is_forced = False
+        self.children = ChildCancellations(actor, run)
+        self._has_logged_spared = False
+        """Whether the log says already that the latest cancellation has spared a compensation."""
         self.acted_until = 0.0
         self.has_saved_outcome = False
         self.step_failures: dict[str, BaseException] = {}
@@ -128,6 +135,15 @@ class Execution:
     def is_shutting_down(self) -> bool:
         """Whether the execution or its activation is ending. A `CancelledError` is then not the handler's doing."""
         return self.is_evicted or self.actor.is_shutting_down
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether the handler is on its way through the history just now, and needs nothing but time for that."""
+        scheduler = self.scheduler
+        if self.is_evicted:
+            return False
+        has_started = bool(scheduler.tasks.alive)
+        return not has_started or (scheduler.ready_queue.is_busy and not scheduler.order.is_empty)
 
     def has_step(self, id_of_step: str | None) -> bool:
         """Return whether the step with this id is under way in this execution."""
@@ -229,12 +245,40 @@ class Execution:
         if step.phase is INTERRUPTED:
             raise Interrupted
 
+    # ---- cancellation of the run ----
+
     def interrupt_steps(self) -> None:
-        """Have the steps that run or wait end with `RunCancelled`."""
+        """Have the steps that run or wait end with `RunCancelled`, except those of a compensation."""
         for step in self.steps.values():
+            if step.is_spared:
+                if step.phase is OPEN:
+                    self.log_spared(step)
             # An inserted step belongs to the run's past, which lies before the cancellation.
-            if not self.scheduler.is_inserted(step):
+            elif not self.scheduler.is_inserted(step):
                 step.interrupt()
+
+    def cancellation_delivered(self) -> None:
+        """Act on a cancellation at its place in the history: interrupt the steps, and cancel children if it says so."""
+        self.interrupt_steps()
+        self.children.cancel_left_behind()
+
+    def log_spared(self, step: ActiveStep) -> None:
+        """Log, once for each cancellation, that a step goes on in spite of it. In release 0.4 it would have ended."""
+        if not self._has_logged_spared and not self.is_forced:
+            self._has_logged_spared = True
+            self.actor.log.warning(
+                "a cancellation does not interrupt a run that is compensating",
+                actor=self.actor.name,
+                method=self.message.name,
+                id=self.run.id,
+                step=step.record.name.lstrip(INTERNAL),
+                advice="cancel(force=True) and `ringcast runs cancel --force` end it without compensation",
+            )
+
+    def deadlock_error(self) -> BaseException:
+        """Return the `RunCancelled` for a task that would wait for ever on one of the run's own queues or events."""
+        text = f"{self.name} was cancelled, while its remaining tasks only waited for each other"
+        return self.actor.error(RunCancelled, self.message, text, MAYBE_EXECUTED)
 
     # ---- saving records ----
 
@@ -322,6 +366,8 @@ class Execution:
             step.wake()
         self.scheduler.outcome_saved(record, step)
         if record.kind == CANCEL:
+            self._has_logged_spared = False
+            self.children.history_changed()
             # The work stops at once, although the handler learns of the cancellation only at its place in the history.
             self.interrupt_steps()
 

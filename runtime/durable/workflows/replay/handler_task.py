@@ -61,6 +61,11 @@ async def _run_handler(execution: Execution) -> None:
     if error is None:
         _warn_of_unfinished_steps(execution)
     execution.evict(has_ended=True)
+    if execution.children.requests:
+        # Only this run's history would have these requests sent again after a crash, so it must outlast them.
+        await asyncio.wait(execution.children.requests)
+        if execution.actor.is_shutting_down:
+            return
     execution.run.finish(result, error)
 
 

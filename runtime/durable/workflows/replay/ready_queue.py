@@ -60,6 +60,11 @@ class ReadyQueue:
         self._rounds = 0
         self._left_in_round = 0
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether callbacks are ready, or `on_idle` is about to be called."""
+        return self._is_drain_scheduled
+
     def add(self, handle: asyncio.Handle) -> asyncio.Handle:
         """Schedule a callback, and return its handle. Once the queue is closed, the event loop runs it."""
         if self._on_idle is None:

@@ -27,6 +27,7 @@ from .stall import StallRules, StallState, StrictStallRules
 from .stalled_replay import PendingSteps, StalledReplay
 from .tasks import WorkflowTasks
 from .timers import TIMER_PREFIX, PendingTimers, WorkflowTimer, fired_record, task_path_in
+from .unwinding import Unwinding
 
 STEPS_REPORTED_MAX = 100
 """After so many new steps, an open step that is still not reached counts as removed, and they are no longer logged."""
@@ -48,8 +49,12 @@ class SchedulerOwner(Protocol):
         """Save the record of an open step again, at the end of the history."""
         ...
 
-    def interrupt_steps(self) -> None:
-        """Have the steps that run or wait end with `RunCancelled`."""
+    def cancellation_delivered(self) -> None:
+        """Have the steps that run or wait end with `RunCancelled`, now that the replay has come to a cancellation."""
+        ...
+
+    def deadlock_error(self) -> BaseException:
+        """Return the `RunCancelled` for a task that would wait for ever on one of the run's own queues or events."""
         ...
 
 
@@ -143,6 +148,8 @@ class ReplayScheduler:
         """Hold nothing back any more, because the execution is over and its tasks must be able to end."""
         self.is_closed = True
         self.ready_queue.close()
+        if self.tasks.unwinding is not None:
+            self.tasks.unwinding.close()
         if self._stall_alarm is not None:
             self._stall_alarm.cancel()
         for timer in self.timers.all:
@@ -264,10 +271,16 @@ class ReplayScheduler:
         self._offer(record, self._deliver_cancellation)
 
     def _deliver_cancellation(self) -> None:
-        self.tasks.cancel()
+        tasks = self.tasks
+        if tasks.unwinding is None:
+            tasks.unwinding = Unwinding(
+                tasks.alive, tasks.mark, self.timers, self.order, self.check_soon, self._owner.deadlock_error
+            )
+        tasks.unwinding.run_cancelled()
+        tasks.cancel()
         # The replay has come to the cancellation, so inserted steps are no longer in front of it, and end too.
         self._steps.inserted.clear()
-        self._owner.interrupt_steps()
+        self._owner.cancellation_delivered()
 
     def _record_delivery(self, name: str, number: float) -> None:
         """Reset the limits that count from the last progress, now that an outcome is delivered."""
@@ -281,6 +294,10 @@ class ReplayScheduler:
         """Do the one next thing for a workflow whose tasks are all waiting. Return whether there was any."""
         if self.locks_awaited or not self.tasks.alive or not self._owner.may_continue:
             return False
+
+        # In a cancelled run, tasks may have been waiting for just this moment, at which none can run.
+        if self.tasks.unwinding is not None and self.tasks.unwinding.advance():
+            return True
 
         # 1. Deliver the next outcome of the history, if a task waits for it.
         name = self.order.deliverable
@@ -429,6 +446,8 @@ class ReplayScheduler:
     ) -> WorkflowTimer:
         """Set a timer for workflow code. If the history says that it has fired, it does so at the same place again."""
         timer = WorkflowTimer(self, self._loop, when, callback, args, context, self.tasks.running_identity())
+        if self.tasks.unwinding is not None and (task := self.tasks.by_task.get(asyncio.current_task())) is not None:
+            self.tasks.unwinding.timer_set(task, timer)
         record = self.timers.add(timer, self.order.position)
         if record is not None:
             self._recorded_timers[record.name] = timer

@@ -22,8 +22,8 @@ from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled
 
 from .....actors.turn import running_turn, set_turn
 from ...turn.stored_errors import has_lost_its_class, rebuild_error
-from ..history.records import INTERNAL, StepRecord, StepStatus
-from .active_step import ENDING, HELD, INTERRUPTED, OPEN, SAVED, ActiveStep, CallWork
+from ..history.records import INTERNAL, SLEEP, UNTIL, StepRecord, StepStatus
+from .active_step import ENDING, HELD, INTERRUPTED, OPEN, SAVED, ActiveStep, CallWork, StepWait
 from .execution import Execution
 from .interruption import Interrupted, Interruptible
 from .outcome_order import is_inserted
@@ -85,6 +85,9 @@ async def run_step(
     execution.steps[name] = step
     execution.acted_until = scheduler.order.position
     workflow_task.is_in_step = True
+    cancellations_before = scheduler.tasks.cancellations
+    if scheduler.tasks.unwinding is not None:
+        step.is_spared = scheduler.tasks.unwinding.step_reached(workflow_task, is_wait=kind in (SLEEP, UNTIL))
     try:
         while True:
             # 1. Get an outcome into the history.
@@ -111,6 +114,10 @@ async def run_step(
         if not is_inserted(record.order):
             identity.last_step = name
         if record.status != _DONE or step.cancellation is not None:
+            if call is not None and call.has_child and record.status != _DONE and not step.is_spared:
+                execution.children.leave_behind(step)
+                if scheduler.tasks.cancellations > cancellations_before:
+                    execution.children.cancel(step)
             await _raise_unless_succeeded(execution, step)
         try:
             result = execution.decode_result(record.outcome)
@@ -127,7 +134,7 @@ async def run_step(
 
 async def _work_until_saved(execution: Execution, step: ActiveStep, work: Work, must_run: bool) -> None:
     """Do the work of a step that may start, and return when an outcome is saved, whatever has ended the work."""
-    if execution.run.forces_replay and not must_run and force_replay(execution):
+    if not must_run and (execution.is_forced or (execution.run.forces_replay and force_replay(execution))):
         await execution.wait_for_eviction()
     began = monotonic()
     if step.call is None:  # a call records the time of each try itself
@@ -137,7 +144,10 @@ async def _work_until_saved(execution: Execution, step: ActiveStep, work: Work, 
     handler_turn = running_turn()
     set_turn(execution.engine_turn)
     try:
-        if not must_run and step.workflow_task.is_cancellation_pending:
+        is_cancelled = not must_run and step.workflow_task.is_cancellation_pending
+        if is_cancelled and step.is_spared:
+            execution.log_spared(step)  # The cancellation stays pending, for the task's next step that is not spared.
+        if is_cancelled and not step.is_spared:
             step.phase = INTERRUPTED
             if step.workflow_task.has_cancelled_child:
                 _warn_of_skipped_step(execution, step)
@@ -180,27 +190,26 @@ async def _save_early_end(execution: Execution, step: ActiveStep, began: float) 
     """
     is_saving_outcome = step.phase is ENDING and not step.record.is_open
     if not is_saving_outcome:
-        if step.phase is INTERRUPTED and step.call is not None:
-            await _cancel_child(execution, step, step.call)
+        if step.phase is INTERRUPTED:
+            await _cancel_child(execution, step)
         status = StepStatus.CANCELLED if step.phase is INTERRUPTED else _ABANDONED
         execution.save_outcome(step, step.record.cut_off(status, ran_for=monotonic() - began))
     await execution.wait_until(step, lambda: step.phase is SAVED)
 
 
-async def _cancel_child(execution: Execution, step: ActiveStep, call: CallWork) -> None:
-    """Pass the run's cancellation on to the step's child workflow, if it has one and the caller has asked for that.
+async def _cancel_child(execution: Execution, step: ActiveStep) -> None:
+    """For ``cancel(children=True)``, cancel the child workflow of a step that is about to end with `RunCancelled`.
 
-    This comes before the step's outcome is saved, so that a replay after a crash would do it again.
+    This returns when the child's actor has saved the cancellation, and does not wait for the child to end. While that
+    actor is busy or unavailable, the request is repeated. If it is refused, that is logged, and the child goes on.
+
+    It comes before the step's outcome is saved, so that after a crash the replay would send the request again.
     """
-    cancelling = call.cancel_child(step)
-    if cancelling is None:
-        return
-    task = execution.actor.background(cancelling)
-    task.add_done_callback(lambda _: step.wake(), context=Context())
-    try:
-        await execution.wait_until(step, task.done)
-    finally:
-        task.cancel()
+    request = execution.children.cancel(step)  # a task of the node, which no cancellation of this task withdraws
+    if request is not None:
+        # The empty context keeps the callback from counting as the workflow's own code.
+        request.add_done_callback(lambda _: step.wake(), context=Context())
+        await execution.wait_until(step, request.done)
 
 
 async def _receive_postponed_cancellation(execution: Execution, step: ActiveStep) -> None:
@@ -279,6 +288,15 @@ async def _raise_unless_succeeded(execution: Execution, step: ActiveStep) -> Non
         raise cancellation
 
     if record.status == StepStatus.CANCELLED:
+        unwinding = execution.scheduler.tasks.unwinding
+        if unwinding is not None and step.workflow_task.living_children:
+            # The exception would cancel the tasks of an open task group, so those compensate first.
+            step.wait = StepWait()
+            try:
+                await unwinding.hold(step.workflow_task, is_in_step=True)
+            except asyncio.CancelledError:
+                if execution.is_shutting_down:  # Otherwise a timeout has come too late: the step has its outcome.
+                    raise
         step.workflow_task.set_cancellation_pending(False)
         text = f"{execution.name} was cancelled by its actor, at the {record.noun} {record.name.lstrip(INTERNAL)!r}"
         raise actor.error(RunCancelled, execution.message, text, MAYBE_EXECUTED)

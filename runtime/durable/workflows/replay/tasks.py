@@ -6,7 +6,7 @@ whenever the task runs, see what it waits for, and track its share of a cancella
 When a run is cancelled, a `RunCancelled` becomes *pending* in each of its tasks, and in any task that one of those
 starts. While it is pending, the task's next step raises it instead of starting. It stops being pending once it has been
 raised in that task: by a step of its own, or by awaiting a task that has ended with it. After that the task's steps
-work again, so that it can compensate.
+work again, so that it can compensate. `unwinding` has the rules that let each task finish doing so.
 """
 
 from __future__ import annotations
@@ -15,16 +15,18 @@ import asyncio
 import zlib
 from collections.abc import Callable, Generator
 from types import TracebackType
-from typing import Any
+from typing import Any, cast
 
 from ringcast.errors import RunCancelled
 
 from ...turn.stored_errors import leaves
-from .awaiting import awaits_own_tasks, awaits_signal
+from .awaiting import awaited_primitive, awaits_event_or_queue, awaits_own_tasks
 from .loop_interceptor import LoopInterceptor
+from .own_primitives import mark_new_primitives
 from .runaways import STEPS_AFTER_EVICTION_MAX, never_finalize
 from .task_identity import TaskIdentity
 from .task_order import StableHashTask, keep_order_in_asyncio_sets
+from .unwinding import Unwinding
 
 
 class WorkflowTask(Generator[Any, Any, Any]):
@@ -32,6 +34,8 @@ class WorkflowTask(Generator[Any, Any, Any]):
 
     Attributes:
         is_in_step: Whether the task is inside a step.
+        depth: 0 for the handler, 1 for a task that the handler has started, and so on.
+        living_children: How many of the tasks that it has started have not ended.
         has_cancelled_child: Whether a task that it has started has got a `RunCancelled` which is still pending here.
         steps_after_eviction: How many steps it has reached since its execution was evicted.
         identity: Recognises it again in a later execution.
@@ -46,9 +50,11 @@ class WorkflowTask(Generator[Any, Any, Any]):
         "_task",
         "_tasks",
         "_tracebacks_before",
+        "depth",
         "has_cancelled_child",
         "identity",
         "is_in_step",
+        "living_children",
         "steps_after_eviction",
     )
 
@@ -61,9 +67,15 @@ class WorkflowTask(Generator[Any, Any, Any]):
         self.steps_after_eviction = 0
         self.has_cancelled_child = False
         self.identity: TaskIdentity = TaskIdentity(None if parent is None else parent.identity)
+        self.living_children = 0
+        self.depth: int = 1 if tasks.alive else 0  # A callback may start a task, which then has no parent.
         self._is_cancellation_pending: bool = tasks.cancellations > 0
         if parent is not None:
             self._is_cancellation_pending = parent.is_cancellation_pending
+            self.depth = parent.depth + 1
+            parent.living_children += 1
+            if tasks.unwinding is not None:
+                tasks.unwinding.task_started(self, parent)
         self._task: asyncio.Task[Any] | None = None
         self._awaited: object = None
         """The future on which the coroutine is suspended."""
@@ -98,6 +110,8 @@ class WorkflowTask(Generator[Any, Any, Any]):
         """Record that the run was cancelled (True), or that this task has got its `RunCancelled` (False)."""
         has_just_got_it = self._is_cancellation_pending and not is_pending
         parent = self._parent
+        if has_just_got_it and self._tasks.unwinding is not None:
+            self._tasks.unwinding.got_cancellation(self)
         if has_just_got_it and parent is not None and parent._is_cancellation_pending:
             parent.has_cancelled_child = True
         self.has_cancelled_child = False
@@ -120,6 +134,10 @@ class WorkflowTask(Generator[Any, Any, Any]):
         if self._is_cancellation_pending and (is_from_task_group or _is_run_cancelled(thrown[0])):
             self.set_cancellation_pending(False)
         try:
+            if self._tasks.unwinding is not None and _has_ended_with(self._awaited, thrown[0]):
+                # The future raises the same by itself. That is better, because during a `throw` Python does not show
+                # in `sys.exception()` what the outer coroutines are handling, and so a compensation would be missed.
+                return self._resume(self._coro.send, None)
             return self._resume(self._coro.throw, *thrown)
         finally:
             del thrown  # the exception's traceback refers to this frame, and that would make a reference cycle
@@ -142,11 +160,19 @@ class WorkflowTask(Generator[Any, Any, Any]):
                 never_finalize(self._coro)
                 raise asyncio.CancelledError  # ends the task, and leaves the coroutine suspended for good
         except BaseException as error:  # a normal return too, which is a `StopIteration`
-            self.end(error)
-            raise
+            unwinding = self._tasks.unwinding
+            outcome = None if unwinding is None else unwinding.outcome_to_hold(self, error, is_handler=self.depth == 0)
+            if unwinding is None or outcome is None:
+                self.end(error)
+                raise
+            # Other tasks of the cancelled run may still be compensating, and this one's end would cut them off.
+            self._coro = unwinding.end_when_released(self, outcome)
+            self._awaited = self._coro.send(None)
         finally:
             del args  # as in `throw`
             interceptor.close()
+            if self._tasks.unwinding is not None:
+                self._tasks.unwinding.task_has_run()
             # Compare the tracebacks now. Later, another task may have raised the same exception.
             if self._tracebacks_before and self.is_cancellation_pending:
                 self._tracebacks_before = []
@@ -161,7 +187,11 @@ class WorkflowTask(Generator[Any, Any, Any]):
         """Remove the task from its execution, and tell its parent if it has ended with the run's cancellation."""
         self._tasks.alive.pop(self, None)
         self._tasks.by_task.pop(self._task, None)
+        if self._tasks.unwinding is not None:
+            self._tasks.unwinding.task_ended(self)
         parent = self._parent
+        if parent is not None:
+            parent.living_children -= 1
         if parent is not None and parent._is_cancellation_pending and error is not None and _is_run_cancelled(error):
             parent._child_cancellations.append(error)
         self._parent = None
@@ -186,12 +216,25 @@ class WorkflowTask(Generator[Any, Any, Any]):
     @property
     def awaits_own_tasks(self) -> bool:
         """Whether it is known to wait only for tasks or timers of the same workflow."""
+        unwinding = self._tasks.unwinding
+        if unwinding is not None and unwinding.is_held(self):
+            return True
         return awaits_own_tasks(self._coro, self._awaited, self._tasks.by_task)
 
     @property
-    def awaits_signal(self) -> bool:
+    def awaited_primitive(self) -> object:
+        """The event, condition, queue, lock or semaphore of asyncio on which it waits, or None."""
+        return awaited_primitive(self._coro) if asyncio.isfuture(self._awaited) and not self._awaited.done() else None
+
+    @property
+    def awaited_future(self) -> asyncio.Future[Any]:
+        """The future on which it is suspended. Use this only if it has an `awaited_primitive`."""
+        return cast("asyncio.Future[Any]", self._awaited)
+
+    @property
+    def awaits_event_or_queue(self) -> bool:
         """Whether it waits for an event, a queue or other tasks, and not for a thread, a lock or a limiter."""
-        return awaits_signal(self._coro, self._awaited, self._tasks.by_task)
+        return awaits_event_or_queue(self._coro, self._awaited, self._tasks.by_task)
 
 
 class WorkflowTasks:
@@ -206,11 +249,16 @@ class WorkflowTasks:
         being_created: The task for which the application's task factory is being called, if any.
         root: The identity of the handler itself, once that has started.
         has_waited_outside: Whether something outside the workflow has woken a task between its steps.
+        unwinding: Has the tasks compensate and end in order. It is None until the run is cancelled.
+        mark: Marks the events and queues that this execution makes.
         hash_seed: Keeps the hashes of its tasks apart from those of other runs, with which they share asyncio's sets.
     """
 
     def __init__(self, interceptor: LoopInterceptor, run_id: str) -> None:
         keep_order_in_asyncio_sets()
+        mark_new_primitives()
+        self.unwinding: Unwinding | None = None
+        self.mark = object()
         self.interceptor = interceptor
         self.alive: dict[WorkflowTask, None] = {}
         self.by_task: dict[object, WorkflowTask] = {}
@@ -267,10 +315,18 @@ class WorkflowTasks:
         """Whether only a step or a timer can make any task continue, as far as is known or was declared."""
         is_self_contained = self.self_contained_blocks > 0
         return all(
-            one.is_in_step or one.awaits_own_tasks or (is_self_contained and one.awaits_signal) for one in self.alive
+            one.is_in_step or one.awaits_own_tasks or (is_self_contained and one.awaits_event_or_queue)
+            for one in self.alive
         )
 
 
 def _is_run_cancelled(error: object) -> bool:
     """Return whether `error` is a `RunCancelled`, or an exception group that holds one."""
     return isinstance(error, BaseException) and any(isinstance(leaf, RunCancelled) for leaf in leaves(error))
+
+
+def _has_ended_with(awaited: object, error: object) -> bool:
+    """Return whether `awaited` is a future that has ended, and that raises `error` when its awaiter is resumed."""
+    if not asyncio.isfuture(awaited) or not awaited.done():
+        return False
+    return isinstance(error, asyncio.CancelledError) if awaited.cancelled() else awaited.exception() is error

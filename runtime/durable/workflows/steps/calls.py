@@ -26,7 +26,7 @@ from ..history.records import StepRecord, StepStatus
 from ..replay.active_step import ActiveStep
 from ..replay.execution import Execution
 from .argument_copies import ArgumentCopies
-from .children import child_cancellation
+from .children import cancel_child_of_step
 from .durable_asks import ask_until_answered
 from .outages import LONGEST_PAUSE, LONGEST_PAUSE_OF_FUNCTION, OutageLog, is_outage, pause_before_repetition
 from .targets import StepTarget
@@ -41,7 +41,7 @@ class _UnstorableResult(Exception):
 class StepCall:
     """One ``context.step`` in one execution."""
 
-    __slots__ = ("_actor", "_execution", "_outages", "_policy", "_target")
+    __slots__ = ("_actor", "_cancellations_passed_on", "_execution", "_outages", "_policy", "_target")
 
     def __init__(self, execution: Execution, call: Callable[[], Any], policy: StepPolicy) -> None:
         """`call` is bound to its arguments, and `policy` has the step's options."""
@@ -50,6 +50,7 @@ class StepCall:
         self._target = StepTarget(call, execution.actor, once=policy.once)
         self._policy = policy
         self._outages: OutageLog | None = None
+        self._cancellations_passed_on = 0
 
     async def __call__(self, step: ActiveStep) -> None:
         """Continue a step from its last record, and make tries until its outcome is saved."""
@@ -83,9 +84,20 @@ class StepCall:
         """Whether the step calls a method of the actor, whose own turn saves the outcome."""
         return self._target.is_own_method
 
+    @property
+    def has_child(self) -> bool:
+        """Whether the step calls a child workflow."""
+        return self._target.is_child
+
     def cancel_child(self, step: ActiveStep) -> Coroutine[Any, Any, None] | None:
-        """Return a coroutine that cancels the step's child workflow, or None if there is no child to cancel."""
-        return child_cancellation(self._execution, self._target, step.record)
+        """Return a coroutine that cancels the step's child, if it has one and a new cancellation is meant for that."""
+        if not self._target.is_child:
+            return None
+        count = self._execution.children.count
+        if count == self._cancellations_passed_on:
+            return None
+        self._cancellations_passed_on = count
+        return cancel_child_of_step(self._execution, self._target, step.record, count)
 
     async def _save_earlier_result(self, step: ActiveStep, outcome: StepRecord, emitted: list[bytes]) -> None:
         """End a step with the outcome and the emitted items of a try that an earlier activation has made."""

@@ -103,7 +103,8 @@ def _is_worth_asking_again(error: Exception, target_name: str, *, is_limited: bo
         # A timeout that names another actor comes from a call which the handler has made, and so is its answer.
         return not is_limited and failed_actor in (None, target_name)
     if isinstance(error, StoreError):
-        # One that names an actor and is not transient says that the store refuses that actor's write, and always will.
+        # One that names no actor is about the store as a whole, such as a lost connection, and so may pass. One that
+        # names an actor and is not transient says that the store refuses that actor's data, and always will.
         return failed_actor is None or error.is_transient
     return True
 

@@ -44,9 +44,13 @@ class RunLocks:
         await self._as_step(self._next_name(what), enter)
 
     async def take(self, what: str, enter: Callable[[], Awaitable[int]]) -> int:
-        """Enter the block of a lock, and return its fencing number. `release` must follow, even if this raises.
+        """Enter ``async with context.lock(…)`` in a workflow, and return the lock's fencing number.
 
-        `enter` really takes the lock. A replay does not call it if the history says that the block has ended.
+        `enter` really takes the lock. A replay does not call it if the history says that the block has ended, and
+        returns the recorded number. If the block has not ended, the lock is taken back, and has a new number.
+
+        The caller must call `release` afterwards even if this raises. The block is registered here in any case, and
+        the lock may have been taken although the step was cancelled.
         """
         task = asyncio.current_task()
         assert task is not None
@@ -61,7 +65,9 @@ class RunLocks:
         fence: int = await self._as_step(block.name, acquire)
         end_of_block = self._execution.run.records.get(f"{block.name} end")
         if end_of_block is not None:
-            block.is_lost = end_of_block.status == StepStatus.FAILED  # Leaving raises if the lock was lost.
+            # Leaving has failed if the lock was lost, which had cancelled the block's task. With this mark, the replay
+            # cancels the task again at the step that was cut off then.
+            block.is_lost = end_of_block.status == StepStatus.FAILED
         elif not block.is_held:
             # The number came from the history: an earlier activation took the lock, and ended inside the block.
             fence = await self._take_back(what, acquire)

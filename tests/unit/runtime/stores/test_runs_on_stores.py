@@ -108,6 +108,10 @@ async def test_an_operator_lists_shows_cancels_and_retries_runs(node: Node) -> N
     assert (await runs(node, "cancel", waiting.id)).exit_code == 0
     with pytest.raises(RunCancelled):
         await waiting.result()
+    forced = await start(node.ref(Order, "two").wait)
+    assert "is ended by force" in (await runs(node, "cancel", forced.id, "--force")).stdout
+    with pytest.raises(RunCancelled, match="by force"):
+        await forced.result()
     await start(using(node.ref(Order, 3), idempotency_key="o-1").wait)
     assert "2 runs have the id" in (await runs(node, "cancel", "o-1")).error
 

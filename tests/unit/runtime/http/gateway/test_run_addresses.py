@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import json
 import threading
@@ -170,3 +171,18 @@ async def test_a_user_finds_no_run_by_the_key_of_another_user_or_of_an_ask(
     stored = f"http {hashlib.sha256(ascii(('eve', 'k')).encode()).hexdigest()}"
     for id, status in [(stored, 404), ("asked", 404), ("started", 200)]:
         assert (await web.get(f"/api/Chat/a/quick/runs/{id}", headers={"user": "bob"})).status_code == status
+
+
+async def test_the_events_of_a_run_that_does_not_succeed_end_with_its_status(web: httpx.AsyncClient) -> None:
+    failing, stopped = await started(web, "fail"), await started(web, "stop")
+    await gates.entered("stop")
+    following = asyncio.ensure_future(web.get(stopped, headers=EVENTS))
+    assert (await web.delete(f"{stopped}?force=true")).status_code == 403
+    assert (await web.delete(stopped)).status_code == 202
+    for address, status, response in [
+        (stopped, "cancelled", await following),
+        (stopped, "cancelled", await web.get(stopped, headers=EVENTS)),
+        (failing, "failed", await web.get(failing, headers=EVENTS)),
+    ]:
+        ending = [(one.get("event"), json.loads(one["data"])) for one in events_in(response)[-2:]]
+        assert ending == [("status", {"id": address.rpartition("/")[2], "status": status}), ("end", None)]

@@ -1,0 +1,191 @@
+"""Saves the cancellation of one run, which a handle or an operator has asked for.
+
+The request of a handle is a message, and normally gets its turn like any other. But a Stop button must not wait behind
+a full mailbox while the run goes on. So at a busy actor it is saved with the runs' own records, which go first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from contextvars import Context
+from typing import TYPE_CHECKING, Any
+
+from ringcast.clock import monotonic
+from ringcast.errors import MAYBE_EXECUTED, CallTimeout, NotAllowed, Unreachable
+
+from .....actors.run_handle import ACTOR_IS_BUSY
+from .....actors.run_verbs import split_verb
+from ....activation.envelope import Envelope
+from ....activation.idempotency import Remembered
+from ...turn.transaction import transact
+from ..history.format import cancellations
+from ..history.records import Cancellation
+from ..lifecycle.run import WorkflowRun
+from .lookup import MEMBER, find_own_live_run, key_prefix_of
+
+if TYPE_CHECKING:
+    from ..lifecycle.runner import WorkflowRunner
+
+TOKEN_MAX = 100
+"""The most characters in the token of a cancellation. It comes from the caller, and is stored."""
+
+OVERTAKING_MAX = 100
+"""The most cancellations that wait ahead of one actor's mailbox. Further ones queue, so that its bound still holds."""
+
+
+def parse_request(arguments: Any) -> tuple[object, Cancellation] | None:
+    """Return the run's id and the request from the arguments of ``cancel``, or None if they are malformed."""
+    match arguments:
+        case [id, bool(children), str(token)] if len(token) <= TOKEN_MAX:
+            return id, Cancellation(children, token)
+        # Release 0.4 refuses this longer form, and so never takes a forced cancellation for an ordinary one.
+        case [id, bool(children), str(token), "force"] if len(token) <= TOKEN_MAX:
+            return id, Cancellation(children, token, force=True)
+        case _:
+            return None
+
+
+def may_force(runner: WorkflowRunner, call: Envelope) -> bool:
+    """Return whether the sender of a request is known to be a full member of the cluster.
+
+    An ``authorize`` hook sees only the verb ``cancel``. One that allows it must not let a user skip a refund.
+    """
+    if key_prefix_of(call) != MEMBER:
+        return False
+    sender = call.sink.first if isinstance(call.sink, Remembered) else call.sink
+    if sender is None or sender.peer == runner.actor.node_id:
+        return not runner.node.relay.is_limited
+    # A request that another node has passed on may be here before its sender has connected, and shown its credential.
+    return getattr(sender, "is_up", False)
+
+
+def refusal_of_force(runner: WorkflowRunner, call: Envelope) -> NotAllowed:
+    """Return the error for a forced cancellation whose sender may not ask for that."""
+    return NotAllowed(
+        f"{runner.cell.name}.{call.message.name}: only a full member or an operator may cancel a run with force=True, "
+        f"because that skips its compensation. Cancel it without force, or use `ringcast runs cancel --force`"
+    )
+
+
+def stage_cancel(runner: WorkflowRunner, run: WorkflowRun, request: Cancellation) -> bool:
+    """Add the cancellation of a run to the open transaction. Return False instead if it has ended.
+
+    A failed run that waits for an operator counts as ended, unless the request is forced.
+    """
+    table = runner.table
+    # A handle sends its request again if the reply was lost. That must not count as a second cancellation.
+    if request.token and request in cancellations(table.records(run)):
+        return True
+    if table.header(run) is None or runner.finisher.is_ending(run) or run.is_forced:
+        return False
+    if run.header.error is not None and not request.force:
+        return False
+    table.stage_cancellation(run, request)
+    if run.blocked_reason is not None and not request.force:
+        runner.actor.log.warning(
+            "a blocked run is cancelled, but can compensate and end only with code that fits it",
+            actor=runner.cell.name,
+            method=run.header.method,
+            id=run.id,
+            advice=f"deploy such code, or end it without compensation: `ringcast runs cancel {run.id} --force`",
+        )
+    return True
+
+
+async def cancel_in_turn(runner: WorkflowRunner, run: WorkflowRun, request: Cancellation, call: Envelope) -> bool:
+    """Save the cancellation of a run in the turn of the message `call`. Return False if the run has ended."""
+
+    async def stage() -> bool:
+        return stage_cancel(runner, run, request)
+
+    is_cancelled: bool = await transact(runner.cell, stage(), call)
+    runner.end_if_forced(run)
+    return is_cancelled
+
+
+def cancel_ahead_of_mailbox(runner: WorkflowRunner, run: WorkflowRun, request: Cancellation) -> asyncio.Future[bool]:
+    """Save a run's cancellation as soon as the actor's present turn ends. The run gets no outcome until then.
+
+    Returns:
+        A future for what `stage_cancel` has returned. It is cancelled if the activation ends first.
+    """
+    answer: asyncio.Future[bool] = runner.actor.loop.create_future()
+    is_cancelled = False
+    # The present turn may be a step of this very run. Its next step must not slip in before the cancellation.
+    scheduler = None if run.execution is None else run.execution.scheduler
+    if scheduler is not None:
+        scheduler.holds += 1
+
+    def stage() -> None:
+        nonlocal is_cancelled
+        is_cancelled = stage_cancel(runner, run, request)
+
+    def after_write(saved: asyncio.Future[None]) -> None:
+        if scheduler is not None:
+            scheduler.holds -= 1
+            scheduler.check_soon()
+        if saved.cancelled():
+            answer.cancel()
+            return
+        runner.end_if_forced(run)
+        if not answer.done():
+            answer.set_result(is_cancelled)
+
+    runner.writer.save(stage, run).add_done_callback(after_write, context=Context())
+    return answer
+
+
+class Overtaking:
+    """Takes the requests of handles to cancel a run, if they would otherwise wait in one activation's mailbox."""
+
+    def __init__(self, runner: WorkflowRunner) -> None:
+        self._runner = runner
+        self._waiting = 0
+
+    def takes(self, envelope: Envelope) -> bool:
+        """If a message that has just arrived cancels a live run, handle it ahead of the mailbox and return True.
+
+        A request whose run is not found must wait its turn, because the call that starts the run may be queued.
+        """
+        runner = self._runner
+        cell = runner.cell
+        name, verb = split_verb(envelope.message.name)
+        parsed = parse_request(envelope.args) if verb == "cancel" else None
+        if parsed is None or runner.is_closed or not cell.life.is_serving or self._waiting >= OVERTAKING_MAX:
+            return False
+        id, request = parsed
+        if isinstance(envelope.sink, Remembered) or (request.force and not may_force(runner, envelope)):
+            return False
+        run = find_own_live_run(runner, cell.kind.actor.messages[name], id, envelope)
+        if run is None:
+            return False
+        self._waiting += 1
+        runner.actor.background(self._answer(envelope, cancel_ahead_of_mailbox(runner, run, request)))
+        return True
+
+    async def _answer(self, envelope: Envelope, saving: asyncio.Future[bool]) -> None:
+        """Answer a request when it is saved, or else, in good time, with an error after which its handle asks again."""
+        cell = self._runner.cell
+        sink = envelope.sink
+        assert sink is not None
+        saving.add_done_callback(self._stop_counting)
+        store_failures = cell.store.failures.count
+        seconds_left = envelope.deadline - monotonic()
+        await asyncio.wait([saving], timeout=None if seconds_left == math.inf else max(seconds_left / 2, 0))
+
+        name = f"{cell.name}.{split_verb(envelope.message.name)[0]}"
+        if saving.cancelled():
+            what = f"{name}: the activation has ended before a cancellation was saved"
+            sink.fail(envelope.number, cell.error(Unreachable, envelope.message, what, MAYBE_EXECUTED))
+        elif saving.done():
+            sink.reply(envelope.number, saving.result())
+        else:
+            what = f"{name}: a cancellation is not saved yet. It will be, when the actor's present turn has ended"
+            error = cell.error(CallTimeout, envelope.message, what, MAYBE_EXECUTED)
+            if cell.store.failures.count == store_failures:
+                vars(error)[ACTOR_IS_BUSY] = True
+            sink.fail(envelope.number, error)
+
+    def _stop_counting(self, _: object) -> None:
+        self._waiting -= 1

@@ -1,0 +1,367 @@
+"""`Unwinding`: the order in which the tasks of a cancelled run end, so that each compensates and the run still ends.
+
+`RunCancelled` is an ordinary exception. Left alone, the first task that raises it would end its siblings, through
+`gather` or a task group, in the middle of their compensation. And a task that waits on a queue would never get it.
+So from the first cancellation on, three rules apply:
+
+1. **A task that is about to end with `RunCancelled` is held** while any other task is *compensating*. So is a task
+   whose step is about to raise it while tasks that it has started are alive, since it might cancel those as it unwinds.
+   When none is compensating, the deepest held tasks in the tree of tasks go on. So a run unwinds from the inside out.
+2. **A step that starts while `RunCancelled` is being handled is spared** by further cancellations.
+3. **If the tasks only wait for each other**, on the run's own queues and events, they get `RunCancelled` there.
+
+A task counts as compensating only while it is in a step or in `asyncio.sleep`, both of which end without the help of a
+held task. So holding cannot deadlock.
+
+All of this is decided when no task can run, and from nothing but what the tasks have been given. So a replay decides
+the same at the same place in the history, and nothing has to be recorded.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+from ringcast.errors import RunCancelled
+
+from ...turn.stored_errors import causes, leaves
+from .own_primitives import is_lock, is_made_by
+
+if TYPE_CHECKING:
+    from .outcome_order import OutcomeOrder
+    from .timers import PendingTimers, WorkflowTimer
+
+DEADLOCK_RAISES = 3
+"""How often one cancellation raises `RunCancelled` in the deadlocked waits of one task. A task that swallows them all
+and waits again is then cancelled as asyncio does it, which ``except Exception`` does not catch."""
+
+
+class Task(Protocol):
+    """One task of the workflow. `WorkflowTask` documents these members."""
+
+    depth: int
+    is_in_step: bool
+
+    @property
+    def is_cancellation_pending(self) -> bool:
+        """Whether it has yet to get the `RunCancelled` of the latest cancellation."""
+        ...
+
+    @property
+    def awaits_own_tasks(self) -> bool:
+        """Whether it waits only for tasks or timers of the same workflow."""
+        ...
+
+    @property
+    def awaits_event_or_queue(self) -> bool:
+        """Whether it waits for an event, a queue or a task group of anyio."""
+        ...
+
+    @property
+    def awaited_primitive(self) -> object:
+        """The event, queue or lock of asyncio on which it waits, or None."""
+        ...
+
+    @property
+    def awaited_future(self) -> asyncio.Future[Any]:
+        """The future on which it is suspended there."""
+        ...
+
+
+class _Hold(NamedTuple):
+    """A task that is held. It goes on when `release` is done. `is_in_step`: its step is yet to raise."""
+
+    release: asyncio.Future[None]
+    is_in_step: bool
+
+
+class CancellationState:
+    """What the rules need to know about one task. A run that was never cancelled has none of these.
+
+    Attributes:
+        is_handling: Whether the task was inside an ``except`` or ``finally`` for a cancellation when it last started a
+            step, a timer or a task. Python does not show that for a suspended task.
+        started_by_handler: If such a block has started this task, directly or not, the state of the block's task.
+        got_cancelled_at: The place in the history at which it, or the task that started it, last got `RunCancelled`.
+        is_step_first_reaction: Whether it reached its present step in direct reaction to that.
+        sleep: The timer of its latest `asyncio.sleep`.
+        deadlock_raises: How often the latest cancellation was raised in a deadlocked wait of it.
+        is_ending: Whether its own code has ended.
+    """
+
+    __slots__ = (
+        "deadlock_raises",
+        "got_cancelled_at",
+        "is_ending",
+        "is_handling",
+        "is_step_first_reaction",
+        "sleep",
+        "started_by_handler",
+    )
+
+    def __init__(self) -> None:
+        self.is_handling = False
+        self.started_by_handler: CancellationState | None = None
+        self.got_cancelled_at: float | None = None
+        self.is_step_first_reaction = False
+        self.sleep: WorkflowTimer | None = None
+        self.deadlock_raises = 0
+        self.is_ending = False
+
+    @property
+    def works_for_handler(self) -> bool:
+        """Whether the task handles a cancellation, or was started by a task that still does."""
+        starter = self.started_by_handler
+        return self.is_handling or (starter is not None and starter.is_handling and not starter.is_ending)
+
+
+class Unwinding:
+    """Applies the rules to one execution of a cancelled run."""
+
+    def __init__(
+        self,
+        alive: dict[Any, None],
+        mark: object,
+        timers: PendingTimers,
+        order: OutcomeOrder,
+        check_soon: Callable[[], None],
+        deadlock_error: Callable[[], BaseException],
+    ) -> None:
+        """Start with no task held.
+
+        Args:
+            alive: The execution's own ordered set of the tasks that have not ended, oldest first.
+            mark: Marks the events and queues that the execution has made.
+            timers: Its timers of asyncio.
+            order: Tells how far it has come in the history.
+            check_soon: Has the scheduler call `advance` once no task can run.
+            deadlock_error: Returns a new `RunCancelled`, to raise in a wait that would never end.
+        """
+        self._check_soon = check_soon
+        self._alive: dict[Task, None] = alive
+        self._mark = mark
+        self._timers = timers
+        self._order = order
+        self._deadlock_error = deadlock_error
+        self._states: dict[Task, CancellationState] = {}
+        self._held: dict[Task, _Hold] = {}
+        self._last_compensating: Task | None = None
+
+    def _state(self, task: Task) -> CancellationState:
+        state = self._states.get(task)
+        if state is None:
+            state = self._states[task] = CancellationState()
+        return state
+
+    # ---- what the tasks report, from inside their own code ----
+
+    def run_cancelled(self) -> None:
+        """Take a further cancellation of the run, which gets its own allowance for deadlocked waits."""
+        for state in self._states.values():
+            state.deadlock_raises = 0
+
+    def got_cancellation(self, task: Task) -> None:
+        """Remember where in the history a task gets `RunCancelled`, to recognise its first reaction later."""
+        self._state(task).got_cancelled_at = self._order.position
+
+    def task_started(self, task: Task, parent: Task) -> None:
+        """Let a new task share its parent's compensation, as the branches of a `gather` in an ``except`` must."""
+        of_parent = self._state(parent)
+        of_parent.is_handling = _is_handling_cancellation()
+        state = self._state(task)
+        state.started_by_handler = of_parent if of_parent.is_handling else of_parent.started_by_handler
+        state.got_cancelled_at = of_parent.got_cancelled_at
+
+    def step_reached(self, task: Task, *, is_wait: bool) -> bool:
+        """Return whether the step that a task has just reached is spared by further cancellations.
+
+        It is if the task is in an ``except`` or a ``finally`` for a cancellation, or was started from one. This must be
+        called from the task's own code, where that can be seen. `is_wait` marks a ``sleep`` or an ``until``.
+        """
+        state = self._state(task)
+        state.is_handling = _is_handling_cancellation()
+        # A task may catch the exception, and compensate behind the block. That looks just like a loop which has
+        # swallowed it and carries on, so the others wait for one such step only, and not for a wait of any length.
+        state.is_step_first_reaction = not is_wait and state.got_cancelled_at == self._order.position
+        return state.works_for_handler
+
+    def timer_set(self, task: Task, timer: WorkflowTimer) -> None:
+        """Called from a task's own code when it sets a timer. Remember a sleep, which may be part of a compensation."""
+        if timer.is_sleep:
+            state = self._state(task)
+            state.is_handling = _is_handling_cancellation()
+            state.sleep = timer
+
+    def task_has_run(self) -> None:
+        """Have the rules applied again, because a task has come to its next wait or to its end."""
+        self._check_soon()
+
+    def task_ended(self, task: Task) -> None:
+        """Forget a task that has ended."""
+        state = self._states.pop(task, None)
+        if state is not None:
+            state.is_ending = True  # The tasks that it has started still refer to this.
+
+    # ---- rule 1: holding tasks ----
+
+    def is_held(self, task: Task) -> bool:
+        """Return whether a task waits for the others to compensate."""
+        return task in self._held
+
+    def outcome_to_hold(self, task: Task, outcome: BaseException, *, is_handler: bool) -> BaseException | None:
+        """Called when a task's code has ended, before asyncio learns of that. Decide whether to hold the task.
+
+        Args:
+            task: The task.
+            outcome: Its exception, or the `StopIteration` with its result.
+            is_handler: Whether it is the run's first task, whose end is the end of the run.
+
+        Returns:
+            None if it may end now. Otherwise what it is to end with, once the others have compensated.
+        """
+        state = self._state(task)
+        if state.is_ending:
+            return None  # It has been held already.
+        state.is_ending = True
+        if isinstance(outcome, asyncio.CancelledError) and state.deadlock_raises > DEADLOCK_RAISES:
+            return self._deadlock_error()  # It was cancelled by rule 3, on behalf of the run's cancellation.
+        if len(self._alive) == 1 or not isinstance(outcome, Exception | BaseExceptionGroup):
+            return None
+        # The end of the handler cuts off all other tasks, whatever it ends with. And a compensation that fails raises
+        # another exception, with the `RunCancelled` as its context.
+        return outcome if is_handler or _comes_from_run_cancelled(outcome) else None
+
+    async def end_when_released(self, task: Task, outcome: BaseException) -> Any:
+        """Hold a task whose code has ended, and then return or raise its `outcome`. This runs in place of that code."""
+        try:
+            await self.hold(task, is_in_step=False)
+        except asyncio.CancelledError:
+            is_failure = not isinstance(outcome, StopIteration) and not _is_only_run_cancelled(outcome)
+            if task.depth == 0 or not is_failure:  # The handler is cancelled only by an eviction.
+                raise
+        if isinstance(outcome, StopIteration):
+            return outcome.value
+        raise outcome
+
+    async def hold(self, task: Task, *, is_in_step: bool) -> None:
+        """Suspend the running task until no task is compensating, and no held task is deeper in the tree."""
+        release: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._held[task] = _Hold(release, is_in_step)
+        try:
+            await release
+        finally:
+            self._held.pop(task, None)
+
+    def _is_compensating(self, task: Task) -> bool:
+        """Return whether the held tasks must go on waiting for a task, because ending now would cut it off.
+
+        That is so while it is in a step which is about to raise `RunCancelled`, or is part of its reaction to that. An
+        `asyncio.sleep` inside its ``except`` or ``finally`` counts too. No other wait does, since it might never end.
+        """
+        if task in self._held or task not in self._alive:
+            return False
+        state = self._state(task)
+        if task.is_in_step:
+            return task.is_cancellation_pending or state.works_for_handler or state.is_step_first_reaction
+        return state.works_for_handler and state.sleep in self._timers.all
+
+    def _is_any_compensating(self) -> bool:
+        """Return whether any task is compensating. It is asked often, so the last one found is tried first."""
+        if self._last_compensating is None or not self._is_compensating(self._last_compensating):
+            # Outcomes tend to come in the order of the tasks, so the newest one stays the answer for longest.
+            self._last_compensating = next(filter(self._is_compensating, reversed(self._alive)), None)
+        return self._last_compensating is not None
+
+    def _release_deepest(self) -> None:
+        """Let the held tasks go on that are deepest in the tree of tasks."""
+        # One that is held in its step has yet to compensate. So it goes just before its own children end, because their
+        # exception would make a task group cancel it.
+        ranks = {task: task.depth + (1.5 if hold.is_in_step else 0) for task, hold in self._held.items()}
+        first = max(ranks.values())
+        for task, rank in ranks.items():
+            if rank == first:
+                release = self._held.pop(task).release
+                if not release.done():
+                    release.set_result(None)
+
+    # ---- rule 3: deadlocks ----
+
+    def _deadlocked_waiters(self) -> list[Task]:
+        """If the run is deadlocked, return the tasks in whose waits `RunCancelled` may be raised. Otherwise none.
+
+        It is deadlocked if no step or timer is under way, and each task waits for another of its tasks, or on a queue,
+        an event or a lock that the run has made itself.
+        """
+        alive = self._alive
+        if self._timers.all or any(task.is_in_step for task in reversed(alive)):
+            return []
+        waiters: list[Task] = []
+        for task in alive:
+            primitive = task.awaited_primitive
+            if primitive is None:
+                if not (task.awaits_own_tasks or task.awaits_event_or_queue):
+                    return []  # It waits for something outside the run, such as a thread.
+            elif not is_made_by(primitive, self._mark):
+                return []  # Somebody outside the run may end this wait.
+            # A run may have made a lock that others share, as in a dict of semaphores that is filled on first use. So a
+            # task that compensates is left to wait for a lock.
+            elif task.is_cancellation_pending or not is_lock(primitive):
+                waiters.append(task)
+        return waiters
+
+    def _break_deadlock(self) -> bool:
+        """Raise `RunCancelled` in the waits of a deadlocked run. Return whether there were any."""
+        waiters = self._deadlocked_waiters()
+        # The tasks that have not had the exception get it first. Their cleanup may be what the others wait for.
+        chosen = [task for task in waiters if task.is_cancellation_pending] or waiters
+        has_woken = False
+        for task in chosen:
+            state = self._state(task)
+            state.deadlock_raises += 1
+            if state.deadlock_raises <= DEADLOCK_RAISES:
+                task.awaited_future.set_exception(self._deadlock_error())
+                has_woken = True
+            elif state.deadlock_raises == DEADLOCK_RAISES + 1:  # One that swallows this too is left to `force=True`.
+                task.awaited_future.cancel()
+                has_woken = True
+        return has_woken
+
+    # ---- for the scheduler ----
+
+    def advance(self) -> bool:
+        """Release held tasks or break a deadlock, if it is time for that. Return whether some task can continue now.
+
+        The scheduler calls this whenever no task of the cancelled run can run, before it delivers the next outcome.
+        """
+        if not self._held:
+            return self._break_deadlock()
+        if self._is_any_compensating():
+            return False
+        self._release_deepest()
+        return True
+
+    def close(self) -> None:
+        """Cancel the held tasks, because the execution is over."""
+        for hold in self._held.values():
+            hold.release.cancel()
+        self._held.clear()
+
+
+def _is_handling_cancellation() -> bool:
+    """Return whether the running code is in an ``except`` or a ``finally`` for a cancellation.
+
+    That includes a `CancelledError`, with which a task group ends the siblings of a task that has got `RunCancelled`.
+    """
+    error = sys.exception()
+    return error is not None and (isinstance(error, asyncio.CancelledError) or _comes_from_run_cancelled(error))
+
+
+def _comes_from_run_cancelled(error: BaseException) -> bool:
+    """Return whether an exception is a `RunCancelled`, holds one in a group, or was raised while one was handled."""
+    return any(isinstance(cause, RunCancelled) for cause in causes(error))
+
+
+def _is_only_run_cancelled(error: BaseException) -> bool:
+    return all(isinstance(leaf, RunCancelled) for leaf in leaves(error))
