@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import sys
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
-from ringcast import Actor, Backoff, DurableActor, current_run, handler
+from ringcast import Actor, Backoff, DurableActor, RunCancelled, current_run, handler
 from ringcast.testing import Cluster
 from tests.simulation.workflows.programs import Node
+
+T = TypeVar("T")
 
 
 class Declined(Exception):
@@ -25,6 +28,8 @@ class Trace:
     seen: list[tuple[str, str]] = field(default_factory=list[tuple[str, str]])
     acted_on: int = 0
     has_ended: bool = False
+    unfinished: set[str] = field(default_factory=set[str])
+    """The parts with a compensation whose body it has begun, and has not finished."""
 
 
 @dataclass
@@ -41,6 +46,9 @@ class Log:
     given: set[str] = field(default_factory=set[str])
     """The steps whose results the handler has got."""
     cancelled: set[str] = field(default_factory=set[str])
+    compensating: set[str] = field(default_factory=set[str])
+    """The parts whose compensation has begun."""
+    compensated: set[str] = field(default_factory=set[str])
     waiting_since: dict[str, float] = field(default_factory=dict[str, float])
     """The conditions that a run waits for."""
     signalled: set[str] = field(default_factory=set[str])
@@ -103,6 +111,22 @@ class KeptFlow(Flow, name="workflows.KeptFlow"):
     @handler(resumable=True, keep=3600)
     async def run(self, name: str, serial: int = 0) -> str:
         return await super().run(name, serial)
+
+
+class Saga(Flow, name="workflows.Saga"):
+    """Plays a workflow of `draw_saga`, and lets its `RunCancelled` through."""
+
+    @handler(resumable=True)
+    async def run(self, name: str, serial: int = 0) -> str:
+        log.passes[name, str(self.context.message_id)].append(trace := Trace())
+        node = log.nodes[name]
+        try:
+            await Player(self, trace, log.is_released).play(node.parts[0] if node.kind == "child" else node)
+        except Exception:
+            trace.has_ended = True
+            raise
+        trace.has_ended = True
+        return name
 
 
 class Desk(DurableActor[list[str]], name="workflows.Desk", idle_after=2):
@@ -173,6 +197,12 @@ def _names(error: BaseException) -> list[str]:
     return [f"Declined {error}" if isinstance(error, Declined) else type(error).__name__]
 
 
+def _quiet(task: asyncio.Task[T]) -> asyncio.Task[T]:
+    """Keep asyncio from logging the exception of a task that nobody awaits."""
+    task.add_done_callback(lambda _: task.cancelled() or task.exception())
+    return task
+
+
 @dataclass
 class Player:
     """One task of one pass."""
@@ -189,9 +219,7 @@ class Player:
         return Player(self.flow, self.trace, self.is_released, self.knows_of_cancellation).play(node)
 
     def task(self, node: Node) -> asyncio.Task[str]:
-        task = asyncio.ensure_future(self.branch(node))
-        task.add_done_callback(lambda _: task.cancelled() or task.exception())
-        return task
+        return _quiet(asyncio.ensure_future(self.branch(node)))
 
     async def play(self, node: Node) -> str:
         try:
@@ -232,7 +260,8 @@ class Player:
 
     async def child_(self, node: Node) -> str:
         context = self.flow.context
-        return await context.step(node.name, context.ref(Flow, node.name).run, node.name, id(self.trace))
+        cls = Saga if isinstance(self.flow, Saga) else Flow
+        return await context.step(node.name, context.ref(cls, node.name).run, node.name, id(self.trace))
 
     async def sleep_(self, node: Node) -> None:
         await self.flow.context.sleep(node.seconds, name=node.name)
@@ -268,6 +297,30 @@ class Player:
             await self.play(node.parts[0])
         finally:
             await self.play(node.parts[1])
+
+    async def compensate_(self, node: Node) -> None:
+        self.trace.unfinished.add(node.name)
+        try:
+            await self.play(node.parts[0])
+        except* RunCancelled:
+            await self._undo(node)
+            raise
+        self.trace.unfinished.remove(node.name)
+
+    async def clean_up_(self, node: Node) -> None:
+        """Compensate in a `finally`, instead of an `except`."""
+        self.trace.unfinished.add(node.name)
+        try:
+            await self.play(node.parts[0])
+            self.trace.unfinished.remove(node.name)
+        finally:
+            if (error := sys.exception()) is not None and "RunCancelled" in _names(error):
+                await self._undo(node)
+
+    async def _undo(self, node: Node) -> None:
+        log.compensating.add(node.name)
+        await self.play(node.parts[1])
+        log.compensated.add(node.name)
 
     async def timeout_(self, node: Node) -> None:
         async with asyncio.timeout(node.seconds):
@@ -343,3 +396,53 @@ class Player:
                     return await part
 
         return await asyncio.gather(*(limited(self.branch(part)) for part in node.parts))
+
+    # ---- tasks that wait for each other ----------------------------------------------------------
+
+    async def pool_(self, node: Node) -> None:
+        """Two workers take the parts from a queue. If both end with a cancellation, nothing ends the `join`."""
+        queue: asyncio.Queue[Node] = asyncio.Queue()
+        for part in node.parts:
+            queue.put_nowait(part)
+
+        async def work() -> None:
+            player = Player(self.flow, self.trace, self.is_released, self.knows_of_cancellation)
+            while True:
+                part = await queue.get()
+                try:
+                    await player.play(part)
+                except Exception as error:
+                    if "RunCancelled" in _names(error):
+                        raise
+                finally:
+                    queue.task_done()
+
+        workers = [_quiet(asyncio.ensure_future(work())) for _ in range(2)]
+        try:
+            await queue.join()
+        finally:
+            for worker in workers:
+                worker.cancel()
+
+    async def relay_(self, node: Node) -> None:
+        """The first part sets an event, for which the others wait. If it is cancelled, nothing sets that."""
+        is_ready = asyncio.Event()
+
+        async def first(part: Coroutine[Any, Any, str]) -> None:
+            try:
+                await part
+            except Exception as error:
+                if "RunCancelled" in _names(error):
+                    raise
+            is_ready.set()
+
+        async def later(part: Coroutine[Any, Any, str]) -> None:
+            with contextlib.closing(part):
+                await is_ready.wait()
+                await part
+
+        works = [first(self.branch(node.parts[0])), *(later(self.branch(part)) for part in node.parts[1:])]
+        tasks = [_quiet(asyncio.ensure_future(work)) for work in works]
+        await asyncio.wait(tasks)
+        for task in tasks:
+            task.result()

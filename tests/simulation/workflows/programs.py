@@ -10,6 +10,8 @@ CALLS = ("function", "flaky", "once", "method", "once method", "ask", "once ask"
 WAITS = ("sleep", "until", "pause")
 """A pause is an `asyncio.sleep`."""
 SIDE_BY_SIDE = ("gather", "gather all", "nested gather", "race", "race on", "as_completed", "group", "semaphore")
+SIGNALLING = ("pool", "relay")
+"""Tasks that wait for each other: workers on an `asyncio.Queue`, and tasks behind an `asyncio.Event`."""
 AROUND = ("try", "finally", "timeout", "wait_for", "wait a while", "lock", "limiter", "child")
 
 
@@ -35,7 +37,7 @@ class Node:
         return "\n  ".join([f"{self.name}: {self.kind}{marks}", *lines])
 
 
-def draw(rng: Random, name: str) -> Node:
+def draw(rng: Random, name: str, side_by_side: tuple[str, ...] = SIDE_BY_SIDE) -> Node:
     """Return a workflow of up to some dozens of steps."""
     names = (f"{name}.{number}" for number in itertools.count())
 
@@ -49,7 +51,7 @@ def draw(rng: Random, name: str) -> Node:
     def tree(depth: int, *, may_lock: bool) -> Node:
         if depth == 0 or rng.random() < 0.15:
             return leaf()
-        kind = rng.choice(rng.choice([("sequence",), SIDE_BY_SIDE, SIDE_BY_SIDE, AROUND, AROUND]))
+        kind = rng.choice(rng.choice([("sequence",), side_by_side, side_by_side, AROUND, AROUND]))
         kind = "try" if kind == "lock" and not may_lock else kind
         count = rng.choice([2, 2, 3, 4]) if kind not in AROUND else 2 if kind in ("try", "finally") else 1
         parts = [tree(depth - 1, may_lock=may_lock and kind != "lock") for _ in range(count)]
@@ -60,3 +62,40 @@ def draw(rng: Random, name: str) -> Node:
 
     rest = Node("sleep", next(names), rng.choice([0, 8, 12]))
     return Node("sequence", name, parts=[guarded(), rest, guarded(), Node("function", next(names))])
+
+
+def draw_saga(rng: Random, name: str) -> Node:
+    """Return a workflow that is made to be cancelled: its parts compensate, and then raise their `RunCancelled`.
+
+    It has no failure, race or timeout, so nothing of its own excuses a compensation that is cut off. A child sleeps for
+    longer than a trial lasts, and so ends only if it is cancelled.
+    """
+    names = (f"{name}.{number}" for number in itertools.count())
+    kinds = ("sequence", "gather", "gather all", "nested gather", "as_completed", "group", "semaphore", *SIGNALLING)
+
+    def function() -> Node:
+        return Node("function", next(names), rng.choice([0, 0.001, 0.5, 1.5]))
+
+    def undo() -> Node:
+        wait = Node(rng.choice(["sleep", "pause"]), next(names), rng.choice([0.5, 4]))
+        kind = rng.choice(["sequence", "sequence", "gather", "group"])
+        return function() if rng.random() < 0.4 else Node(kind, next(names), parts=[function(), wait, function()])
+
+    def compensated(body: Node) -> Node:
+        return Node(rng.choice(["compensate", "compensate", "clean up"]), next(names), parts=[body, undo()])
+
+    def leaf(*, is_endless: bool) -> Node:
+        if is_endless:
+            return Node("sleep", next(names), 1000)
+        return function() if rng.random() < 0.4 else Node("sleep", next(names), rng.choice([1, 4, 14]))
+
+    def tree(depth: int, *, is_endless: bool) -> Node:
+        if depth == 0 or rng.random() < 0.15:
+            return compensated(leaf(is_endless=is_endless))
+        if rng.random() < 0.2:
+            return Node("child", next(names), parts=[tree(depth - 1, is_endless=True)])
+        parts = [tree(depth - 1, is_endless=is_endless) for _ in range(rng.choice([2, 3, 3]))]
+        node = Node(rng.choice(kinds), next(names), parts=parts)
+        return compensated(node) if rng.random() < 0.4 else node
+
+    return Node("sequence", name, parts=[tree(rng.choice([1, 2, 2]), is_endless=False), leaf(is_endless=True)])

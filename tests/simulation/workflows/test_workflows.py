@@ -15,9 +15,11 @@ from ringcast.runtime.durable.workflows.history import event_log
 from ringcast.runtime.durable.workflows.history.archive import ArchivedRun
 from ringcast.runtime.durable.workflows.lifecycle.overlap_queues import OverlapQueues
 from ringcast.runtime.durable.workflows.lifecycle.resumer import RunResumer
+from ringcast.runtime.durable.workflows.replay.child_cancellations import ChildCancellations
 from ringcast.runtime.durable.workflows.replay.idleness import Idleness, IdleTracker
 from ringcast.runtime.durable.workflows.replay.scheduler import ReplayScheduler
 from ringcast.runtime.durable.workflows.replay.tasks import WorkflowTasks
+from ringcast.runtime.durable.workflows.replay.unwinding import Unwinding
 from ringcast.runtime.durable.workflows.steps.argument_copies import ArgumentCopies
 from ringcast.runtime.durable.workflows.steps.workflow_api import WorkflowApi
 from tests.simulation.workflows.trial import FAULTS, violations
@@ -26,14 +28,21 @@ Patch = pytest.MonkeyPatch
 
 
 def test_a_few_workflows_go_on_where_they_were() -> None:
-    assert not violations(0, ("release", "cancel"), count=6)
+    assert not violations(0, ("release", "cancel"), count=6, extra=0)
 
 
 @pytest.mark.slow
 @pytest.mark.smoke
 @pytest.mark.parametrize("seed", [0, 1, 2, 101, 112, 136, 202, 207, 228])
 def test_workflows_go_on_where_they_were(seed: int) -> None:
-    assert not violations(seed, FAULTS if seed == 0 else None), f"make workflows SEED={seed} SEEDS=1"
+    assert not violations(seed, FAULTS if seed == 0 else None, extra=0)
+
+
+@pytest.mark.slow
+@pytest.mark.smoke
+@pytest.mark.parametrize("seed", [3, 12])
+def test_cancelled_workflows_compensate_and_end(seed: int) -> None:
+    assert not violations(seed, count=1)
 
 
 def outcomes_come_as_they_are_reached(patch: Patch) -> None:
@@ -110,4 +119,43 @@ def test_a_planted_violation_is_caught(
 ) -> None:
     plant(monkeypatch)
     seeds = range(16, 36) if plant is once_is_ignored_for_a_method else range(10)  # one seed in eight shows that
-    assert any(kind in dict(violations(seed, faults)) for seed in seeds)
+    assert any(kind in dict(violations(seed, faults, extra=0)) for seed in seeds)
+
+
+def no_task_waits_for_its_siblings(patch: Patch) -> None:
+    patch.setattr(Unwinding, "_is_any_compensating", Mock(return_value=False))
+
+
+def no_step_is_spared(patch: Patch) -> None:
+    real = Unwinding.step_reached
+
+    def step_reached(unwinding: Unwinding, task: Any, *, is_wait: bool) -> bool:
+        real(unwinding, task, is_wait=is_wait)
+        return False
+
+    patch.setattr(Unwinding, "step_reached", step_reached)
+
+
+def no_deadlock_is_broken(patch: Patch) -> None:
+    patch.setattr(Unwinding, "_break_deadlock", Mock(return_value=False))
+
+
+def no_child_is_cancelled(patch: Patch) -> None:
+    patch.setattr(ChildCancellations, "count", 0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("plant", "kind"),
+    [
+        (no_task_waits_for_its_siblings, "compensation-cut-off"),
+        (no_step_is_spared, "compensation-cut-off"),
+        (no_deadlock_is_broken, "cancelled-run-goes-on"),
+        (no_child_is_cancelled, "child-goes-on"),
+    ],
+)
+def test_a_planted_fault_of_cancellation_is_caught(
+    plant: Callable[[Patch], None], kind: str, monkeypatch: Patch
+) -> None:
+    plant(monkeypatch)
+    assert any(kind in dict(violations(seed, (), count=0)) for seed in range(10))

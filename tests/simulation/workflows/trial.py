@@ -1,6 +1,7 @@
 """Plays drawn workflows in a cluster under faults, and holds what has happened against the promise.
 
-The promise: a run that was interrupted goes on exactly where it was. `handles` has those of a run's handle.
+The promise: a run that was interrupted goes on exactly where it was. `handles` has those of a run's handle, and
+`sagas` those of cancellation.
 
     python -m tests.simulation.workflows.trial --first 0 --count 100
 """
@@ -25,10 +26,14 @@ from ringcast.types import Overlap
 from tests.simulation.workflows import actors
 from tests.simulation.workflows.actors import ITEMS, Desk, Flow, KeptFlow, Log, Register, SharedRegister
 from tests.simulation.workflows.handles import Line, Page, Violation, followed, listed
-from tests.simulation.workflows.programs import Node, draw
+from tests.simulation.workflows.programs import SIDE_BY_SIDE, SIGNALLING, Node, draw, draw_saga
+from tests.simulation.workflows.sagas import CancelledSaga
 
 WORKFLOWS = 20
 """The workflows of one seed."""
+
+EXTRA = 5
+"""How many more workflows of a seed also have queues and events, and how many sagas it cancels."""
 
 FAULTS = ("move", "kill", "outage", "unanswered", "release", "cancel")
 EXPECTED = {"RunCancelled", "CancelledError", "TimeoutError", "StepInterrupted", "LockLost"}
@@ -38,12 +43,17 @@ EXPECTED = {"RunCancelled", "CancelledError", "TimeoutError", "StepInterrupted",
 class Trial:
     """One cluster, with the workflows and the faults of a seed."""
 
-    def __init__(self, c: Cluster, seed: int, faults: tuple[str, ...] | None, count: int) -> None:
+    def __init__(self, c: Cluster, seed: int, faults: tuple[str, ...] | None, count: int, extra: int) -> None:
         self.c, self.rng, self.log = c, Random(seed), Log(c)
         actors.log = self.log
         self.faults = tuple(self.rng.sample(FAULTS, self.rng.randint(0, 4))) if faults is None else faults
         self.programs = [draw(self.rng, f"w{number}") for number in range(count)]
-        self.log.nodes = {node.name: node for program in self.programs for node in program.walk()}
+        # These have their own random numbers, so that without them a seed plays what it always has.
+        rng, kinds = Random(f"{seed} extra"), SIDE_BY_SIDE + SIGNALLING * 4
+        self.programs += [draw(rng, f"w{count + number}", kinds) for number in range(extra)]
+        self.sagas = [CancelledSaga(self.log, draw_saga(rng, f"s{n}"), Random(f"{seed} s{n}")) for n in range(extra)]
+        programs = [*self.programs, *(saga.program for saga in self.sagas)]
+        self.log.nodes = {node.name: node for program in programs for node in program.walk()}
         self.is_harsh = not {"kill", "outage", "unanswered"}.isdisjoint(self.faults)
         self.is_calm = True
         cancels = "cancel" in self.faults
@@ -56,7 +66,7 @@ class Trial:
             await self._insist(run if _number(program.name) % 3 == 0 else partial(start, run), program.name)
         names = [program.name for program in self.programs if _number(program.name) % 3]
         following = {name: asyncio.ensure_future(followed(partial(self._handle, name))) for name in names[::3]}
-        lining = [asyncio.ensure_future(line.play()) for line in self.lines]
+        lining = [asyncio.ensure_future(one.play()) for one in (*self.lines, *self.sagas)]
         meddling = [asyncio.ensure_future(work) for work in (self._signal(), self._cancel())]
         for fault in [one for one in self.faults * 2 if one != "cancel"]:
             await asyncio.sleep(self.rng.choice([0.001, 0.5, 1.001, 3, 7]))
@@ -69,7 +79,14 @@ class Trial:
         for task in (*meddling, *lining):
             task.cancel() or task.result()
         await asyncio.sleep(3)
-        found = [*self.log.violations, *self._decisions(), *self._effects(), *await self._states(), *await self._ends()]
+        found = [violation for saga in self.sagas for violation in await saga.violations()]
+        found += [
+            *self.log.violations,
+            *self._decisions(),
+            *self._effects(),
+            *await self._states(),
+            *await self._ends(),
+        ]
         return found or [*await self._events(names, following), *await self._listings(names)]
 
     def _flow(self, key: str) -> Flow:
@@ -168,7 +185,8 @@ class Trial:
     async def _states(self) -> list[Violation]:
         marks = Counter[str]()
         for name, _ in self.log.passes:
-            marks.update(() if (state := await self.c.read(self._flow(name))) is None else state.marks)
+            if name.startswith("w"):  # a saga changes no state
+                marks.update(() if (state := await self.c.read(self._flow(name))) is None else state.marks)
         for program, cls in itertools.product(self.programs, (Register, SharedRegister)):
             marks.update(await self.c.read(self.c.ref(cls, program.name)) or ())
         saving = [
@@ -179,7 +197,8 @@ class Trial:
 
     async def _ends(self) -> list[Violation]:
         """Each run ends. Only a child may be put aside, if it fails after its parent has stopped waiting."""
-        found = [("run-stopped", name) for (name, _), passes in self.log.passes.items() if not passes[-1].has_ended]
+        stopped = [name for (name, _), passes in self.log.passes.items() if not passes[-1].has_ended]
+        found = [("cancelled-run-goes-on" if name in self.log.cancelled else "run-stopped", name) for name in stopped]
         for node in self.c.running:
             listed = await node.run(lambda node: node._parts.durable.unsent.answer("unsent", None))
             found += [("run-put-aside", str(one)) for one in listed["messages"] if "Declined" not in one["error"]]
@@ -225,12 +244,14 @@ def _names_in(node: Node) -> set[str]:
     return {one.name for one in node.walk()}
 
 
-def violations(seed: int, faults: tuple[str, ...] | None = None, count: int = WORKFLOWS) -> list[Violation]:
+def violations(
+    seed: int, faults: tuple[str, ...] | None = None, count: int = WORKFLOWS, extra: int = EXTRA
+) -> list[Violation]:
     """Play the workflows of a seed, by default under its own faults."""
 
     async def main() -> list[Violation]:
         async with cluster(3, hosts=[actors.__name__]) as c:
-            return await Trial(c, seed, faults, count).play()
+            return await Trial(c, seed, faults, count, extra).play()
 
     return run(main, seed, limit=2000)
 
@@ -238,7 +259,7 @@ def violations(seed: int, faults: tuple[str, ...] | None = None, count: int = WO
 def main() -> int:
     parser = argparse.ArgumentParser(description="Play generated workflows under faults.")
     parser.add_argument("--first", type=int, default=0)
-    parser.add_argument("--count", type=int, default=100, help=f"seeds, of {WORKFLOWS} workflows each")
+    parser.add_argument("--count", type=int, default=100, help=f"seeds, of {WORKFLOWS + 2 * EXTRA} workflows each")
     options, failed = parser.parse_args(), 0
     os.environ.setdefault("RINGCAST_LOG", "critical")
     for seed in range(options.first, options.first + options.count):
@@ -247,7 +268,7 @@ def main() -> int:
             print(f"replay it with: make workflows SEED={seed} SEEDS=1", *found[:8], sep="\n  ", flush=True)
             if options.count == 1:
                 print(actors.log.nodes.get(found[0][1].split(".")[0].split()[0], ""))
-    print(f"{options.count - failed} of {options.count} seeds are clean, with {WORKFLOWS} workflows each")
+    print(f"{options.count - failed} of {options.count} seeds are clean, with {WORKFLOWS + 2 * EXTRA} workflows each")
     return int(failed > 0)
 
 
