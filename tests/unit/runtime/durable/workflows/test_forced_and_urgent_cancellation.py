@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -12,6 +13,7 @@ import pytest
 from ringcast import CallTimeout, NotAllowed, RunCancelled, RunHandle, start, tell, using
 from ringcast.runtime.simulation.simulation import SECRET
 from ringcast.security.credential import issue
+from ringcast.security.private import write_private
 from ringcast.security.secret import Secret
 from ringcast.testing import Cluster, cluster, simulated
 from tests.unit.runtime.durable.workflows import orders
@@ -104,12 +106,13 @@ async def test_a_forced_end_outlasts_a_crash_behind_its_request() -> None:
 
 @pytest.mark.parametrize("is_busy", [False, True])
 @simulated(tls=True)
-async def test_a_client_and_a_limited_node_may_cancel_but_not_by_force(is_busy: bool) -> None:
+async def test_a_client_and_a_limited_node_may_cancel_but_not_by_force(is_busy: bool, tmp_path: Path) -> None:
     secret = Secret.parse(SECRET, "secret")
     limited = issue(secret, "simulated", "node", "edge", now=time.time(), ttl=600, allow=["cancelled.Order.*"])
+    write_private(tmp_path / "edge", limited.render())
     async with cluster(2, authorize=lambda *_: True, hosts=[orders.__name__]) as c:
         await c.leave(1)
-        await c.start(1, secret=limited.render(), hosts=[])
+        await c.start(1, secret=tmp_path / "edge", hosts=[])
         await c.settled()
         edge = c.node(1)
         run = await started(c, lambda order: order._book("hotel"))
