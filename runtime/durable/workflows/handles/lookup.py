@@ -97,7 +97,7 @@ def find_own_live_run(runner: WorkflowRunner, handler: Message, id: object, enve
     if not isinstance(id, str):
         return None
     run = _Search(runner, handler, id, key_prefix_of(envelope)).own_live()
-    return run if run is not None and run.header.method in names_of(runner.cell, handler) else None
+    return run if run is not None and run.header.method in runner.cell.kind.actor.names_of(handler.name) else None
 
 
 class _Search:

@@ -274,7 +274,7 @@ class ReplayScheduler:
         tasks = self.tasks
         if tasks.unwinding is None:
             tasks.unwinding = Unwinding(
-                tasks.alive, tasks.mark, self.timers, self.order, self.check_soon, self._owner.deadlock_error
+                tasks.alive, tasks.mark, self.timers.all, self.order, self.check_soon, self._owner.deadlock_error
             )
         tasks.unwinding.run_cancelled()
         tasks.cancel()
@@ -446,8 +446,10 @@ class ReplayScheduler:
     ) -> WorkflowTimer:
         """Set a timer for workflow code. If the history says that it has fired, it does so at the same place again."""
         timer = WorkflowTimer(self, self._loop, when, callback, args, context, self.tasks.running_identity())
-        if self.tasks.unwinding is not None and (task := self.tasks.by_task.get(asyncio.current_task())) is not None:
-            self.tasks.unwinding.timer_set(task, timer)
+        if self.tasks.unwinding is not None and timer.is_sleep:
+            task = self.tasks.by_task.get(asyncio.current_task())
+            if task is not None:
+                self.tasks.unwinding.sleep_began(task, timer)
         record = self.timers.add(timer, self.order.position)
         if record is not None:
             self._recorded_timers[record.name] = timer

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from ringcast.errors import RunCancelled
@@ -31,7 +31,6 @@ from .own_primitives import is_lock, is_made_by
 
 if TYPE_CHECKING:
     from .outcome_order import OutcomeOrder
-    from .timers import PendingTimers, WorkflowTimer
 
 DEADLOCK_RAISES = 3
 """How often one cancellation raises `RunCancelled` in the deadlocked waits of one task. A task that swallows them all
@@ -106,7 +105,7 @@ class CancellationState:
         self.started_by_handler: CancellationState | None = None
         self.got_cancelled_at: float | None = None
         self.is_step_first_reaction = False
-        self.sleep: WorkflowTimer | None = None
+        self.sleep: object = None
         self.deadlock_raises = 0
         self.is_ending = False
 
@@ -124,7 +123,7 @@ class Unwinding:
         self,
         alive: dict[Any, None],
         mark: object,
-        timers: PendingTimers,
+        timers: Collection[object],
         order: OutcomeOrder,
         check_soon: Callable[[], None],
         deadlock_error: Callable[[], BaseException],
@@ -134,7 +133,7 @@ class Unwinding:
         Args:
             alive: The execution's own ordered set of the tasks that have not ended, oldest first.
             mark: Marks the events and queues that the execution has made.
-            timers: Its timers of asyncio.
+            timers: Its own set of the timers of asyncio that have not fired.
             order: Tells how far it has come in the history.
             check_soon: Has the scheduler call `advance` once no task can run.
             deadlock_error: Returns a new `RunCancelled`, to raise in a wait that would never end.
@@ -148,6 +147,7 @@ class Unwinding:
         self._states: dict[Task, CancellationState] = {}
         self._held: dict[Task, _Hold] = {}
         self._last_compensating: Task | None = None
+        self._is_closed = False
 
     def _state(self, task: Task) -> CancellationState:
         state = self._states.get(task)
@@ -187,12 +187,11 @@ class Unwinding:
         state.is_step_first_reaction = not is_wait and state.got_cancelled_at == self._order.position
         return state.works_for_handler
 
-    def timer_set(self, task: Task, timer: WorkflowTimer) -> None:
-        """Called from a task's own code when it sets a timer. Remember a sleep, which may be part of a compensation."""
-        if timer.is_sleep:
-            state = self._state(task)
-            state.is_handling = _is_handling_cancellation()
-            state.sleep = timer
+    def sleep_began(self, task: Task, timer: object) -> None:
+        """Called from a task's own code when it begins an `asyncio.sleep`, which may be part of a compensation."""
+        state = self._state(task)
+        state.is_handling = _is_handling_cancellation()
+        state.sleep = timer
 
     def task_has_run(self) -> None:
         """Have the rules applied again, because a task has come to its next wait or to its end."""
@@ -222,8 +221,8 @@ class Unwinding:
             None if it may end now. Otherwise what it is to end with, once the others have compensated.
         """
         state = self._state(task)
-        if state.is_ending:
-            return None  # It has been held already.
+        if state.is_ending or self._is_closed:
+            return None  # It has been held already, or nothing would release it.
         state.is_ending = True
         if isinstance(outcome, asyncio.CancelledError) and state.deadlock_raises > DEADLOCK_RAISES:
             return self._deadlock_error()  # It was cancelled by rule 3, on behalf of the run's cancellation.
@@ -265,7 +264,7 @@ class Unwinding:
         state = self._state(task)
         if task.is_in_step:
             return task.is_cancellation_pending or state.works_for_handler or state.is_step_first_reaction
-        return state.works_for_handler and state.sleep in self._timers.all
+        return state.works_for_handler and state.sleep in self._timers
 
     def _is_any_compensating(self) -> bool:
         """Return whether any task is compensating. It is asked often, so the last one found is tried first."""
@@ -295,7 +294,7 @@ class Unwinding:
         an event or a lock that the run has made itself.
         """
         alive = self._alive
-        if self._timers.all or any(task.is_in_step for task in reversed(alive)):
+        if self._timers or any(task.is_in_step for task in reversed(alive)):
             return []
         waiters: list[Task] = []
         for task in alive:
@@ -344,6 +343,7 @@ class Unwinding:
 
     def close(self) -> None:
         """Cancel the held tasks, because the execution is over."""
+        self._is_closed = True
         for hold in self._held.values():
             hold.release.cancel()
         self._held.clear()
