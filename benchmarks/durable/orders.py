@@ -52,7 +52,8 @@ def arrived(name: str) -> None:
 
 async def sent_and_arrived(send: ByName, name: str) -> float:
     """Commit a transaction that sends, and return the seconds from then until `arrived` was called."""
-    arrival = _arrivals[name] = asyncio.get_running_loop().create_future()
+    arrival: asyncio.Future[float] = asyncio.get_running_loop().create_future()
+    _arrivals[name] = arrival
     await send(name)
     committed = time.perf_counter()
     return await arrival - committed
