@@ -136,6 +136,15 @@ class ReplayScheduler:
         """Whether steps are under way that a deployment has added in front of recorded ones."""
         return bool(self._steps.inserted)
 
+    @property
+    def is_verifying(self) -> bool:
+        """Whether this is a strict replay that has yet to show that it matches its history.
+
+        Until it has, it must record nothing. The run may be blocked, and the former code must then still fit.
+        """
+        is_replaying = self.order.position < self._history.last_outcome or bool(self._unreached_open_steps)
+        return is_replaying and self._deviations.is_strict
+
     def is_inserted(self, step: ActiveStep) -> bool:
         """Return whether a step is under way in the run's past, ahead of outcomes that are recorded already."""
         return step in self._steps.inserted
@@ -478,6 +487,9 @@ class ReplayScheduler:
 
     def _may_fire(self, timer: WorkflowTimer) -> bool:
         """Return whether a timer that is due, and has not fired in the history, may fire now."""
+        if self.is_verifying:
+            # Only for an abandoned step that holds the replay. A new sleep fires once the replay has stalled on it.
+            return bool(self.holds) and timer in self.timers.new
         if self.order.position >= self._history.last_outcome:
             return True  # the replay is over
         # During a replay it normally waits, since in the earlier execution all recorded outcomes came before it.
@@ -503,7 +515,7 @@ class ReplayScheduler:
         # actor's turn, and nothing can be saved until that step ends.
         self._fire(timer)
         self._has_fired_new_timer = True
-        if timer.name:
+        if timer.name and not self.is_verifying:
             self.holds += 1  # no step may act on the timer until `outcome_saved` has seen its record
             order = self.order.deliver_timer(self._history.next_number_after)
             self._owner.save_timer(fired_record(timer, order))

@@ -94,7 +94,7 @@ async def run_step(
             if step.phase is HELD:
                 if not has_record:
                     execution.unrecorded[step] = None
-                if must_run or scheduler.may_start(step, is_new=is_new):
+                if (must_run and not scheduler.is_verifying) or scheduler.may_start(step, is_new=is_new):
                     step.phase = OPEN
                 else:
                     await execution.wait_until(step, step.take_release)

@@ -21,12 +21,6 @@ async def continue_as_new(execution: Execution, args: tuple[Any, ...], kwargs: d
     if execution.is_evicted:
         await execution.refuse_step()
     scheduler = execution.scheduler
-    if scheduler.has_recorded_later_work():
-        # Not even the default mode may guess here. The new round would repeat those steps, with new idempotency keys.
-        await execution.block(
-            "it calls continue_as_new() at a place that it had passed before, and would repeat the steps since then. "
-            "Deploy the former code again, or put the call behind context.patched()"
-        )
     if execution.steps:
         running = [name.lstrip(INTERNAL) for name in execution.steps][:5]
         raise RuntimeError(
@@ -34,6 +28,16 @@ async def continue_as_new(execution: Execution, args: tuple[Any, ...], kwargs: d
             f"or cancel their tasks and await those"
         )
     call = _encode_call(execution, args, kwargs)
+
+    # These come second, since an earlier execution may have caught one of the errors above, and have gone on.
+    if scheduler.has_recorded_later_work():
+        # Not even the default mode may guess here. The new round would repeat those steps, with new idempotency keys.
+        await execution.block(
+            "it calls continue_as_new() at a place that it had passed before, and would repeat the steps since then. "
+            "Deploy the former code again, or put the call behind context.patched()"
+        )
+    if execution.deviations.is_strict and scheduler.block_if_steps_are_unreached("continued as new instead"):
+        await execution.wait_for_eviction()
 
     task = asyncio.current_task()
     assert task is not None, "a coroutine is awaited in a task"
