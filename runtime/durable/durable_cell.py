@@ -215,7 +215,7 @@ class DurableCell(TransactionalCell):
 
     def open_runs(self) -> ActorWorkflows:
         """Return the runs; see `open_items` for errors."""
-        return self.services.runs.open(self)
+        return self.services.runs.find_or_create(self)
 
     def saved_row(self) -> Claimed | None:
         """Return the row as of the last save, or None if only the store knows it."""

@@ -58,16 +58,20 @@ class NodeWorkflows(Feature):
     async def load(self, cell: TransactionalCell, claimed: Claimed) -> Claimed:
         """Read the runs of a row that an activation has just claimed, if it has any."""
         if cell.items is not None and RUNS in cell.items.committed:
-            await self.open(cell).load()
+            await self.find_or_create(cell).load()
         return claimed
 
-    def of(self, cell: TransactionalCell) -> ActorWorkflows | None:
-        """Return the workflows of an activation, or None if it has not needed them so far."""
+    def find(self, cell: TransactionalCell) -> ActorWorkflows | None:
+        """Return the workflows of an activation, or None if it has loaded no run and has not been asked for one."""
         return cell.participant(ActorWorkflows)
 
-    def open(self, cell: TransactionalCell) -> ActorWorkflows:
-        """Return the workflows of an activation, creating them if needed. Raise `ConfigError` if the store is unfit."""
-        workflows = self.of(cell)
+    def find_or_create(self, cell: TransactionalCell) -> ActorWorkflows:
+        """Return the workflows of an activation. Create them if it has none yet, and add them to its transactions.
+
+        Raises:
+            ConfigError: If the store is an application's own that cannot keep items beside a row, as runs need.
+        """
+        workflows = self.find(cell)
         if workflows is None:
             workflows = cell.join(ActorWorkflows(self, cell, self.index.id_of(cell.kind.actor)))
         return workflows
@@ -97,7 +101,7 @@ class NodeWorkflows(Feature):
         chosen: list[WorkflowRun] = []
 
         async def stage() -> None:
-            chosen[:] = self.open(cell).stage_retry_or_drop(ids, is_retry=is_retry)
+            chosen[:] = self.find_or_create(cell).stage_retry_or_drop(ids, is_retry=is_retry)
 
         why_not_saved = await cell.maintenance.run(stage)
         if why_not_saved is not None:
@@ -119,7 +123,7 @@ class NodeWorkflows(Feature):
 
             async def stage() -> None:
                 self.parents.ring(record_key)
-                workflows = self.of(cell)
+                workflows = self.find(cell)
                 if workflows is not None:
                     workflows.wakeups.stage_due_now()
 

@@ -146,7 +146,7 @@ class OperatorRequests:
     async def _details_from_memory(self, key: Any, id: str) -> _RunDetails | None:
         """Describe a live run whose actor is active on this node. Only there are the steps known that run just now."""
         cell = cast("TransactionalCell | None", self._kind.cells.get(key))
-        runner = self._node.of(cell) if cell is not None and cell.is_sound else None
+        runner = self._node.find(cell) if cell is not None and cell.is_sound else None
         run = None if runner is None else runner.table.get(id)
         if runner is None or run is None:
             return None
@@ -183,7 +183,7 @@ class OperatorRequests:
             return answer
 
         async def stage() -> None:
-            runner = self._node.open(cell)
+            runner = self._node.find_or_create(cell)
             run = runner.table.get(id) or await self._archived(cell, id)
             if runner.is_closed:
                 raise ValueError("its activation has ended; try again")
@@ -199,14 +199,14 @@ class OperatorRequests:
         why_not_saved = await cell.maintenance.run(stage)
         if why_not_saved is not None:
             raise CallError(f"{cell.name}: {why_not_saved}", certainty=NOT_SENT)
-        runner = self._node.of(cell)
+        runner = self._node.find(cell)
         if runner is not None and (run := runner.table.get(id)) is not None:
             runner.end_if_forced(run)
         return answer
 
     async def _cancel_if_active(self, cell: TransactionalCell, id: str, request: Cancellation) -> bool:
         """If a live run's actor is active, cancel the run ahead of its mailbox. Return whether that was saved."""
-        runner = self._node.of(cell) if cell.life.is_serving else None
+        runner = self._node.find(cell) if cell.life.is_serving else None
         run = None if runner is None else runner.table.get(id)
         if runner is None or run is None:
             return False

@@ -29,7 +29,7 @@ from ringcast.testing import Cluster, cluster, run
 from tests.simulation.workflows import actors
 from tests.simulation.workflows.actors import Flow, Log, Player, Trace
 from tests.simulation.workflows.handles import Violation
-from tests.simulation.workflows.programs import CALLS, SIDE_BY_SIDE, Node, draw
+from tests.simulation.workflows.programs import CALLS, SIDE_BY_SIDE, SIGNALLING, Node, draw
 
 WORKFLOWS = 10
 """The workflows of one seed."""
@@ -163,7 +163,7 @@ def _is_entered(part: Node, entered: set[str]) -> bool:
 
 
 def _draw_round(rng: Random, name: str) -> Node:
-    program = draw(rng, name)
+    program = draw(rng, name, SIDE_BY_SIDE + SIGNALLING)
     for node in program.walk():
         node.release = None
         node.kind = "sequence" if node.kind == "child" else node.kind

@@ -16,12 +16,15 @@ from ringcast.runtime.durable.workflows.history.archive import ArchivedRun
 from ringcast.runtime.durable.workflows.lifecycle.overlap_queues import OverlapQueues
 from ringcast.runtime.durable.workflows.lifecycle.resumer import RunResumer
 from ringcast.runtime.durable.workflows.replay.child_cancellations import ChildCancellations
+from ringcast.runtime.durable.workflows.replay.deviations import Deviations
 from ringcast.runtime.durable.workflows.replay.idleness import Idleness, IdleTracker
 from ringcast.runtime.durable.workflows.replay.scheduler import ReplayScheduler
+from ringcast.runtime.durable.workflows.replay.stall import StallRules, StrictStallRules
 from ringcast.runtime.durable.workflows.replay.tasks import WorkflowTasks
 from ringcast.runtime.durable.workflows.replay.unwinding import Unwinding
 from ringcast.runtime.durable.workflows.steps.argument_copies import ArgumentCopies
 from ringcast.runtime.durable.workflows.steps.workflow_api import WorkflowApi
+from tests.simulation.workflows import deployments
 from tests.simulation.workflows.trial import FAULTS, violations
 
 Patch = pytest.MonkeyPatch
@@ -43,6 +46,23 @@ def test_workflows_go_on_where_they_were(seed: int) -> None:
 @pytest.mark.parametrize("seed", [3, 12])
 def test_cancelled_workflows_compensate_and_end(seed: int) -> None:
     assert not violations(seed, count=1)
+
+
+def test_a_few_strict_workflows_survive_deployments() -> None:
+    assert not deployments.violations(0, count=4)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, 9))
+def test_strict_workflows_survive_deployments(seed: int) -> None:
+    assert not deployments.violations(seed)
+
+
+@pytest.mark.slow
+def test_a_strict_workflow_that_guesses_is_caught(monkeypatch: Patch) -> None:
+    monkeypatch.setattr(StrictStallRules, "decide", StallRules.decide)
+    monkeypatch.setattr(Deviations, "block_if_added_before", Mock(return_value=False))
+    assert any("other-past" in dict(deployments.violations(seed)) for seed in range(10))
 
 
 def outcomes_come_as_they_are_reached(patch: Patch) -> None:

@@ -93,7 +93,10 @@ class HistoryWriter:
         return saved
 
     def stop(self) -> None:
-        """Give up on all changes that are not saved yet, because the activation ends."""
+        """Called when the activation ends: take no further changes, and cancel the futures of those that wait.
+
+        A write that is under way may still succeed. The next activation finds out by reading the history.
+        """
         self._is_stopped = True
         for _, _, saved in self._waiting:
             if saved is not None:

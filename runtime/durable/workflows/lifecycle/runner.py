@@ -212,6 +212,8 @@ class WorkflowRunner(Participant):
 
     def start_next_round(self, run: WorkflowRun) -> None:
         """Give a run a new execution, now that its new call and its emptied history are saved."""
+        if run.is_forced:
+            return  # it is about to end
         run.execution = None
         run.progress_before_replay = None
         run.records = dict(run.records)  # a dict keeps the memory of the entries that were removed from it

@@ -6,14 +6,21 @@ A workflow with ``strict=True`` is blocked instead.
 
 from __future__ import annotations
 
+from collections.abc import Container
 from functools import partial
 from typing import TYPE_CHECKING
 
+from .....actors.messages import Message, run_options
 from ..history.records import INTERNAL, STEP, TIMER, StepRecord
 
 if TYPE_CHECKING:
     from ..actor_host import ActorHost
+    from .active_step import ActiveStep
+    from .outline import HistoryOutline
     from .run_host import RunHost
+
+STEPS_LOGGED_MAX = 100
+"""After so many new steps, an open step that is still not reached counts as removed, and they are no longer logged."""
 
 _ADVICE = "guard a change with context.patched(), or use @handler(strict=True) to block such a run"
 
@@ -24,18 +31,46 @@ class Deviations:
     Attributes:
         is_strict: Whether the handler has ``strict=True``.
         skipped_until: Records up to this order may be unreachable, because the run has passed them by before.
-        rewound_until: An operator's retry has changed the history up to this order, so it may have gaps there.
+        unreached_open_steps: The records of the steps that were under way in the previous execution, and that the
+            handler has not come back to yet. The scheduler removes each one when it is reached.
     """
 
-    __slots__ = ("_actor", "_method", "_run", "is_strict", "rewound_until", "skipped_until")
-
-    def __init__(self, actor: ActorHost, run: RunHost, method: str, *, is_strict: bool) -> None:
-        self.is_strict = is_strict
+    def __init__(
+        self, actor: ActorHost, run: RunHost, handler: Message, outline: HistoryOutline, reached: Container[str]
+    ) -> None:
+        """`outline` describes the history that is replayed. `reached` will hold the names of the steps reached."""
+        self.is_strict = run_options(handler).strict
         self.skipped_until = run.extras.skipped_until
-        self.rewound_until = run.extras.rewound_until
+        self._rewound_until = run.extras.rewound_until
+        self.unreached_open_steps = {
+            name: record for name, record in outline.open_steps.items() if record.order > self._excused_until
+        }
         self._actor = actor
         self._run = run
-        self._method = method
+        self._method = handler.name
+        self._outline = outline
+        self._reached = reached
+        self._steps_logged = 0
+
+    @property
+    def _excused_until(self) -> float:
+        """The order up to which a record need not be reached: it was skipped before, or a retry has left gaps."""
+        return max(self.skipped_until, self._rewound_until)
+
+    # ---- the default mode ----
+
+    def log_started_before(self, new_steps: list[ActiveStep], unreached: StepRecord) -> None:
+        """Log steps that start at the end of a replay, although the open step `unreached` has not been reached yet.
+
+        That is the usual sign of a step which a deployment has added just before the one in which the run waits.
+        """
+        for step in new_steps:
+            self.log_inserted(step.record.name, before=unreached)
+        # The open step may instead be gone for good, and then the run goes on without it.
+        self._accept_gaps_until(self._outline.last_step)
+        self._steps_logged += len(new_steps)
+        if self._steps_logged >= STEPS_LOGGED_MAX:
+            self.unreached_open_steps.clear()
 
     def log_inserted(self, step: str, before: StepRecord) -> None:
         """Log that a new step runs in the past of the run, in front of a record."""
@@ -45,9 +80,9 @@ class Deviations:
         """Log that no task has reached a record, unless an earlier execution has passed it by already."""
         if record.order > self.skipped_until:
             self._log("a run skips a record that its code no longer reaches", step=record.name.lstrip(INTERNAL))
-            self.accept_gaps_until(record.order)
+            self._accept_gaps_until(record.order)
 
-    def accept_gaps_until(self, order: float) -> None:
+    def _accept_gaps_until(self, order: float) -> None:
         """Save that the run has gone past the records up to `order`, so that a later ``strict=True`` accepts that."""
         if order > self.skipped_until:
             self.skipped_until = order
@@ -56,6 +91,40 @@ class Deviations:
     def _log(self, event: str, **fields: str) -> None:
         actor = self._actor
         actor.log.warning(event, actor=actor.name, method=self._method, id=self._run.id, **fields, advice=_ADVICE)
+
+    # ---- strict=True ----
+
+    def block_if_added_before(self, replayed: ActiveStep, waiting: list[ActiveStep]) -> bool:
+        """Block the run if one of the `waiting` steps has no record, although it was reached before a `replayed` one.
+
+        Saving an outcome also records all steps that were reached before it and are still open. So such a step is new.
+        If it has a task of its own it stalls no replay, and only this check finds it. Return whether it has.
+        """
+        record = replayed.record
+        is_from_history = self._rewound_until < record.order <= self._outline.last_outcome
+        # Release 0.3 recorded neither times nor open steps, and a method's own turn may overtake their records.
+        is_method = replayed.call is not None and replayed.call.runs_as_turn
+        if not is_from_history or not record.times or is_method:
+            return False
+        added = next((step.record for step in waiting if step.record.name not in self._run.records), None)
+        if added is not None:
+            self.block(record, f"came to {describe(added)} before it, which has no record")
+        return added is not None
+
+    def block_if_steps_are_unreached(self, instead: str) -> bool:
+        """When the handler ends, block the run if it has left out a recorded step. Return whether it is blocked.
+
+        `instead` says how the handler has ended, for the error.
+        """
+        if self._outline.last_unreached_step(self._reached) <= self._excused_until:
+            return False
+        unreached = (
+            record
+            for record in self._run.records.values()
+            if not record.is_internal and record.name not in self._reached and record.order > self._excused_until
+        )
+        self.block(min(unreached, key=lambda record: record.order), instead)
+        return True
 
     def block(self, record: StepRecord, instead: str) -> None:
         """Block a strict run. `instead` says what the handler did in place of reaching `record`."""

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from ringcast.clock import unix_time
 from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled
 
-from .....actors.messages import BackgroundOptions, Message, run_options
+from .....actors.messages import BackgroundOptions, Message
 from .....actors.turn import Turn
 from ...turn.awaited_calls import AwaitedCalls
 from ...turn.stored_errors import causes, stored_error
@@ -99,8 +99,7 @@ class Execution:
         self.engine_turn = actor.new_turn(EngineTurn, envelope)
         self.steps: dict[str, ActiveStep] = {}
         self.reached: set[str] = set()
-        handler = envelope.message
-        self.deviations = Deviations(actor, run, handler.name, is_strict=run_options(handler).strict)
+        self.deviations = Deviations(actor, run, envelope.message, outline, self.reached)
         self.scheduler = ReplayScheduler(actor.loop, self, run.id, run.records, outline, self.reached, self.deviations)
         self.lock_blocks = LockBlocks()
         self.idle_tracker = IdleTracker(

@@ -55,7 +55,7 @@ async def _run_handler(execution: Execution) -> None:
         return
     if execution.deviations.is_strict:
         ending = "returned" if error is None else f"raised {error!r:.200}"
-        if execution.scheduler.block_if_steps_are_unreached(f"{ending} without coming to it"):
+        if execution.deviations.block_if_steps_are_unreached(f"{ending} without coming to it"):
             return
     _warn_of_unreached_records(execution)
     if error is None:

@@ -18,7 +18,7 @@ from typing import Any, Protocol
 
 from ..history.records import CANCEL, TIMER, StepRecord
 from .active_step import ActiveStep
-from .deviations import Deviations, describe
+from .deviations import Deviations
 from .loop_interceptor import LoopInterceptor
 from .outcome_order import OutcomeOrder, is_inserted
 from .outline import HistoryOutline
@@ -28,9 +28,6 @@ from .stalled_replay import PendingSteps, StalledReplay
 from .tasks import WorkflowTasks
 from .timers import TIMER_PREFIX, PendingTimers, WorkflowTimer, fired_record, task_path_in
 from .unwinding import Unwinding
-
-STEPS_REPORTED_MAX = 100
-"""After so many new steps, an open step that is still not reached counts as removed, and they are no longer logged."""
 
 
 class SchedulerOwner(Protocol):
@@ -62,10 +59,13 @@ class ReplayScheduler:
     """Decides when the tasks of one execution may continue.
 
     Attributes:
-        order: The outcomes that are still to be delivered.
+        order: The `OutcomeOrder`, a queue of the outcomes that are still to be delivered. They are sorted by the number
+            in each record's own field ``order``.
         tasks: The workflow's tasks.
         timers: The timers that the workflow has set, and that have not fired.
-        holds: While this is above 0, no step starts or gets its outcome, but timers fire.
+        holds: While this is above 0, no step starts or gets its outcome, but timers fire. It counts the fired
+            timers and the answers of ``patched`` that are not saved yet, and the abandoned steps that wait to be
+            cancelled again.
         locks_awaited: While this is above 0, nothing happens at all. The run is taking a cluster lock back.
         is_closed: Whether the execution is over, so that the event loop has taken over its tasks.
     """
@@ -105,12 +105,7 @@ class ReplayScheduler:
         self._history = outline
         self._reached = reached
         self._deviations = deviations
-        excused_until = max(deviations.skipped_until, deviations.rewound_until)
-        self._unreached_open_steps = {
-            name: one for name, one in outline.open_steps.items() if one.order > excused_until
-        }
-        """The steps that were under way in the previous execution, and that the handler has not come back to yet."""
-        self._steps_reported = 0
+        self._unreached_open_steps = deviations.unreached_open_steps
         self._has_fired_new_timer = False
         self._steps = PendingSteps()
         self._stall_rules = StrictStallRules() if deviations.is_strict else StallRules()
@@ -200,43 +195,22 @@ class ReplayScheduler:
         return False
 
     def _block_if_step_was_added_before(self, step: ActiveStep) -> bool:
-        """Block a strict run if a new step waits beside a replayed `step`, although it would have a record by now.
-
-        Saving an outcome also records all steps that were reached before it and are still open. A step that is started
-        in a task of its own stalls no replay, so only this shows that a deployment has put it into the run's past.
-        """
-        record = step.record
-        is_replayed = self._deviations.rewound_until < record.order <= self._history.last_outcome
-        # Release 0.3 recorded neither times nor open steps, and a method's own turn may overtake their records.
-        proves_it = is_replayed and bool(record.times) and not (step.call is not None and step.call.runs_as_turn)
+        """Block a strict run if a step without a record waits beside the replayed `step`. Return whether it has."""
         # If a thread or the clock has had a say, the tasks may have come to their steps in another order this time.
-        if not proves_it or self.tasks.has_waited_outside or self._has_fired_new_timer:
+        if self.tasks.has_waited_outside or self._has_fired_new_timer:
             return False
-        added = next((one.record for one in self._steps.new if one.record.name not in self._records), None)
-        if added is not None:
-            self._deviations.block(record, f"came to {describe(added)} before it, which has no record")
-        return added is not None
+        return self._deviations.block_if_added_before(step, self._steps.new)
 
     def has_recorded_later_work(self) -> bool:
         """Return whether the history has a step, a timer or a lock that lies ahead, and that no task has reached.
 
-        If so, an earlier execution has passed the place where the handler is now.
+        If so, an earlier execution has passed the place where the handler is now. ``patched`` then answers False, and
+        ``continue_as_new`` blocks the run.
         """
         position = self.order.position
         if self._history.last_unreached_step(self._reached) > position:
             return True
         return self._history.last_unreached_timer_or_lock(self._deliveries) > position
-
-    def block_if_steps_are_unreached(self, instead: str) -> bool:
-        """At the end of a strict handler, block the run if it has left out a recorded step. Return whether it has."""
-        deviations = self._deviations
-        excused_until = max(deviations.skipped_until, deviations.rewound_until)
-        if self._history.last_unreached_step(self._reached) <= excused_until:
-            return False
-        unreached = (one for one in self._records.values() if not one.is_internal and one.name not in self._reached)
-        first = min((one for one in unreached if one.order > excused_until), key=lambda record: record.order)
-        deviations.block(first, instead)
-        return True
 
     def _try_shortcut(self) -> bool:
         """Return whether the running task is the only thing that could act, so that it need not wait its turn.
@@ -254,11 +228,17 @@ class ReplayScheduler:
         return self.order.number_inserted_step(self._history.next_number_after)
 
     def outcome_saved(self, record: StepRecord, step: ActiveStep | None) -> None:
-        """Take an outcome that has just been saved: that of `step`, or else a cancellation or a timer."""
-        if record.kind == TIMER:  # it was delivered when it fired
+        """Called after each write of an outcome, to queue it for the handler.
+
+        `step` is the step whose outcome it is. It is None for a cancellation of the run, and for a timer.
+        """
+        if record.kind == TIMER:
+            # The handler has had this outcome already. `_fire_and_record` has held the steps back until this write.
             self.holds -= 1
             self.ready_queue.check_soon()
             return
+        # Reserve its place in the queue, so that no later outcome overtakes it. It can be delivered only when somebody
+        # also waits for it: the step's task, which is about to call `may_deliver`, or for a cancellation the scheduler.
         self.order.expect(record.order, record.name)
         if step is not None:
             self._arriving.add(record.name)
@@ -280,6 +260,7 @@ class ReplayScheduler:
         self._offer(record, self._deliver_cancellation)
 
     def _deliver_cancellation(self) -> None:
+        """Called when it is a cancellation's turn: make `RunCancelled` pending in each task, and stop the steps."""
         tasks = self.tasks
         if tasks.unwinding is None:
             tasks.unwinding = Unwinding(
@@ -300,7 +281,10 @@ class ReplayScheduler:
             self.timers.fired_in_a_row = 0
 
     def _advance(self) -> bool:
-        """Do the one next thing for a workflow whose tasks are all waiting. Return whether there was any."""
+        """Do the one next thing for a workflow whose tasks are all waiting, and return whether there was any.
+
+        The ready queue calls this whenever it has run empty. After True it runs the tasks, and then calls this again.
+        """
         if self.locks_awaited or not self.tasks.alive or not self._owner.may_continue:
             return False
 
@@ -327,12 +311,7 @@ class ReplayScheduler:
         # 3. At the end of the history, let the waiting steps start.
         expected = self.order.next_expected
         if expected is None:
-            if self._unreached_open_steps:
-                unreached = next(iter(self._unreached_open_steps.values()))
-                if self._deviations.is_strict:
-                    return self._handle_stall(unreached)
-                self._report_steps_before(unreached)
-            return self._start_waiting_steps()
+            return self._end_replay()
 
         # 4. No task waits for the next outcome. That is a stall, unless its task is just about to ask for it.
         if expected.name in self._arriving:
@@ -340,7 +319,7 @@ class ReplayScheduler:
         return self._handle_stall(self._records[expected.name])
 
     def _may_deliver_now(self, name: str) -> bool:
-        """Return whether nothing holds back the outcome whose turn it is."""
+        """Return whether the outcome of this name may go to the handler, given that it is next and is waited for."""
         timer = self._recorded_timers.get(name)
         if timer is None:
             return not self.holds
@@ -350,19 +329,16 @@ class ReplayScheduler:
         added = [*self._steps.new, *self._steps.inserted]
         return is_skipped or not any(step.workflow_task.identity is timer.task for step in added)
 
-    def _report_steps_before(self, unreached: StepRecord) -> None:
-        """Log the new steps that are about to start although a step which was under way has not been reached again."""
-        pending = self._steps
-        is_on_its_way = self.tasks.has_outside_wait or any(timer.is_sleep for timer in self.timers.new)
-        if not pending.new or is_on_its_way:
-            return
-        for step in pending.new:
-            self._deviations.log_inserted(step.record.name, before=unreached)
-        # That step may also be gone for good, and the run goes on without it.
-        self._deviations.accept_gaps_until(self._history.last_step)
-        self._steps_reported += len(pending.new)
-        if self._steps_reported >= STEPS_REPORTED_MAX:
-            self._unreached_open_steps.clear()
+    def _end_replay(self) -> bool:
+        """Called when no recorded outcome is left: let the waiting steps start. Return whether tasks can run."""
+        unreached = next(iter(self._unreached_open_steps.values()), None)
+        if unreached is not None and self._deviations.is_strict:
+            return self._handle_stall(unreached)
+        if unreached is not None and self._steps.new:
+            is_on_its_way = self.tasks.has_outside_wait or any(timer.is_sleep for timer in self.timers.new)
+            if not is_on_its_way:
+                self._deviations.log_started_before(self._steps.new, unreached)
+        return self._start_waiting_steps()
 
     def _start_waiting_steps(self) -> bool:
         """Start all steps that wait for the end of the replay, in the order of the code. Return if there were any."""
@@ -443,6 +419,7 @@ class ReplayScheduler:
         self.order.skip()
 
     def _check_again_in(self, seconds: float) -> None:
+        """Have a stall decided anew after some seconds, in case nothing else wakes the scheduler before."""
         if self._stall_alarm is not None:
             self._stall_alarm.cancel()
         # The extra millisecond ensures that the deadline has passed, even if the loop's timer is a little early.
@@ -504,8 +481,9 @@ class ReplayScheduler:
         return self._stall_rules.is_overdue(self._loop.time()) and self._steps.runs_inserted_step
 
     def _fire(self, timer: WorkflowTimer) -> None:
+        """Schedule a timer's callback and forget the timer. This writes no record."""
         self.timers.fired_in_a_row += 1
-        timer.task.is_confirmed = True
+        timer.task.is_confirmed = True  # the timer's record has the task's path in its name
         self.timers.remove(timer)
         timer.fire()
 

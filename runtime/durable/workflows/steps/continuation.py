@@ -29,6 +29,8 @@ async def continue_as_new(execution: Execution, args: tuple[Any, ...], kwargs: d
         )
     call = _encode_call(execution, args, kwargs)
 
+    if execution.is_forced:
+        await execution.wait_for_eviction()  # the run is about to be ended by force
     # These come second, since an earlier execution may have caught one of the errors above, and have gone on.
     if scheduler.has_recorded_later_work():
         # Not even the default mode may guess here. The new round would repeat those steps, with new idempotency keys.
@@ -36,14 +38,28 @@ async def continue_as_new(execution: Execution, args: tuple[Any, ...], kwargs: d
             "it calls continue_as_new() at a place that it had passed before, and would repeat the steps since then. "
             "Deploy the former code again, or put the call behind context.patched()"
         )
-    if execution.deviations.is_strict and scheduler.block_if_steps_are_unreached("continued as new instead"):
+    if execution.deviations.is_strict and execution.deviations.block_if_steps_are_unreached("continued as new instead"):
         await execution.wait_for_eviction()
 
     task = asyncio.current_task()
     assert task is not None, "a coroutine is awaited in a task"
     is_cancellation_pending = scheduler.tasks.of(task).is_cancellation_pending
     execution.evict(has_ended=True)
-    execution.run.continue_as_new(call, scheduler.order.position, is_cancellation_pending=is_cancellation_pending)
+    position = scheduler.order.position
+    requests = set(execution.children.requests)
+
+    def save() -> None:
+        execution.run.continue_as_new(call, position, is_cancellation_pending=is_cancellation_pending)
+
+    async def cancel_children_and_save() -> None:
+        # Only the old history would have these requests sent again after a crash, so it must outlast them.
+        await asyncio.wait(requests)
+        save()
+
+    if requests:
+        execution.actor.background(cancel_children_and_save())
+    else:
+        save()
     task.cancel()  # the eviction cancels the handler's own task, and this may be another
     await execution.wait_for_eviction()
 
