@@ -7,7 +7,7 @@ import contextlib
 import sys
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar, cast
 
 from ringcast import Actor, Backoff, DurableActor, RunCancelled, current_run, handler
@@ -216,7 +216,7 @@ class Player:
         self.trace.seen.append((node.name, str(what)))
 
     def branch(self, node: Node) -> Coroutine[Any, Any, str]:
-        return Player(self.flow, self.trace, self.is_released, self.knows_of_cancellation).play(node)
+        return replace(self).play(node)
 
     def task(self, node: Node) -> asyncio.Task[str]:
         return _quiet(asyncio.ensure_future(self.branch(node)))
@@ -406,7 +406,7 @@ class Player:
             queue.put_nowait(part)
 
         async def work() -> None:
-            player = Player(self.flow, self.trace, self.is_released, self.knows_of_cancellation)
+            player = replace(self)
             while True:
                 part = await queue.get()
                 try:

@@ -19,8 +19,8 @@ import itertools
 import os
 import sys
 from collections import defaultdict
-from collections.abc import Coroutine, Iterator
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterator
+from dataclasses import dataclass, field
 from random import Random
 from typing import Any
 
@@ -83,9 +83,6 @@ class Deployed(Flow, name="workflows.Deployed"):
 @dataclass
 class DeployedPlayer(Player):
     """Also plays what deployments add. An added part leaves no mark in the trace."""
-
-    def branch(self, node: Node) -> Coroutine[Any, Any, str]:
-        return replace(self).play(node)
 
     async def play(self, node: Node) -> str:
         assert isinstance(self.trace, Execution)

@@ -256,16 +256,25 @@ def violations(
     return run(main, seed, limit=2000)
 
 
+def _faults_without_deployments(seed: int) -> tuple[str, ...]:
+    rng = Random(f"{seed} faults")
+    return tuple(rng.sample([fault for fault in FAULTS if fault != "release"], rng.randint(0, 4)))
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description="Play generated workflows under faults.")
     parser.add_argument("--first", type=int, default=0)
     parser.add_argument("--count", type=int, default=100, help=f"seeds, of {WORKFLOWS + 2 * EXTRA} workflows each")
+    parser.add_argument("--same-code", action="store_true", help="leave deployments out of the faults")
     options, failed = parser.parse_args(), 0
     os.environ.setdefault("RINGCAST_LOG", "critical")
     for seed in range(options.first, options.first + options.count):
-        if found := violations(seed):
+        if found := violations(seed, _faults_without_deployments(seed) if options.same_code else None):
             failed += 1
-            print(f"replay it with: make workflows SEED={seed} SEEDS=1", *found[:8], sep="\n  ", flush=True)
+            how = f"make workflows SEED={seed} SEEDS=1"
+            if options.same_code:
+                how = f"--same-code --first {seed} --count 1"
+            print(f"replay it with: {how}", *found[:8], sep="\n  ", flush=True)
             if options.count == 1:
                 print(actors.log.nodes.get(found[0][1].split(".")[0].split()[0], ""))
     print(f"{options.count - failed} of {options.count} seeds are clean, with {WORKFLOWS + 2 * EXTRA} workflows each")
