@@ -119,28 +119,29 @@ class Keeper:
 
     async def take_over(self, actor: Target, since: int, origin: Origin | None) -> None:
         """Accept a handover unless the actor was stopped since, and wait until the backups know."""
-        if self._accept(actor, -1 - since, origin):
+        if (duty := self._accepted(actor, -1 - since, origin)) is not None:
+            self._follow(actor, duty)
             await self._back_up(actor)
 
     def revive(self, actor: Target, origin: Origin | None, rejoined_in: int) -> None:
         """Start an actor that kept running before a fence, unless it was stopped in the view `rejoined_in` or later."""
-        if self._accept(actor, max(rejoined_in - 1, 0), origin):
-            self._host.background(self._back_up(actor))
+        if (duty := self._accepted(actor, max(rejoined_in - 1, 0), origin)) is not None:
+            # Only the owner may back it up. Another node's record would replace the owner's, and then be withdrawn.
+            self._follow(actor, duty, backs_up_if_here=True)
 
-    def _accept(self, actor: Target, view: int, origin: Origin | None) -> bool:
-        """Take on a duty that began in the view with this number; return False if the actor was stopped since."""
+    def _accepted(self, actor: Target, view: int, origin: Origin | None) -> _Duty | None:
+        """Return the duty for a request from the view with this number; None if the actor was stopped since."""
         stop_exchange = self._lifecycle.stop_exchange
         if stop_exchange.is_stopped(actor, origin):
-            return False
+            return None
         if self._ends.get(actor, -1) > view:
             if origin is not None:  # the stop came before this handover, so no other node has heard of it
                 stop_exchange.record(actor, origin)
-            return False
+            return None
         # A message may have started the actor here meanwhile. Nodes that are away know only the older origin.
         origins = [one for one in (origin, self.origin_of(actor)) if one is not None]
         oldest = min(origins, key=lambda one: one.at_ms, default=None)
-        self._follow(actor, _Duty(view, oldest or self._new_origin(actor)))
-        return True
+        return _Duty(view, oldest or self._new_origin(actor))
 
     def always_on(self) -> dict[Target, Origin | None]:
         """Return the actors without a row that this node keeps running, or is a backup for."""
@@ -162,7 +163,7 @@ class Keeper:
         if self._duties.pop(actor, None) is not None:
             self._lifecycle.handover.withdraw(actor, KEPT)
 
-    def _follow(self, actor: Target, duty: _Duty) -> None:
+    def _follow(self, actor: Target, duty: _Duty, *, backs_up_if_here: bool = False) -> None:
         """Activate an actor or hand it over. A node that leaves waits for that."""
         host, kind, key = self._host, self._host.kinds.named(actor[0]), actor[1]
         self._duties[actor] = duty = _Duty(duty.view, duty.origin)
@@ -176,6 +177,8 @@ class Keeper:
                     cell.start()
                 elif kind.is_durable and cell.actor is not None and self._duties.get(actor) is duty:
                     del self._duties[actor]
+                if backs_up_if_here:
+                    await self._back_up(actor)
                 return None
             if owner is None or owner == host.node_id:
                 me = host.kinds.members.get(host.node_id)
