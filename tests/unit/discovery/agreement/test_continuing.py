@@ -1,0 +1,20 @@
+"""How soon a node that goes on without its majority founds a lineage."""
+
+import random
+
+import pytest
+
+from ringcast.discovery.agreement.joining import Founding, Joiner
+from ringcast.discovery.member import Member
+from ringcast.discovery.messages.agreement import Charter, Meet
+from ringcast.discovery.messages.claims import Claim
+from ringcast.discovery.profile import LAN
+
+
+@pytest.mark.parametrize("is_alone", [True, False])
+def test_only_a_node_with_peers_waits_for_them_and_none_for_the_old_lineage(is_alone: bool) -> None:
+    joiner = Joiner(Member("a", "a:1"), LAN, random.Random(1), Founding(), Charter(), 100.0)
+    joiner.give_up("old", is_alone=is_alone)
+    joiner.on_meet(Meet("old", 3, 4, False, True, ("b:1",)), Claim("b", "b:1", 1), 100.0)
+    assert joiner.is_due(100.0) == is_alone
+    assert joiner.is_due(100.0 + LAN.discovery_window)
