@@ -90,3 +90,17 @@ def test_a_page_stays_small() -> None:
     pages = list(log.pages(0))
     assert (len(pages), max(len(page) for _, page in pages) < 1.01 * PAGE_BYTES) == (4, True)
     assert [one for _, page in pages for one in read_page(page)] == log.events
+
+
+def test_a_round_begins_with_nothing_shown_and_old_events_can_be_dropped() -> None:
+    events = [EmittedEvent("tick", bytes([number]), 1, number) for number in range(5, 9)]
+    log = EventLog(events, first=5, round_first=8)
+    assert (log.end, log.items_of("tick"), log.is_full_since(5)) == (9, [b"\x08"], False)
+    log.begin_round()
+    log.drop_before(7)
+    follower = Follower("run", None)
+    follower.skip_to(log.first)
+    assert (log.shown, [item for _, _, item in follower.read(log.part(follower.index, 1000))]) == (
+        {},
+        [b"\x07", b"\x08"],
+    )
