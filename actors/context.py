@@ -26,6 +26,7 @@ from typing import (
 
 from ringcast.errors import ConfigError
 
+from .approvals import Decision
 from .awaited import awaited
 from .dicts import DictAccess
 from .indexes import IndexAccess
@@ -342,6 +343,34 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         if name is None:
             raise TypeError('in a resumable handler, context.until is recorded like a step: give it a name="…"')
         return cast("Coroutine[Any, Any, A | None]", steps.wait(name, seconds, condition))
+
+    def approval(
+        self: Context[DurableActor[Any]],
+        name: str,
+        request: object = None,
+        *,
+        timeout: float | timedelta | None = None,
+        expose: bool = False,
+    ) -> Coroutine[Any, Any, Decision]:
+        """Wait in a workflow until a person approves or denies: ``await context.approval("refund", {"cents": 950})``.
+
+        The run leaves memory meanwhile. `Node.approvals` lists what waits, and `RunHandle.approve` answers.
+
+        Args:
+            name: Unique in the run, like that of a step.
+            request: What the approver is shown. It may take 64 KiB.
+            timeout: How long to wait; None for no limit.
+            expose: Lets clients, limited nodes and users of the gateway see and answer it, even the one who has started
+                the run. Otherwise only full members and operators may.
+
+        Raises:
+            RunCancelled: If the run is cancelled meanwhile.
+            CodecError: If `request` cannot be stored, or is too large.
+            RuntimeError: If called anywhere else, or twice with one name.
+        """
+        seconds = None if timeout is None else _checked_wait("approval", timeout)
+        waiting = self._steps("approval()").approval(name, request, seconds, expose is True)
+        return cast("Coroutine[Any, Any, Decision]", waiting)
 
     def sleep(self: Context[DurableActor[Any]], duration: float | timedelta, *, name: str) -> Coroutine[Any, Any, None]:
         """Wait in a workflow. The deadline is recorded under `name`, and the run leaves memory meanwhile.

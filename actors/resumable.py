@@ -14,6 +14,7 @@ from .step_policy import StepKeywords
 from .turn import BetweenSteps, running_turn
 
 if TYPE_CHECKING:
+    from .approvals import Decision
     from .context import Context
 
 A = TypeVar("A")
@@ -43,7 +44,7 @@ class CurrentRun:
     @property
     def cancellations(self) -> int:
         """Between steps, how often the run has been cancelled, even if the `RunCancelled` was swallowed."""
-        return cast("int", _workflow("cancellations").scheduler.tasks.cancellations)
+        return cast("int", running_workflow("cancellations").scheduler.tasks.cancellations)
 
     @contextmanager
     def self_contained(self) -> Generator[None]:
@@ -51,7 +52,7 @@ class CurrentRun:
 
         While the block lasts, such a wait keeps no run in memory. Use it around a library's loop of several tasks.
         """
-        tasks = _workflow("self_contained()").scheduler.tasks
+        tasks = running_workflow("self_contained()").scheduler.tasks
         tasks.self_contained_blocks += 1
         try:
             yield
@@ -60,7 +61,7 @@ class CurrentRun:
 
     def numbered(self, name: str) -> str:
         """Between steps, return `name` the first time, and then ``name #2`` and so on, for steps whose names repeat."""
-        counts: dict[str, int] = _workflow("numbered()").counts
+        counts: dict[str, int] = running_workflow("numbered()").counts
         count = counts[name] = counts.get(name, 0) + 1
         return name if count == 1 else f"{name} #{count}"
 
@@ -92,12 +93,20 @@ class CurrentRun:
         """Return whether the run takes a changed piece of code, between steps; see `Context.patched`."""
         return cast("Coroutine[Any, Any, bool]", self._context.patched(name))
 
+    def approval(
+        self, name: str, request: object = None, *, timeout: float | timedelta | None = None, expose: bool = False
+    ) -> Coroutine[Any, Any, Decision]:
+        """Wait for a person's answer, between steps; see `Context.approval`."""
+        waiting = self._context.approval(name, request, timeout=timeout, expose=expose)
+        return cast("Coroutine[Any, Any, Decision]", waiting)
+
     def emit(self, item: object) -> None:
         """Give an item to the run's followers, inside a step; see `Context.emit`."""
         emit(item)
 
 
-def _workflow(what: str) -> Any:
+def running_workflow(what: str) -> Any:
+    """Between steps, return the engine's `WorkflowApi`. Anywhere else, raise a `RuntimeError` that names `what`."""
     if type(turn := running_turn()) is not BetweenSteps:
         raise RuntimeError(f"current_run().{what} is for the code between the steps of a run, and this is none")
     return turn.steps

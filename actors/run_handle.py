@@ -30,6 +30,7 @@ from ringcast.errors import (
     WrongArguments,
 )
 
+from .approvals import PendingApproval
 from .messages import TIMEOUT_MAX, Message
 from .named import named
 from .ref import ActorRef, CallOptions, display
@@ -96,7 +97,7 @@ class RunStep:
 
     Attributes:
         name: Its name.
-        kind: ``step``, ``child`` while it waits for another run, ``sleep`` or ``until``.
+        kind: ``step``, ``child`` while it waits for another run, ``sleep``, ``until`` or ``approval``.
         status: ``running``, ``waiting``, ``done``, ``failed``, ``cancelled``, or ``abandoned`` if the handler has
             cancelled it.
         tries: How often it was called.
@@ -236,6 +237,33 @@ class RunHandle(Generic[Result_co]):
             what = f"{self._name}: cancel(force=True) needs a newer ringcast than 0.4 on the actor's node"
             raise WrongArguments(what, certainty=NOT_SENT, actor=error.actor, node=error.node) from error
 
+    async def approvals(self) -> list[PendingApproval]:
+        """Return the approvals that the run waits for, oldest first. Raise `UnknownRun` as `result` does.
+
+        A client, a limited node or a user of the gateway gets only those with ``expose=True``.
+        """
+        found: list[dict[str, Any]] = await self._ask("approvals")
+        return [PendingApproval(self, self._ref._key, self._handler, **fields) for fields in found]
+
+    async def approve(self, name: str, value: object = None, *, by: str | None = None) -> None:
+        """Grant an approval of the run, and return once that is saved. Repeating the same answer does nothing.
+
+        Args:
+            name: The approval's name.
+            value: What the workflow gets as `Decision.value`. It may take 64 KiB.
+            by: Who has decided. Unless the caller is a full member, its authenticated name is used instead.
+
+        Raises:
+            ApprovalClosed: If it was answered otherwise, has timed out or does not wait. That includes a run which was
+                cancelled or erased, and an approval without ``expose=True`` if the caller is no full member.
+            WrongArguments: If `value` cannot be stored, or is too large.
+        """
+        await self._ask("approve", name, value, by, os.urandom(8).hex())
+
+    async def deny(self, name: str, value: object = None, *, by: str | None = None) -> None:
+        """Deny an approval of the run; see `approve`. An agent tells its model a `value` that is text as the reason."""
+        await self._ask("deny", name, value, by, os.urandom(8).hex())
+
     # ---- asking again ----------------------------------------------------------------------------
 
     @property
@@ -288,6 +316,11 @@ async def start(method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P
     """
     ref, message = _resumable(method, "start")
     id, unique_id = await getattr(ref, verb_name(message.name, "start"))(*args, **kwargs)
+    return handle_of(method, id, unique_id)
+
+
+def handle_of(method: Callable[..., Awaitable[R]], id: str, unique_id: str | None) -> RunHandle[R]:
+    """Return a handle that finds its run by the unique id, whoever has chosen `id` as an idempotency key."""
     handle = RunHandle(method, id)
     vars(handle)["_unique_id"] = unique_id
     return handle

@@ -12,7 +12,7 @@ from typing import Final, Literal, TypeAlias, get_args
 
 from .messages import HandlerOptions, Message, ResumableOptions
 
-RunVerb: TypeAlias = Literal["start", "status", "result", "follow", "steps", "cancel"]
+RunVerb: TypeAlias = Literal["start", "status", "result", "follow", "steps", "cancel", "approvals", "approve", "deny"]
 
 VERBS: Final[tuple[RunVerb, ...]] = get_args(RunVerb)
 

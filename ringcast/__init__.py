@@ -14,6 +14,7 @@ if os.path.isfile(os.path.join(__path__[0], "actors")):  # a checkout in which g
     __path__.append(os.path.dirname(__path__[0]))
 
 from .actors.actor import Actor
+from .actors.approvals import Decision
 from .actors.context import Context, Timer
 from .actors.dicts import Cache, Dict
 from .actors.durable import DurableActor
@@ -62,6 +63,7 @@ from .errors import (
     MAYBE_EXECUTED,
     NOT_SENT,
     ActorStopped,
+    ApprovalClosed,
     CallCycle,
     CallError,
     CallTimeout,
@@ -163,6 +165,7 @@ __all__ = [
     "ActorName",
     "ActorStopped",
     "After",
+    "ApprovalClosed",
     "At",
     "Authorize",
     "Backoff",
@@ -183,6 +186,7 @@ __all__ = [
     "Cron",
     "Cursor",
     "DeadLetter",
+    "Decision",
     "Dict",
     "Dns",
     "DurableActor",

@@ -13,6 +13,7 @@ are kept when an error is pickled or sent to another node.
     │   ├── WrongArguments        the arguments do not match the handler (also a TypeError)
     │   ├── RunCancelled          the actor has cancelled the run of a workflow
     │   ├── StepInterrupted       a step with once=True was cut off, and does not run again
+    │   ├── ApprovalClosed        an approval does not take this answer
     │   ├── UnknownRun            a handle's run does not exist, or is not kept any more
     │   ├── WorkerLost            a task's worker process died (also a BrokenExecutor)
     │   └── NodeStopped           this node has left, or was never started
@@ -156,6 +157,10 @@ class RunCancelled(CallError):
 
 class StepInterrupted(CallError):
     """A workflow's step with ``once=True`` was cut off. It may have taken effect, and does not run again."""
+
+
+class ApprovalClosed(CallError):
+    """An approval takes no answer: it was answered otherwise, has timed out, or its run does not wait for it."""
 
 
 class UnknownRun(CallError):

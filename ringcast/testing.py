@@ -30,6 +30,7 @@ from contextlib import asynccontextmanager
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast, overload
 
+from .actors.approvals import PendingApproval
 from .actors.durable import DurableActor
 from .actors.indexes import IndexAccess
 from .actors.keys import ActorKey
@@ -214,6 +215,13 @@ class ClusterNode(IndexAccess):
         """Iterate over the runs of a durable class; see `Node.runs`."""
         return ForwardedStream(self._forwarder(), lambda: self.node.runs(cls, status, after=after, limit=limit))
 
+    def approvals(
+        self, cls: type[DurableActor[Any]], *, after: str | None = None, limit: int | None = None
+    ) -> AsyncIterator[PendingApproval]:
+        """Iterate over the approvals that wait in a durable class; see `Node.approvals`."""
+        listing = self.node._parts.durable.runs.approvals(cls, self.ref)  # its handles must call from the test's side
+        return ForwardedStream(self._forwarder(), lambda: listing.after(after, limit))
+
     def events(self) -> AsyncIterator[Event]:
         """Iterate over membership events from now on; see `Node.events`."""
         events = self.node.events()
@@ -359,6 +367,12 @@ class Cluster(IndexAccess):
     ) -> AsyncIterator[FoundRun]:
         """Iterate over the runs of a durable class, through the first running node; see `Node.runs`."""
         return self._any().runs(cls, status, after=after, limit=limit)
+
+    def approvals(
+        self, cls: type[DurableActor[Any]], *, after: str | None = None, limit: int | None = None
+    ) -> AsyncIterator[PendingApproval]:
+        """Iterate over the approvals that wait in a class, through the first running node; see `Node.approvals`."""
+        return self._any().approvals(cls, after=after, limit=limit)
 
     def owner(self, ref: object) -> ClusterNode:
         """Return the node that hosts or would host an actor, according to the first running node.

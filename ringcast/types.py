@@ -6,6 +6,7 @@ Those of stores, of the HTTP gateway and of tests are in `ringcast.stores`, `rin
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from .actors.actor import Actor, ClassKeywords
+from .actors.approvals import PendingApproval
 from .actors.dicts import CacheOptions, SchemaOptions
 from .actors.indexes import DeclaredIndex, Index, Stateful
 from .actors.keys import ActorKey
@@ -57,6 +58,7 @@ __all__ = [
     "Migrate",
     "Misfire",
     "Overlap",
+    "PendingApproval",
     "Placement",
     "Profile",
     "PsycopgPool",

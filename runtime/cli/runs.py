@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from typing import Any, get_args
 
@@ -11,6 +12,7 @@ from ringcast.errors import EXECUTED, CallError
 
 from ...actors.run_handle import RunStatus
 from ...security.audit import operator
+from ..reports.errors import RefusedError
 from ..reports.run_search import Row, RunSearch
 from ..reports.runs import date_text, run_row, run_text, step_text
 from ..reports.wording import counted
@@ -25,7 +27,7 @@ _INTERNAL = ("row", "place", "now", "failure")
 
 @click.group()
 def runs() -> None:
-    """List, show, cancel or retry the runs of workflows (resumable handlers)."""
+    """List, show, cancel or retry the runs of workflows (resumable handlers), and answer their approvals."""
 
 
 @runs.command("list")
@@ -91,6 +93,8 @@ def show_run(options: QueryOptions, id: str, wanted: str | None) -> None:
         print_line(f"{counted(found['step_count'], 'step')}, the last {len(found['steps'])} shown")
     if found["steps"]:
         show(("after", "took", "step"), [(*_times(step, found), step_text(step)) for step in found["steps"]])
+    for approval in found.get("approvals", ()):  # a node of release 0.4 has none
+        print_line(f"The approval {approval['name']!r} asks: {approval['request']}")
 
 
 @runs.command()
@@ -118,6 +122,52 @@ def retry(options: QueryOptions, id: str, wanted: str | None, step: str | None) 
     Exits with code 1 if the run is not found, or cannot be retried.
     """
     _act(options, id, wanted, "retry run", "is resumed", {"from": step})
+
+
+def _answers(command: Callable[..., None]) -> Callable[..., None]:
+    value = click.option("--value", metavar="JSON", help="What the workflow gets as the value of its decision.")
+    return _names_run(click.argument("name", required=False)(value(command)))
+
+
+@runs.command()
+@query_options
+@_answers
+def approve(options: QueryOptions, id: str, wanted: str | None, name: str | None, value: str | None) -> None:
+    """Approve what a run waits for. NAME may be left out if only one approval waits.
+
+    Exits with code 1 if the run is not found, or the approval does not wait and has not got this very answer.
+    """
+    _answer(options, id, wanted, "approve", name, value)
+
+
+@runs.command()
+@query_options
+@_answers
+def deny(options: QueryOptions, id: str, wanted: str | None, name: str | None, value: str | None) -> None:
+    """Deny what a run waits for. NAME may be left out if only one approval waits.
+
+    Exits with code 1 if the run is not found, or the approval does not wait and has not got this very answer.
+    """
+    _answer(options, id, wanted, "deny", name, value)
+
+
+def _answer(options: QueryOptions, id: str, wanted: str | None, what: str, name: str | None, value: str | None) -> None:
+    try:
+        parsed = None if value is None else json.loads(value)
+    except (ValueError, RecursionError) as error:
+        raise click.BadParameter(f"it is no JSON, in which a text has quotes: {error}", param_hint="--value") from None
+
+    async def only_waiting() -> str:
+        search = RunSearch(options.inquiry())
+        found = await search.shown(await search.with_id(id, wanted))
+        names = [approval["name"] for approval in found.get("approvals", ())]
+        if len(names) != 1:
+            raise RefusedError(f"name the approval, because {_title(found)} waits for {names or 'none'}")
+        return str(names[0])
+
+    name = run(only_waiting()) if name is None else name
+    done = f"has its approval {name!r} {'granted' if what == 'approve' else 'denied'}"
+    _act(options, id, wanted, what, done, {"name": name, "value": parsed})
 
 
 def _act(options: QueryOptions, id: str, wanted: str | None, what: str, done: str, details: dict[str, Any]) -> None:

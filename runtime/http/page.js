@@ -366,7 +366,7 @@ function stepBars(step, run, end) {
 
 function stepRow(step, run, end) {
   const isOpen = /running|waiting/.test(step.status), took = step.began && (step.ended ?? (isOpen ? end : null));
-  const notes = [{ until: "condition", sleep: "sleep", child: "child" }[step.kind], step.tries > 1 && `${count(step.tries)} tries`,
+  const notes = [{ until: "condition", sleep: "sleep", child: "child", approval: "approval" }[step.kind], step.tries > 1 && `${count(step.tries)} tries`,
     step.due && `until ${moment(step.due)}`];
   return el("li", {},
     el("span", {}, code(step.name), " ", el("span", { class: "soft" }, notes.filter(Boolean).join(", "))),
@@ -390,6 +390,7 @@ function timeline(run) {
       el("span", {}, link(run.actor), code(`.${run.method}`)), el("a", { href: "#run" }, "Close")),
     soft(`Began ${moment(run.began)}. ${count(run.step_count)} ${run.step_count === 1 ? "step" : "steps"}${omitted}.`),
     run.failure && el("p", { class: "bad" }, run.failure),
+    ...(run.approvals ?? []).map(one => el("p", {}, "The approval ", code(one.name), " asks: ", code(one.request))),
     run.steps.length && el("ol", {},
       el("li", { class: "soft axis" }, el("span", {}, "step"), el("span", {}, el("span", {}, "0"), el("span", {}, duration(end - run.began))),
         el("span", { class: "number" }, "took")),

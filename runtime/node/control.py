@@ -14,6 +14,7 @@ other invalid request gets ``{"error": text}``.
     {"what": "find states" | "export states", "class": name}  see `durable.inspection.queries`
     {"what": "unsent" | "retry sent" | "drop sent", "ids": …} the messages that this node's actors have yet to send
     {"what": "cancel run" | "retry run", …}                   see `durable.workflows.operator_requests`
+    {"what": "approve" | "deny", "name": approval, …}         the same
     {"what": "queues" | "failed items" | "retry items" | …}   see `shared.queues.operator`
     {"what": "restart", "actor": name, "force": bool}         restart an actor; "restart outcome" asks again
     {"what": "leave", "node": id}                             hand the actors over and leave
@@ -81,6 +82,8 @@ AUDITED: Final = {
     "drop sent": "messages dropped",
     "cancel run": "run cancelled",
     "retry run": "run retried",
+    "approve": "approval granted",
+    "deny": "approval denied",
     "queues": None,
     "failed items": "failed items shown",
     "retry items": "items retried",
@@ -243,6 +246,9 @@ class Control:
                 forced = {"force": True} if request.get("force") else {}
                 with recorded(actor=request["row"], ids=request["unique_id"], step=request.get("from"), **forced):
                     answer = await desk.act(request, is_retry=what == "retry run")
+            case "approve" | "deny":
+                with recorded(actor=request["row"], ids=request["unique_id"], step=request["name"]):
+                    answer = await reports.run_desk(request["class"]).decide(request, is_approved=what == "approve")
             case "erase state":
                 from ..durable.retention.erasure import Erasure
 

@@ -22,6 +22,7 @@ from ringcast.errors import NOT_SENT, ConfigError, NodeStopped
 from ringcast.system.forks import notify_after_fork
 from ringcast.system.signals import ask_self_to_stop
 
+from ...actors.approvals import PendingApproval
 from ...actors.dicts import DictAccess
 from ...actors.durable import DurableActor
 from ...actors.indexes import IndexAccess
@@ -479,6 +480,31 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         self._require_running("runs")
         refuse_between_steps("runs()", "list them inside a step")
         return self._parts.durable.runs.index.runs(cls, status, after, limit)
+
+    def approvals(
+        self, cls: type[DurableActor[Any]], *, after: str | None = None, limit: int | None = None
+    ) -> AsyncIterator[PendingApproval]:
+        """Iterate over the approvals that wait at a class's keyed actors, the oldest first, without activating any.
+
+        Example::
+
+            async for pending in node.approvals(Order, limit=50):
+                await pending.run.approve(pending.name, by="ann")
+
+        Args:
+            cls: A durable class.
+            after: The `PendingApproval.cursor` of the last result of the previous page.
+            limit: The most results.
+
+        Raises:
+            TypeError: If the class is not durable.
+            ValueError: If the cursor is not from this class's approvals.
+            StoreError: If the store is unavailable.
+            NodeStopped: If this node is not running.
+        """
+        self._require_running("approvals")
+        refuse_between_steps("approvals()", "list them inside a step")
+        return self._parts.durable.runs.approvals(cls, self.ref).after(after, limit)
 
     def _task_dispatcher(self) -> Dispatcher:
         if self._run.state not in ("running", "leaving"):  # no check of the loop: executors are for other threads

@@ -55,6 +55,8 @@ def step_text(step: StepRow) -> str:
             how = f"sleeps{until}"
         case "waiting", "until":
             how = f"waits for its condition{until}"
+        case "waiting", "approval":
+            how = f"waits for an approval{until}"
         case "waiting", "child":
             how = "waits for its child"
         case "waiting", _ if step["error"] is None:

@@ -103,7 +103,14 @@ def rebuild_error(wire: list[Any], codec: Codec) -> BaseException:
         own_class = next((cls for cls in _subclasses(type(error)) if _qualified_name(cls) == class_name), None)
     if own_class is None or not issubclass(own_class, type(error)):
         return error
-    return _instance_of(own_class, error.args, vars(error))
+    try:
+        return _instance_of(own_class, error.args, vars(error))
+    except TypeError:
+        pass  # Its `__new__` needs arguments, as with the exceptions of some extension modules.
+    try:
+        return own_class(*error.args)
+    except Exception:
+        return error
 
 
 def has_lost_its_class(wire: list[Any], error: BaseException) -> bool:

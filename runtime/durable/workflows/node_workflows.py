@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.errors import NOT_SENT, CallError
@@ -12,6 +12,7 @@ from ..rows.row_items import RUNS
 from ..rows.row_names import actor_of_row
 from ..turn.participant import Feature
 from .actor_workflows import ActorWorkflows
+from .handles.approval_listing import ApprovalListing
 from .handles.listing import RunIndex
 from .history.unsaved_steps import UnsavedSteps
 from .lifecycle.parent_wakeups import ParentWakeups
@@ -44,6 +45,7 @@ class NodeWorkflows(Feature):
 
     def __init__(self, host: Host, store: NodeStore, alarms: Alarms, relay: Relay) -> None:
         self._host = host
+        self._store = store
         self.alarms = alarms
         self.relay = relay
         self.parents = ParentWakeups(host, store)
@@ -52,6 +54,10 @@ class NodeWorkflows(Feature):
         self.failed: dict[tuple[Kind, Any], FailedRuns] = {}
         self.warned: set[tuple[str, str]] = set()
         self.replays = False
+
+    def approvals(self, cls: type[Any], ref: Callable[[Any, Any], Any]) -> ApprovalListing:
+        """Return the listing of a class's approvals, whose handles get their refs from `ref`."""
+        return ApprovalListing(self._host, self._store, cls, ref)
 
     # ---- the workflows of one activation ----
 

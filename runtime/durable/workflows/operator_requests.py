@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from ringcast.errors import NOT_SENT, CallError, UnknownRun
@@ -19,6 +19,8 @@ from ..rows.printable import printable
 from ..rows.row_format import split_head
 from ..rows.row_items import RowItems
 from ..rows.row_names import actor_of_row
+from .handles.approvals import Answer as ApprovalAnswer
+from .handles.approvals import request_text, stage_answer_of_operator, waiting_approvals
 from .handles.cancelling import cancel_ahead_of_mailbox, stage_cancel
 from .handles.description import describe_steps
 from .handles.listing import PAGE, STATUSES, FoundRun
@@ -27,7 +29,7 @@ from .handles.retries import stage_retry_of_archived, stage_retry_of_failed
 from .history.archive import ArchivedRun, find_archived, stored_records
 from .history.keys import IndexEntry, archive_item, id_of, is_unique_id
 from .history.reader import stored_runs
-from .history.records import Cancellation, RunHeader, StoredRun
+from .history.records import Cancellation, RunHeader, StepRecord, StoredRun
 from .history.status import status_of
 from .lifecycle.run import WorkflowRun
 
@@ -41,6 +43,9 @@ if TYPE_CHECKING:
 
 STEPS_SHOWN = 5000
 """The most steps of one run that an operator sees: the latest."""
+
+APPROVALS_SHOWN = 20
+"""The most approvals of one run that an operator sees: the oldest."""
 
 _PLACE = re.compile("([0-9a-f]{46})?")
 """The position of a run in a listing, or nothing for its beginning."""
@@ -56,6 +61,7 @@ class _RunDetails(NamedTuple):
     steps: list[Answer]
     error: str | None
     ended: float | None = None
+    live_records: Iterable[StepRecord] = ()
 
 
 class OperatorRequests:
@@ -141,7 +147,13 @@ class OperatorRequests:
             "failure": run.error,
             "step_count": len(run.steps),
             "steps": run.steps[-STEPS_SHOWN:],
+            "approvals": [] if run.header.error is not None else self._approvals(run.live_records, now),
         }
+
+    def _approvals(self, records: Iterable[StepRecord], now: float) -> list[Answer]:
+        """Describe the oldest approvals that a run waits for, each with its request as text."""
+        waiting = waiting_approvals(records, now, self._store.codec)[:APPROVALS_SHOWN]
+        return [approval | {"request": request_text(approval["request"])} for approval in waiting]
 
     async def _details_from_memory(self, key: Any, id: str) -> _RunDetails | None:
         """Describe a live run whose actor is active on this node. Only there are the steps known that run just now."""
@@ -150,7 +162,9 @@ class OperatorRequests:
         run = None if runner is None else runner.table.get(id)
         if runner is None or run is None:
             return None
-        return _RunDetails(run.header, run.status, await steps_of(runner, run), run.stop_reason)
+        return _RunDetails(
+            run.header, run.status, await steps_of(runner, run), run.stop_reason, None, run.records.values()
+        )
 
     async def _details_from_store(self, key: Any, id: str, now: float) -> _RunDetails | None:
         """Describe a run as it is stored, live or archived. None means that it is gone, or has expired by `now`."""
@@ -214,6 +228,26 @@ class OperatorRequests:
         await asyncio.wait([saving])
         return not saving.cancelled() and saving.result()
 
+    async def decide(self, request: Mapping[str, Any], *, is_approved: bool) -> Answer:
+        """Answer the approval ``name`` of a run with a ``value``, as the operator ``by``. Raise as `act` does."""
+        key, id = await self._key_and_id(request)
+        cell = cast("TransactionalCell", self._node.relay.cell_of(self._kind, key))
+        answer = ApprovalAnswer(str(request["name"]), is_approved, request.get("value"), str(request["by"]))
+
+        async def stage() -> None:
+            runner = self._node.find_or_create(cell)
+            run = runner.table.get(id) or await self._archived(cell, id)
+            if runner.is_closed:
+                raise ValueError("its activation has ended; try again")
+            if run is None:
+                raise self._unknown_run(key, id)
+            await stage_answer_of_operator(runner, run, answer)
+
+        why_not_saved = await cell.maintenance.run(stage)
+        if why_not_saved is not None:
+            raise CallError(f"{cell.name}: {why_not_saved}", certainty=NOT_SENT)
+        return {}
+
     async def _archived(self, cell: TransactionalCell, id: str) -> ArchivedRun | None:
         """Return an actor's archived run, unless it may have expired, so that a sweep could be removing it."""
         found = await find_archived(self._store, cell.row.name, [archive_item(id)], cell.host.dates.latest())
@@ -227,7 +261,7 @@ def _details_of_live(run: StoredRun) -> _RunDetails:
     is_blocked = run.damage is not None or (entry is not None and entry.status == "blocked")
     status = status_of(run.header, has_begun=not run.metadata.is_queued, fits=not is_blocked)
     steps = describe_steps(run.records.values(), run.metadata, has_ended=run.header.error is not None)
-    return _RunDetails(run.header, status, steps, run.header.error or run.damage)
+    return _RunDetails(run.header, status, steps, run.header.error or run.damage, None, run.records.values())
 
 
 def _stage_cancel(runner: WorkflowRunner, run: WorkflowRun | ArchivedRun, request: Cancellation) -> None:

@@ -21,7 +21,7 @@ from ....actors.ref import display
 from ....actors.run_verbs import RunVerb
 from ...links.authorization import ActorName, actor_name
 from ..mounts import own_path
-from . import events, runs
+from . import approvals, events, runs
 from .access import Access
 from .bodies import as_utf8
 from .disconnects import until_disconnected
@@ -143,13 +143,17 @@ class _Exchange:
     async def _respond_for_run(self, who: Any, user: str, endpoint: Endpoint, key: str, id: str) -> Response | None:
         """Do the same for the address of a run."""
         app, query = self._app, self._request.query_params
-        self._require_method(runs.METHODS)
+        about_approvals = approvals.approval_verb(self._scope["method"], query)
+        if about_approvals is None:
+            self._require_method(runs.METHODS)
         verb: RunVerb = "follow" if "text/event-stream" in self._headers.get("accept", "").lower() else "result"
-        verb = "cancel" if self._scope["method"] == "DELETE" else verb
+        verb = "cancel" if self._scope["method"] == "DELETE" else about_approvals or verb
         actor = actor_name(endpoint.message.class_name, endpoint.key_from(key), verb)
         await app.access.authorize(who, actor, endpoint.message.name)
         self._invocation = Invocation(endpoint, actor.key, None, user, self._headers, 0)
         run = runs.RunAddress(app.backend, self._invocation, id)
+        if about_approvals is not None:
+            return await self._call(who, actor, approvals.respond(run.handle, verb, self._request))
         if verb == "cancel":
             if query.get("force", "false") != "false":  # ignoring it would let the user think that it was done
                 raise Problem(403, "Only a full member or an operator may cancel a run by force.", name="NotAllowed")

@@ -14,6 +14,7 @@ from ringcast.errors import (
     EXECUTED,
     MAYBE_EXECUTED,
     NOT_SENT,
+    ApprovalClosed,
     CallError,
     CallTimeout,
     Certainty,
@@ -100,6 +101,8 @@ def problem_of(error: Exception, actor: str, method: str, errors: Errors, *, is_
             return problem_of_status(error, certainty)
         case NotAllowed():
             status, detail = 403, str(error)
+        case ApprovalClosed() if is_unsent:
+            status, detail = 409, "No such approval waits for this user's answer, or it was answered otherwise."
         case UnknownRun() if is_unsent:
             status, detail = 404, "There is no such run, or it is not kept any more."
         case CallError() if is_unsent and "idempotency key was used" in str(error):  # no class of its own on the wire

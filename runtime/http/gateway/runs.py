@@ -122,6 +122,11 @@ class RunAddress:
             raise unknown_run()
         self._run: RunHandle[Any] = RunHandle(getattr(ref, invocation.message.name), id)
 
+    @property
+    def handle(self) -> RunHandle[Any]:
+        """The run's handle, whose messages are calls of the request's user."""
+        return self._run
+
     async def show(self, encode: Callable[[Any], bytes], explain: Callable[[Exception], Problem]) -> Response:
         """Answer with the status, and the result or the error if there is one. ``Prefer: wait=`` waits for that."""
         run, outcome = self._run, b""

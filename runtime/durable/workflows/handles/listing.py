@@ -190,7 +190,7 @@ class RunIndex:
         while True:
             empty = [status for status in unread if not buffers[status]]
             if empty:
-                await _gather_outside_turn(map(refill, empty))
+                await gather_outside_turn(map(refill, empty))
             filled = [buffer for buffer in buffers.values() if buffer]
             if not filled:
                 return
@@ -206,7 +206,7 @@ class RunIndex:
                 item_keys[listed.row] += listed.item_keys
         rows = list(item_keys)
         reads = [self._store.find_items(row, item_keys[row]) for row in rows]
-        items = dict(zip(rows, await _gather_outside_turn(reads), strict=True)) if rows else {}
+        items = dict(zip(rows, await gather_outside_turn(reads), strict=True)) if rows else {}
         actor_keys = dict(zip(rows, await self._store.keys_in(actor, rows), strict=True))
 
         runs: list[FoundRun] = []
@@ -272,7 +272,7 @@ class RunIndex:
             self._host.log.info("the removal of expired runs is put off", error=str(error))
 
 
-async def _gather_outside_turn(reads: Iterable[Awaitable[T]]) -> list[T]:
+async def gather_outside_turn(reads: Iterable[Awaitable[T]]) -> list[T]:
     """Await some reads side by side. Their tasks get an empty context, so they do not count as the calling turn's."""
     return await Context().run(asyncio.gather, *reads)
 

@@ -13,7 +13,8 @@ from ....activation.envelope import Envelope
 from ..history.archive import ArchivedRun, stored_records
 from ..history.status import RunStatus
 from ..lifecycle.run import WorkflowRun
-from .cancelling import cancel_in_turn, may_force, parse_request, refusal_of_force
+from .approvals import Answer, answer_of_caller, approvals_for_caller
+from .cancelling import TOKEN_MAX, cancel_in_turn, may_force, parse_request, refusal_of_force
 from .description import describe_steps
 from .lookup import Found, find_run, unknown_run
 
@@ -43,6 +44,10 @@ async def answer(runner: WorkflowRunner, verb: RunVerb, call: Envelope) -> Any:
                 raise refusal_of_force(runner, call)
             found = await _require_run(runner, id, call)
             return isinstance(found, WorkflowRun) and await cancel_in_turn(runner, found, request, call)
+        case "approvals", [id]:
+            return approvals_for_caller(runner, await _require_run(runner, id, call), call)
+        case "approve" | "deny", [id, str(name), value, str() | None as by, str(token)] if len(token) <= TOKEN_MAX:
+            return await answer_of_caller(runner, id, Answer(name, verb == "approve", value, by, token), call)
         case _:
             cell = runner.cell
             raise cell.error(WrongArguments, call.message, f"{cell.name}.{call.message.name}: a malformed {verb}")

@@ -16,6 +16,7 @@ from ringcast.errors import ConfigError
 
 from ....stores import with_removal
 from ...rows.row_items import PAGE, RUNS, Item, RowItems
+from .approvals import pending_in
 from .event_log import EmittedEvent, read_page
 from .format import decode, decode_header, decode_metadata, decode_record, encode, encode_header, encode_metadata
 from .keys import EVENTS, KEPT, OUTCOME, STEPS, IndexEntry, archive_item, expiry_entry, is_unique_id, key_items
@@ -189,7 +190,9 @@ async def remove_all(store: NodeStore, index: str, row: str, header: bytes | Non
     if header:
         row_items = RowItems(store, row, header)
         if RUNS in row_items.committed:
-            entries = [run.metadata.entry for run in await stored_runs(row_items) if run.metadata.entry]
+            live = await stored_runs(row_items)
+            entries = [run.metadata.entry for run in live if run.metadata.entry]
+            entries += [approval.entry for run in live for approval in pending_in(run.records.values())]
     items: list[Removal] = []
 
     async def remove_collected() -> None:

@@ -28,6 +28,8 @@ LOCK = "lock"
 CANCEL = "cancel"
 TIMER = "timer"
 PARENT = "parent"
+APPROVAL = "approval"
+APPROVAL_NOTE = "question"
 PATCH = "patch"
 EXTRAS = "extras"
 
@@ -35,7 +37,8 @@ EXTRAS = "extras"
 NEEDS_STRICT = "strict=True"
 NEEDS_PATCHED = "patched()"
 NEEDS_ROUNDS = "continue_as_new()"
-KNOWN_NEEDS = frozenset({NEEDS_STRICT, NEEDS_PATCHED, NEEDS_ROUNDS})
+NEEDS_APPROVAL = "approval()"
+KNOWN_NEEDS = frozenset({NEEDS_APPROVAL, NEEDS_STRICT, NEEDS_PATCHED, NEEDS_ROUNDS})
 
 TIMES_MAX = 40
 """The most `StepRecord.times` that are kept: those of a step's first try, and of its latest tries."""
@@ -104,6 +107,7 @@ class RunExtras(NamedTuple):
         has_warned_of_length: Whether it was logged that the history is long.
         round_first_event: The index of the first event that the present round has emitted, or will.
         kept_from_event: The index of the first event that stays when old events are next dropped.
+        answer_tokens: The tokens of the latest answers to its approvals, so that one which is sent again counts once.
     """
 
     needs: tuple[str, ...] = ()
@@ -113,6 +117,7 @@ class RunExtras(NamedTuple):
     has_warned_of_length: bool = False
     round_first_event: int = 0
     kept_from_event: int = 0
+    answer_tokens: tuple[str, ...] = ()
 
 
 NO_EXTRAS = RunExtras()
@@ -226,7 +231,7 @@ class StepRecord(NamedTuple):
     @property
     def is_note(self) -> bool:
         """Whether the record only holds a fact. It is no outcome, so no replay waits for the handler to reach it."""
-        return self.kind in (PARENT, PATCH, EXTRAS)
+        return self.kind in (PARENT, PATCH, EXTRAS, APPROVAL_NOTE)
 
     @property
     def has_result(self) -> bool:

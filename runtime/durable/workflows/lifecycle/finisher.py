@@ -25,7 +25,7 @@ from ...turn.step_receipts import StepAsk, stage_receipt
 from ...turn.stored_errors import leaves, mark_final, stored_error, unstored_result
 from ..history.format import encode_record
 from ..history.reader import stored_runs
-from ..history.records import StepRecord, StepStatus, as_text, keys_of
+from ..history.records import NEEDS_APPROVAL, StepRecord, StepStatus, as_text, keys_of
 from ..history.rewind import for_retry
 from ..history.status import RunEvent, RunStatus, end_of
 from .archiving import RunOutcome, stage_archive
@@ -192,7 +192,8 @@ class RunFinisher:
         # Somebody may still come with its handle, or to follow its events. They get as long as an idempotency key.
         unsaved_log = None if run.feed is None else run.feed.log
         has_events = run.metadata.events or (unsaved_log is not None and unsaved_log.events)
-        return KEEP if has_events or self._table.metadata(run).is_started else None
+        has_approvals = NEEDS_APPROVAL in run.extras.needs  # an approver may repeat the answer that has ended it
+        return KEEP if has_events or has_approvals or self._table.metadata(run).is_started else None
 
     async def _read_back_and_save_end(
         self, run: WorkflowRun, result: Any, error: BaseException | None, outcome: RunOutcome

@@ -13,6 +13,7 @@ from typing import Any
 
 from ....stores import Write
 from ...rows.row_items import PAGE, RUNS, Extent, RowItems
+from ..history.approvals import ApprovalState, approval_in, note_name, note_of, pending_in
 from ..history.format import (
     LASTING_RECORDS,
     METADATA_RECORD,
@@ -28,6 +29,9 @@ from ..history.format import (
 from ..history.keys import EVENTS, IndexEntry, archive_item
 from ..history.reader import stored_runs
 from ..history.records import (
+    APPROVAL,
+    APPROVAL_NOTE,
+    NEEDS_APPROVAL,
     NEEDS_ROUNDS,
     Cancellation,
     RunExtras,
@@ -212,6 +216,13 @@ class RunTable:
         staged = {name: record for owner, name, record in self._staged.records if owner is run}
         return [record for record in {**run.records, **staged}.values() if record is not None]
 
+    def record(self, run: WorkflowRun, name: str) -> StepRecord | None:
+        """Return one of a run's records with the staged changes."""
+        for owner, its_name, record in reversed(self._staged.records):
+            if owner is run and its_name == name:
+                return record
+        return run.records.get(name)
+
     def staged_runs(self) -> list[WorkflowRun]:
         """Return the runs whose header or metadata the open transaction changes. New runs are among them."""
         return list(self._staged.headers)
@@ -281,6 +292,8 @@ class RunTable:
             run.last_order += 1
             order = run.last_order
         record = record.numbered(order)
+        if record.kind in (APPROVAL, APPROVAL_NOTE):
+            self._follow_approval(run, record)
         self._set_record_item(run, record.name, encode_live_record(record))
         self._staged.records.append((run, record.name, record))
         self.staged_wakeup = None  # the run is active, so after a crash it must be resumed at once
@@ -288,6 +301,21 @@ class RunTable:
             self.stage_emitted(run)
         if header.is_suspended or header.crashes:  # otherwise neither event would change the header
             self.stage_event(run, RunEvent.STEP_OPENED if record.is_open else RunEvent.STEP_ENDED)
+
+    def _follow_approval(self, run: WorkflowRun, record: StepRecord) -> None:
+        """Keep an approval's note and its index entry true, before its step's record or a new note is staged."""
+        if record.kind == APPROVAL:
+            approval = approval_in(self.record(run, note_name(record.name)))
+            if not record.is_open and approval is not None and approval.is_pending:
+                withdrawn = note_of(approval.closed(ApprovalState.WITHDRAWN))
+                self.stage_record(run, withdrawn, withdrawn.order)
+        elif self._is_listed:
+            old = approval_in(self.record(run, record.name))
+            new = approval_in(record)
+            if old is not None and old.is_pending:
+                self._staged.entries[old.entry] = False
+            if new is not None and new.is_pending:
+                self._staged.entries[new.entry] = True
 
     def stage_cancellation(self, run: WorkflowRun, request: Cancellation | None = None) -> None:
         """Mark a run as cancelled, and add that to its history, so that each replay sees it at the same place."""
@@ -351,6 +379,8 @@ class RunTable:
         metadata = self.metadata(run)
         self._staged.headers[run] = None
         self._staged.entries[metadata.entry] = False
+        if self._is_listed and NEEDS_APPROVAL in self.extras(run).needs:
+            self._staged.entries |= {approval.entry: False for approval in pending_in(self.records(run))}
         if metadata.events and not is_archived:
             items.discard(archive_item(run.id), f"{archive_item(run.id)};", _EVENT_PAGE_BYTES)
 

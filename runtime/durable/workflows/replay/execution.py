@@ -22,7 +22,8 @@ from .....actors.messages import BackgroundOptions, Message
 from .....actors.turn import Turn
 from ...turn.awaited_calls import AwaitedCalls
 from ...turn.stored_errors import causes, stored_error
-from ..history.records import CANCEL, INTERNAL, StepRecord, StepStatus
+from ..history.approvals import note_name
+from ..history.records import APPROVAL_NOTE, CANCEL, INTERNAL, StepRecord, StepStatus
 from .active_step import ENDING, INTERRUPTED, OPEN, SAVED, ActiveStep
 from .child_cancellations import ChildCancellations
 from .deviations import Deviations
@@ -353,6 +354,10 @@ class Execution:
 
     def outcome_saved(self, record: StepRecord) -> None:
         """Take an outcome that the store has just accepted, and queue it for delivery to the handler."""
+        if record.kind == APPROVAL_NOTE:
+            waiting = self.steps.get(record.name.removeprefix(note_name("")))
+            if waiting is not None and waiting.wait is not None:
+                waiting.wake()  # it may have been answered
         if self.is_evicted or record.is_note:
             return
         self.has_saved_outcome = True

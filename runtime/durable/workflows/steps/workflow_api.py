@@ -7,8 +7,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from ...rows.printable import printable
-from ..history.records import SLEEP, STEP, UNTIL
+from ..history.records import APPROVAL, SLEEP, STEP, UNTIL
 from ..replay.step_driver import run_step
+from .adapter_access import AdapterAccess
+from .approvals import perform_approval
 from .calls import StepCall
 from .continuation import continue_as_new
 from .locks import RunLocks
@@ -31,15 +33,17 @@ class WorkflowApi:
     Attributes:
         scheduler: Takes the callbacks and timers of the workflow's code.
         locks: Enters and leaves the cluster's locks and limiters as steps.
+        adapters: Answers what the adapters for agent libraries ask about the history.
         counts: How often `CurrentRun.numbered` has been given each name.
     """
 
-    __slots__ = ("_execution", "_patches", "counts", "locks", "scheduler")
+    __slots__ = ("_execution", "_patches", "adapters", "counts", "locks", "scheduler")
 
     def __init__(self, execution: Execution) -> None:
         self._execution = execution
         self.scheduler = execution.scheduler
         self.locks = RunLocks(execution)
+        self.adapters = AdapterAccess(execution)
         self.counts: dict[str, int] = {}
         self._patches: set[str] = set()
 
@@ -83,6 +87,14 @@ class WorkflowApi:
         continuing = continue_as_new(execution, args, kwargs)
         execution.awaited_calls.add(continuing)
         return continuing
+
+    def approval(self, name: str, request: object, seconds: float | None, expose: bool) -> Coroutine[Any, Any, Any]:
+        """Return the coroutine of a step that waits for a person's answer, for at most `seconds`."""
+        execution = self._execution
+        work = partial(perform_approval, execution, request, expose)
+        step = run_step(execution, self._claim_name(name, APPROVAL), APPROVAL, work, seconds=seconds)
+        execution.awaited_calls.add(step)
+        return step
 
     def add_task(self, coro: Any) -> WorkflowTask:
         """Return the proxy that a new task of the workflow must run instead of its coroutine."""

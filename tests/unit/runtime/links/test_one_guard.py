@@ -21,6 +21,7 @@ import pytest
 import ringcast
 from ringcast import (
     ActorName,
+    ApprovalClosed,
     Client,
     DurableActor,
     Identity,
@@ -91,6 +92,10 @@ TABLE = {
     "status":     "O O O O O O O O -",
     "steps":      "O O O O O - - - -",
     "cancel":     "O O O O O O O O -",
+    "approvals":  "O O O O O O O O -",
+    "approve":    "O O O O O O O O -",
+    "deny":       "O O O O O O O O -",
+    "pending":    "T N - - - - - - -",
     "result":     "G G G G G G G G -",
     "follow":     "G G G G G G G G -",
     "runs":       "T N - - - - - - T",
@@ -115,6 +120,7 @@ def each(names: str, why: str) -> dict[str, str]:
 
 METHODS = {
     **{name: name for name in ("tell", "stream", "read", "find", "count", "keys", "erase", "start", "runs")},
+    "approvals": "pending",
     **each("ref call", "ask"),
     **each("close leave forked lifespan provided locate wait_for_members events stats", NO_DATA),
     **each("lock semaphore limiter topic queue dict cache pool", SHARED),
@@ -127,7 +133,7 @@ HANDLER_OPTIONS = {"background": "background", "resumable": "run"} | each(
 COMMANDS = {"show": "read", "find": "find", "export": "keys", "erase": "erase"} | each(
     "delete unsent retry drop", OPERATORS
 )
-RUN_COMMANDS = each("list show", "runs") | each("cancel retry", OPERATORS)
+RUN_COMMANDS = each("list show", "runs") | each("cancel retry approve deny", OPERATORS)
 NODE_VERBS = {
     "query_for": "find",
     "query": "it names no caller: see durable/test_queries_of_clients.py",
@@ -172,22 +178,40 @@ class Vault(DurableActor[str], name="guard.Vault", expose=True):
         await self.context.step("wait", gates.passing, self.context.key)
         return await self.context.step("done", self._done)
 
+    @handler(resumable=True)
+    async def ask(self) -> None:
+        await asyncio.gather(self.context.approval("open", DATA, expose=True), self.context.approval("closed"))
+
     async def _done(self) -> str:
         gates.seen += self.context.key, (self.context.key, self.context.caller)
         self.context.emit(DATA)
         return DATA
 
 
-RUN_VERBS = ("start", "status", "steps", "cancel", "result", "follow")
-HANDLERS = {
-    "ask": "hold",
-    "background": "later",
-    "queued ask": "peek",
-    "tell": "note",
-    "stream": "feed",
-    "run": "export",
-    "keyed run": "export",
-} | dict.fromkeys(RUN_VERBS, "export")
+APPROVAL_VERBS = ("approvals", "approve", "deny")
+RUN_VERBS = ("start", "status", "steps", "cancel", "result", "follow", *APPROVAL_VERBS)
+HANDLERS = (
+    {
+        "ask": "hold",
+        "background": "later",
+        "queued ask": "peek",
+        "tell": "note",
+        "stream": "feed",
+        "run": "export",
+        "keyed run": "export",
+    }
+    | dict.fromkeys(RUN_VERBS, "export")
+    | dict.fromkeys(APPROVAL_VERBS, "ask")
+)
+
+
+async def asking(vault: Vault) -> RunHandle[None]:
+    """Start a run, and return once both of its approvals wait."""
+    run = await start(using(vault, idempotency_key="shared").ask)
+    async with asyncio.timeout(PATIENCE):
+        while len(await run.approvals()) < 2:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+    return run
 
 
 class SlowStore(MemoryStore):
@@ -232,6 +256,12 @@ def through(caller: Any) -> Callable[[str, str], Awaitable[object]]:
                 return await getattr(RunHandle(ref.export, "shared"), verb)() and DATA
             case "follow":
                 return "".join([event.item async for event in RunHandle(ref.export, "shared").follow()])
+            case "approvals":
+                return next(one.request for one in await RunHandle(ref.ask, "shared").approvals() if one.name == "open")
+            case "approve" | "deny":
+                return await getattr(RunHandle(ref.ask, "shared"), verb)("open") or DATA
+            case "pending":
+                return key in [one.key async for one in caller.approvals(Vault)] and DATA
             case "runs":
                 return key in [one.key async for one in caller.runs(Vault)] and DATA
             case "tell":
@@ -267,6 +297,10 @@ def blocking(client: BlockingClient) -> Callable[[str, str], Awaitable[object]]:
                 return client.call(getattr(RunHandle(ref.export, "shared"), verb)) and DATA
             case "follow":
                 return "".join(event.item for event in client.stream(RunHandle(ref.export, "shared").follow))
+            case "approvals":
+                return client.call(RunHandle(ref.ask, "shared").approvals)[0].request
+            case "approve" | "deny":
+                return client.call(getattr(RunHandle(ref.ask, "shared"), verb), "open") or DATA
             case "tell":
                 client.tell(ref.note)
                 return None
@@ -298,11 +332,17 @@ def over_http(browser: httpx.AsyncClient) -> Callable[[str, str], Awaitable[obje
         method, path = "POST", f"/Vault/{key}/{HANDLERS[verb]}"
         if verb in RUN_VERBS[1:]:
             method, path = "DELETE" if verb == "cancel" else "GET", f"{path}/runs/shared"
+        if verb in APPROVAL_VERBS:
+            method, path = "GET" if verb == "approvals" else "POST", f"{path}?{verb}=open"
         response = await browser.request(method, path, headers=headers)
         if response.status_code == 403 or '"status": 403' in response.text:
             assert DATA not in response.text
             raise NotAllowed(response.text)
-        return DATA if DATA in response.raise_for_status().text or verb in ("start", "status", "cancel") else None
+        return (
+            DATA
+            if DATA in response.raise_for_status().text or verb in ("start", "status", "cancel", "approve", "deny")
+            else None
+        )
 
     return use
 
@@ -401,7 +441,9 @@ class Site:
         if verb in ("tell", "queued ask"):
             self.stack.callback(submit(vault.hold).cancel)
             await gates.entered(key)
-        if verb in (*RUN_VERBS[1:], "runs"):
+        if verb in (*APPROVAL_VERBS, "pending"):
+            await asking(vault)
+        elif verb in (*RUN_VERBS[1:], "runs"):
             await start(using(vault, idempotency_key="shared").export)
             await gates.entered(key)
         self.store.gate = key if meanwhile and verb not in HANDLERS else None
@@ -491,6 +533,20 @@ async def test_every_verb_by_every_way_in(name: str, tmp_path: Path) -> None:
             if rule == GUARDED:
                 await check(verb, "withdrawn", "refused", way, "is withdrawn")
     assert got == expected
+
+
+async def test_a_limited_node_cannot_answer_what_is_not_exposed_by_any_kind_of_message(tmp_path: Path) -> None:
+    async with a_site(tmp_path) as site:
+        limited = await site.joined(secret=site.credential("node", "edge", "Vault.*"))
+        run = await asking(site.owner.ref(Vault, "k"))
+        vault = limited.ref(Vault, "k")
+        handle = RunHandle(vault.ask, "shared")
+        assert [one.name for one in await handle.approvals()] == ["open"]
+        with pytest.raises(ApprovalClosed, match="expose=True"):
+            await handle.approve("closed")
+        await tell(getattr(vault, "ask#approve"), "shared", "closed", None, "the boss", "token")
+        await handle.approve("open")  # it comes behind the tell
+        assert [one.name for one in await run.approvals()] == ["closed"]
 
 
 async def test_no_verb_is_missing_from_the_table(tmp_path: Path) -> None:

@@ -1,5 +1,6 @@
 """The audit log, written by real nodes, clients and commands."""
 
+import asyncio
 import json
 import logging
 import logging.handlers
@@ -105,6 +106,10 @@ class Account(DurableActor[int], name="audit.Account"):
         await self.context.step("begin", int)
         await self.context.sleep(3600, name="rest")
 
+    @handler(resumable=True)
+    async def ask(self) -> None:
+        await asyncio.gather(self.context.approval("a"), self.context.approval("b"))
+
 
 ACTIONS = {
     "state": "state show Account a",
@@ -115,6 +120,8 @@ ACTIONS = {
     "drop sent": "state drop --all --yes",
     "cancel run": "runs cancel nap",
     "retry run": "runs retry nap --from begin",
+    "approve": "runs approve asking a",
+    "deny": "runs deny asking --value 7",
     "failed items": "queue failed numbers",
     "retry items": "queue retry numbers 1",
     "drop items": "queue drop numbers 1 --yes",
@@ -135,6 +142,7 @@ async def test_an_operators_action_is_audited_before_it_acts(log: Path, monkeypa
         await node.queue("numbers", int).put(1)
         await node.ref(Account, "a").add()
         await start(using(node.ref(Account, "b"), idempotency_key="nap").rest)
+        await start(using(node.ref(Account, "c"), idempotency_key="asking").ask)
         for action, words in ACTIONS.items():
             before = len(events(log))
             await ringcast(*words.split(), "--node", node.address, "--timeout", 30)

@@ -1,0 +1,66 @@
+"""The values of approvals: what a workflow gets from `Context.approval`, and what an approver is shown."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from .named import named
+
+if TYPE_CHECKING:
+    from .run_handle import RunHandle
+
+APPROVAL_BYTES_MAX = 64 << 10
+"""The most bytes of an encoded request, and of the value of an answer. A person is to read them."""
+
+BY_MAX = 256
+"""The most characters in the name of whoever answers."""
+
+
+@named("ringcast.Decision")
+@dataclass(frozen=True, slots=True)
+class Decision:
+    """How an approval has ended. It is true only if it was approved.
+
+    Attributes:
+        approved: Whether somebody has approved. False after a denial, and after the timeout.
+        value: What came with the answer, such as a corrected amount or the reason for a denial.
+        by: Who has answered, if that is known. For a client or a user of the gateway it is the authenticated name.
+        timed_out: Whether no answer came in time.
+    """
+
+    approved: bool
+    value: Any = None
+    by: str | None = None
+    timed_out: bool = False
+
+    def __bool__(self) -> bool:
+        """Return `approved`, so that ``if await context.approval(…)`` does not take a denial for a yes."""
+        return self.approved
+
+
+@dataclass(frozen=True, slots=True)
+class PendingApproval:
+    """An approval that waits for its answer: ``await pending.run.approve(pending.name)``.
+
+    Attributes:
+        run: The handle of its run.
+        key: The key of the run's actor.
+        method: The name of the run's handler.
+        name: Its name within the run.
+        request: What the workflow wants the approver to see.
+        asked: The Unix time at which it began to wait.
+        deadline: The Unix time at which it times out, or None.
+        is_exposed: Whether clients, limited nodes and users of the gateway may see and answer it.
+        cursor: From `Node.approvals`: pass it as ``after=`` to continue behind this result. Otherwise None.
+    """
+
+    run: RunHandle[Any]
+    key: Any
+    method: str
+    name: str
+    request: Any
+    asked: float
+    deadline: float | None
+    is_exposed: bool
+    cursor: str | None = None

@@ -1,0 +1,232 @@
+"""Shows and answers the approvals of one run, for handles and operators. `history.approvals` has the rules.
+
+Whoever starts a run must not be able to approve it. So only full members and operators reach every approval. For
+anybody else, one without ``expose=True`` is as if it did not exist.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from ringcast.errors import NOT_SENT, ApprovalClosed, CodecError, Unreachable, WrongArguments
+
+from .....actors.approvals import APPROVAL_BYTES_MAX, BY_MAX
+from .....security.audit import audit
+from ....activation.context import caller_of
+from ....activation.delivery import Delivery, Unanswered
+from ....activation.idempotency import Remembered
+from ...rows.printable import printable
+from ...turn.stored_errors import mark_final
+from ...turn.transaction import transact
+from ..history.approvals import Approval, ApprovalState, approval_in, note_name, note_of, pending_in, why_closed
+from ..history.archive import ArchivedRun, stored_records
+from ..history.format import NOTE_ORDER
+from ..history.records import CANCEL, StepRecord
+from ..lifecycle.run import WorkflowRun
+from ..replay.active_step import HELD, OPEN
+from .lookup import MEMBER, Found, find_run, key_prefix_of
+
+if TYPE_CHECKING:
+    from ....activation.envelope import Envelope
+    from ....codec.codec import Codec
+    from ..lifecycle.runner import WorkflowRunner
+
+TOKENS_KEPT = 16
+"""How many tokens of its latest answers a run remembers."""
+
+
+class Answer(NamedTuple):
+    """One answer to an approval.
+
+    Attributes:
+        name: The approval's name.
+        is_approved: Whether it approves or denies.
+        value: What the workflow gets as `Decision.value`.
+        by: Who answers.
+        token: Identifies the request of a handle, which sends it again if the reply is lost. It may be empty.
+        is_trusted: Whether it may answer an approval that is not exposed.
+    """
+
+    name: str
+    is_approved: bool
+    value: object
+    by: str | None
+    token: str = ""
+    is_trusted: bool = True
+
+
+class _Refused(Exception):
+    """An answer cannot be taken. Its arguments are the class of the error for the caller, and the reason."""
+
+
+# ---- showing ----
+
+
+def waiting_approvals(records: Iterable[StepRecord], now: float, codec: Codec) -> list[dict[str, Any]]:
+    """Return the fields of a `PendingApproval` for each approval among a run's records that takes an answer."""
+    return [describe_approval(approval, codec) for approval in pending_in(records) if approval.is_waiting_at(now)]
+
+
+def describe_approval(approval: Approval, codec: Codec) -> dict[str, Any]:
+    """Return the fields of a `PendingApproval` that an approval's note holds."""
+    try:
+        request = codec.unpack_stored(approval.request, value_at=0)[0]
+    except (CodecError, TypeError, ValueError, LookupError) as error:
+        # One request whose class a deployment has removed must not hide all other approvals.
+        request = f"(the request does not load: {error})"
+    times = {"asked": approval.asked, "deadline": approval.deadline}
+    return {"name": approval.name, "request": request, **times, "is_exposed": approval.is_exposed}
+
+
+def request_text(request: object) -> str:
+    """Return a request as one line of JSON for an operator, with all that is not printable escaped."""
+    try:
+        text = json.dumps(request, default=repr, ensure_ascii=False)
+    except (TypeError, ValueError):  # it has keys that JSON cannot have
+        text = repr(request)
+    return "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)
+
+
+def approvals_for_caller(runner: WorkflowRunner, found: Found, call: Envelope) -> list[dict[str, Any]]:
+    """Answer `RunHandle.approvals`."""
+    if not isinstance(found, WorkflowRun):
+        return []
+    is_trusted = _is_from_member(runner, call)
+    waiting = waiting_approvals(found.records.values(), runner.actor.now(), runner.cell.store.codec)
+    visible = [one for one in waiting if is_trusted or one["is_exposed"]]
+    return [one for one in visible if not _has_step_ended(runner, found, one["name"])]
+
+
+# ---- answering ----
+
+
+async def answer_of_caller(runner: WorkflowRunner, id: object, answer: Answer, call: Envelope) -> None:
+    """Answer `RunHandle.approve` or `RunHandle.deny`, in a turn of the actor. Return once the answer is saved."""
+    cell = runner.cell
+    who = _authenticated_name(call)
+    if not _is_from_member(runner, call):
+        answer = answer._replace(by=who, is_trusted=False)
+    found = await find_run(runner, call.message, id, call)
+    try:
+        is_new = await transact(cell, _stage(runner, found, answer), call)
+    except _Refused as refusal:
+        kind, why = refusal.args
+        what = f"{cell.name}.{call.message.name}: {_refusal_text(answer, why)}"
+        raise mark_final(cell.error(kind, call.message, what, NOT_SENT)) from None
+    if is_new and isinstance(found, WorkflowRun):
+        event = "approval granted" if answer.is_approved else "approval denied"
+        audit(event, node=cell.host.node_id, who=who, by=answer.by, actor=cell.name, ids=found.id, step=answer.name)
+
+
+async def stage_answer_of_operator(runner: WorkflowRunner, found: Found, answer: Answer) -> None:
+    """Add an operator's answer to the open transaction, or raise `ValueError` with the reason."""
+    try:
+        await _stage(runner, found, answer)
+    except _Refused as refusal:
+        raise ValueError(_refusal_text(answer, refusal.args[1])) from None
+
+
+def _refusal_text(answer: Answer, why: str) -> str:
+    return f"the approval {answer.name!r:.200} cannot be {'approved' if answer.is_approved else 'denied'}: {why}"
+
+
+def _is_from_member(runner: WorkflowRunner, call: Envelope) -> bool:
+    """Return whether a request is known to come from a full member. Raise `Unreachable` if that cannot be told yet."""
+    sender = call.sink.first if isinstance(call.sink, Remembered) else call.sink
+    # A handle always asks. A tell and a sent message do not show who has made them.
+    if sender is None or isinstance(sender, Delivery | Unanswered) or key_prefix_of(call) != MEMBER:
+        return False
+    if sender.peer == runner.actor.node_id:
+        return not runner.node.relay.is_limited
+    if not getattr(sender, "is_up", False):
+        # Another node has passed it on, and its sender has yet to connect and show its credential. It will ask again.
+        what = f"{runner.cell.name}: node {sender.peer} is not connected yet; try again"
+        raise runner.cell.error(Unreachable, call.message, what, NOT_SENT)
+    return True
+
+
+def _authenticated_name(call: Envelope) -> str | None:
+    """Return the name that the sender of a message has proved. None for this node itself, and without certificates."""
+    sink = call.sink.first if isinstance(call.sink, Remembered) else call.sink
+    identity = caller_of(call) or getattr(sink, "identity", None)
+    return None if identity is None else identity.name
+
+
+async def _stage(runner: WorkflowRunner, found: Found | None, answer: Answer) -> bool:
+    """Add an answer to the open transaction, and return True. Return False if it only repeats the first one."""
+    value = _encode_value(runner, answer)
+    if isinstance(found, WorkflowRun) and answer.token in found.extras.answer_tokens:
+        return False  # After `continue_as_new`, the same name may be that of another approval.
+    approval = await _find_approval(runner, found, printable(answer.name))
+    if found is None:
+        raise _Refused(ApprovalClosed, "there is no such run, or it is not kept any more")
+    if approval is None or not (answer.is_trusted or approval.is_exposed):
+        which = "" if answer.is_trusted else " with expose=True, which a caller that is no full member needs"
+        raise _Refused(ApprovalClosed, f"the run has not asked for an approval of that name{which}")
+
+    state = ApprovalState.APPROVED if answer.is_approved else ApprovalState.DENIED
+    if approval.state == state and _is_same_value(runner, approval.value, value):
+        return False
+    has_step_ended = not isinstance(found, WorkflowRun) or _has_step_ended(runner, found, approval.name)
+    why = why_closed(approval, runner.actor.now(), has_step_ended=has_step_ended)
+    if why is not None:
+        raise _Refused(ApprovalClosed, why)
+
+    assert isinstance(found, WorkflowRun), "the step of any other run has ended"
+    by = None if answer.by is None else printable(answer.by)
+    runner.table.stage_record(found, note_of(approval.closed(state, value, by)), NOTE_ORDER)
+    if answer.token:
+        runner.table.stage_extras(found, answer_tokens=(*found.extras.answer_tokens, answer.token)[-TOKENS_KEPT:])
+    return True
+
+
+def _encode_value(runner: WorkflowRunner, answer: Answer) -> bytes:
+    """Return the encoded value of an answer. Refuse an answer that is beyond the limits."""
+    codec = runner.cell.store.codec
+    if answer.by is not None and len(answer.by) > BY_MAX:
+        raise _Refused(WrongArguments, f"by= takes at most {BY_MAX} characters")
+    try:
+        value = codec.pack([answer.value])
+    except CodecError:
+        raise _Refused(WrongArguments, f"its value cannot be stored: {codec.explain(answer.value, 'value')}") from None
+    if len(value) > APPROVAL_BYTES_MAX:
+        raise _Refused(WrongArguments, f"its value takes {len(value):,} bytes, and {APPROVAL_BYTES_MAX:,} are the most")
+    return value
+
+
+def _is_same_value(runner: WorkflowRunner, first: bytes | None, second: bytes) -> bool:
+    """Return whether two encoded values are equal. Their bytes may differ, as with the order of a dict's keys."""
+    if first is None or first == second:
+        return first == second
+    unpack = runner.cell.store.codec.unpack_stored
+    try:
+        return bool(unpack(first, value_at=0) == unpack(second, value_at=0))
+    except Exception:  # the comparison is the application's code
+        return False
+
+
+async def _find_approval(runner: WorkflowRunner, found: Found | None, name: str) -> Approval | None:
+    """Return an approval of a run. One that has ended is read too, because an answer may be repeated after that."""
+    if isinstance(found, WorkflowRun):
+        return approval_in(runner.table.record(found, note_name(name)))
+    if isinstance(found, ArchivedRun):
+        records = await stored_records(runner.cell.store, runner.cell.row.name, found.id)
+        return approval_in(next((record for record in records if record.name == note_name(name)), None))
+    return None
+
+
+def _has_step_ended(runner: WorkflowRunner, run: WorkflowRun, name: str) -> bool:
+    """Return whether a run no longer waits at an approval's step, or is about to learn of its cancellation there."""
+    record = run.records.get(name)
+    if record is None or runner.table.header(run) is None or run.header.error is not None:
+        return True
+    if runner.finisher.is_ending(run) or run.is_forced:
+        return True
+    step = None if run.execution is None or run.execution.is_evicted else run.execution.steps.get(name)
+    if step is not None and step.phase is not HELD:
+        return step.phase is not OPEN
+    # No execution has come back to the step yet. It will be cancelled if it began before the run's first cancellation.
+    cancellations = [one.order for one in run.records.values() if one.kind == CANCEL] if run.header.is_cancelled else []
+    return bool(cancellations) and min(cancellations) > record.order

@@ -1,0 +1,26 @@
+"""Tells whether a child workflow has outlived its parent, as it does when the parent's actor is erased."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from .parent_wakeups import parent_in
+
+if TYPE_CHECKING:
+    from .runner import WorkflowRunner
+
+
+async def has_orphan(runner: WorkflowRunner) -> bool:
+    """Return whether an actor has a run whose parent has ended or was erased. Raise `StoreError` if it cannot tell.
+
+    It reads the store and does not ask the parent's actor, because a turn of that actor may be waiting for the answer.
+    """
+    for run in list(runner.table):
+        parent = parent_in(run.records)
+        if parent is None:
+            continue
+        # The key of a step's record begins with the key of its run's header, which exists until that run ends.
+        header_key = parent.item.rpartition(":")[0]
+        if not await runner.cell.store.find_items(parent.row, [header_key]):
+            return True
+    return False

@@ -1,0 +1,65 @@
+"""`AdapterAccess`: what the adapters for agent libraries may know of a run, beyond the public `CurrentRun`.
+
+A library decides between steps which tools exist and which calls are valid. After a deployment it may never come to a
+step that the history has. The engine would skip that record, but an adapter knows that the agent must not forget it.
+"""
+
+from __future__ import annotations
+
+import bisect
+import math
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from ...rows.printable import printable
+
+if TYPE_CHECKING:
+    from ..history.records import StepRecord
+    from ..replay.execution import Execution
+
+
+class AdapterAccess:
+    """One execution, as an adapter sees it.
+
+    Attributes:
+        memory: Anything that an adapter wants to remember for as long as the execution lasts.
+    """
+
+    def __init__(self, execution: Execution) -> None:
+        self.memory: dict[object, Any] = {}
+        self._execution = execution
+        self._sorted_names: list[str] | None = None
+
+    def record(self, name: str) -> StepRecord | None:
+        """Return the record of a step that has begun. An operator's retry leaves blank ones, which do not count."""
+        record = self._execution.run.records.get(printable(name))
+        is_blank = record is not None and record.is_open and not record.times
+        return None if is_blank else record
+
+    def order_of(self, name: str) -> float:
+        """Return the place of a step's record in the history, or infinity if it has none."""
+        record = self.record(name)
+        return math.inf if record is None else record.order
+
+    def is_reached(self, name: str) -> bool:
+        """Return whether this execution has come to a step."""
+        return printable(name) in self._execution.reached
+
+    def unreached(self, prefix: str) -> list[StepRecord]:
+        """Return the recorded steps whose names begin with `prefix`, and that this execution has not come to yet."""
+        if self._sorted_names is None:
+            # Whatever is recorded later has been reached, so the names are sorted only once.
+            self._sorted_names = sorted(self._execution.run.records)
+        names = self._sorted_names
+        prefix = printable(prefix)
+        found: list[StepRecord] = []
+        index = bisect.bisect_left(names, prefix)
+        while index < len(names) and names[index].startswith(prefix):
+            record = self.record(names[index])
+            if record is not None and record.name not in self._execution.reached:
+                found.append(record)
+            index += 1
+        return found
+
+    async def block(self, reason: str) -> NoReturn:
+        """Stop the run until code is deployed that fits it. Inside a step, that step gets no outcome."""
+        await self._execution.block(reason)
