@@ -1,51 +1,86 @@
-"""The rules that the adapters for agent libraries share: how a call becomes a step, and which errors pass.
+"""The rules that the adapters for agent libraries share: how a call becomes a step.
 
-A library may hand the `RunCancelled` of a tool to its model, and go on. So each call first looks whether the run was
+A library may hand the `RunCancelled` of a tool to its model, and go on. So each call first checks whether the run was
 cancelled. From then on no agent makes a call in that run, while the handler's own steps still work, to compensate.
 """
 
 from __future__ import annotations
 
-import contextlib
-import math
-import time
-from collections.abc import Awaitable, Callable, Iterator
-from email.utils import parsedate_to_datetime
-from typing import Any, TypeVar, Unpack
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, TypeVar, Unpack, cast
 
 from . import Backoff, RunCancelled, current_run
+from .actors.resumable import running_workflow
+from .agent_errors import is_transient
 from .errors import NOT_SENT
 from .types import CurrentRun, Refs, StepKeywords
 
+if TYPE_CHECKING:
+    from .runtime.durable.workflows.steps.adapter_access import AdapterAccess
+
 T = TypeVar("T")
 
-RETRY_AFTER_MAX = 3600.0
-"""The longest wait that a provider can ask for, in seconds."""
+NAME_MAX = 900
+"""The most characters that an adapter puts into a step's name. That leaves room for a number and a suffix."""
 
-_LOST_CONNECTIONS = frozenset(
-    {"APIConnectionError", "ConnectionError", "ModelConnectionError", "TimeoutError", "TransportError"}
-)
-"""The names of base classes in Python, httpx and the providers' SDKs, none of which need be installed."""
+MODEL_STEPS: StepKeywords = {"tries": 5, "backoff": Backoff(first=1, limit=30), "retry_if": is_transient}
+"""The options of a model call, unless the application gives others."""
 
 
 def between_steps() -> CurrentRun | None:
     """Return the run in which the calling code may take a step; None outside a run, and inside a step."""
-    return run if (run := current_run()) is not None and run.step_id is None else None
+    run = current_run()
+    return run if run is not None and run.step_id is None else None
+
+
+def history() -> AdapterAccess:
+    """Between steps, return the engine's answers about what the current run has recorded."""
+    return cast("AdapterAccess", running_workflow("history").adapters)
+
+
+def next_name(name: str) -> str:
+    """Between steps, return the name that `take_step` would give to its next step of this name."""
+    name = name[:NAME_MAX]
+    count = running_workflow("numbered()").counts.get(name, 0) + 1
+    return name if count == 1 else f"{name} #{count}"
+
+
+def is_recorded(name: str) -> bool:
+    """Between steps, return whether the next step of this name has begun in an earlier execution."""
+    return history().record(next_name(name)) is not None
+
+
+def lost_tool(agent: str, tool: str) -> str:
+    """Return why a run is blocked whose agent can no longer make a call that the history has."""
+    return (
+        f"its agent {agent!r} has called the tool {tool!r}, and the deployed agent would not make that call again, so "
+        f"the model would be told that it has failed. Keep the tool's name, and give its new parameters defaults, "
+        f"until the runs that have called it have ended"
+    )
 
 
 def refs_of(given: Refs | None, owner: str) -> Refs:
     """Return `given`, or else the context of the current run."""
     if given is not None:
         return given
-    if (run := current_run()) is None:
+    run = current_run()
+    if run is None:
         raise RuntimeError(f"a {owner} is used outside a run of a resumable handler, so give it a node or a context")
     return run.context
+
+
+async def erase_actor(node: Refs | None, ref: object, owner: str) -> bool:
+    """Erase an actor of an adapter. `owner` is the class that was given `node`."""
+    erase = getattr(node, "erase", None)
+    if erase is None:
+        raise RuntimeError(f"only a {owner} that was given a node can erase")
+    return bool(await erase(ref))
 
 
 async def take_step(run: CurrentRun, name: str, call: Callable[[], Awaitable[T]], **options: Unpack[StepKeywords]) -> T:
     """Make an agent's call as a step, under a name that may repeat."""
     await check_cancellation(run)
-    return await run.step(run.numbered(name[:900]), call, **options)
+    return await run.step(run.numbered(name[:NAME_MAX]), call, **options)
 
 
 async def check_cancellation(run: CurrentRun) -> None:
@@ -56,45 +91,3 @@ async def check_cancellation(run: CurrentRun) -> None:
 
     if run.cancellations:  # as a step, or the task would get its own RunCancelled later, when it compensates
         await run.step(run.numbered("cancelled"), refuse)
-
-
-def emit_token(text: str) -> None:
-    """Give a piece of a model's answer to the followers of the run, if there is one."""
-    if text and (run := current_run()) is not None and run.step_id is not None:
-        run.emit(str.__str__(text))  # LangChain has a subclass, which cannot be stored
-
-
-def is_transient(error: Exception) -> bool | float:
-    """Judge a provider's error for ``retry_if``: an overload or a lost connection passes, and all else is final."""
-    for cause in _causes(error):
-        response: Any = getattr(cause, "response", None)
-        status = getattr(cause, "status_code", None) or getattr(response, "status_code", None)
-        if isinstance(status, int) and status >= 400:
-            if (status < 500 and status not in (408, 409, 429)) or getattr(cause, "code", "") == "insufficient_quota":
-                return False
-            return _retry_after(getattr(response, "headers", None) or {}) or True
-        if any(base.__name__ in _LOST_CONNECTIONS for base in type(cause).__mro__):
-            return True
-    return False
-
-
-MODEL_STEPS: StepKeywords = {"tries": 5, "backoff": Backoff(first=1, limit=30), "retry_if": is_transient}
-"""The options of a model call, unless the application gives others."""
-
-
-def _causes(error: BaseException | None) -> Iterator[BaseException]:
-    for _ in range(10):  # a chain may be a cycle
-        if error is not None:
-            yield error
-            error = error.__cause__
-
-
-def _retry_after(headers: Any) -> float | None:
-    def until(date: str) -> float:
-        return parsedate_to_datetime(date).timestamp() - time.time()
-
-    for header, read, unit in (("retry-after-ms", float, 0.001), ("retry-after", float, 1), ("retry-after", until, 1)):
-        with contextlib.suppress(TypeError, ValueError):
-            if 0 < (seconds := read(headers.get(header)) * unit) < math.inf:
-                return min(seconds, RETRY_AFTER_MAX)
-    return None

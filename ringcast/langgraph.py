@@ -13,15 +13,17 @@ import random
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
+from datetime import timedelta
 from functools import partial
-from typing import Any, NamedTuple, TypeAlias, cast
+from typing import Any, Literal, NamedTuple, TypeAlias, cast
 
-from . import DurableActor, Retry, current_run, handler, named, stored_dict
-from .agent_steps import MODEL_STEPS, between_steps, emit_token, refs_of, take_step
-from .types import Refs, StepKeywords
+from . import Decision, DurableActor, Retry, current_run, handler, named, stored_dict
+from .agent_approvals import Approver, Question
+from .agent_events import check_events
+from .agent_steps import MODEL_STEPS, between_steps, erase_actor, history, next_name, refs_of, take_step
+from .types import CurrentRun, Refs, StepKeywords
 
 try:
-    from langchain_core.messages import AIMessage
     from langchain_core.runnables import RunnableConfig
     from langgraph.checkpoint import base
     from langgraph.checkpoint.serde.base import SerializerProtocol
@@ -30,6 +32,9 @@ try:
     from langgraph.errors import GraphRecursionError
     from langgraph.pregel import Pregel
     from langgraph.types import Command, Send
+
+    from .langgraph_output import run_superstep
+    from .langgraph_threads import lost_node, lost_node_reason, with_open_calls_closed
 except ImportError as error:
     raise ImportError("ringcast.langgraph needs LangGraph: pip install 'ringcast[langgraph]'") from error
 
@@ -248,6 +253,10 @@ class RingcastSaver(base.BaseCheckpointSaver[str]):
         """Delete a thread's checkpoints and writes."""
         await _ask(self._thread(thread_id).delete)
 
+    async def erase_thread(self, thread_id: str) -> bool:
+        """Remove all that is stored of a thread, also its id, and return whether there was any; see `Node.erase`."""
+        return await erase_actor(self._node, self._thread(thread_id), "RingcastSaver")
+
     async def adelete_for_runs(self, run_ids: Sequence[str]) -> None:
         """Delete the checkpoints of some of LangGraph's runs. This reads all threads."""
         for thread in await self._threads() if run_ids else ():
@@ -329,6 +338,10 @@ async def invoke(
     *,
     context: object = None,
     nodes: Mapping[str, StepKeywords] | None = None,
+    stream: bool = True,
+    approvals: timedelta | float | None = None,
+    expose_approvals: bool = False,
+    events: Literal["text", "ag-ui"] = "text",
 ) -> Any:
     """Like ``graph.ainvoke``, but inside a run each superstep is a step, which emits the text of its models.
 
@@ -339,6 +352,12 @@ async def invoke(
         context: The graph's runtime context.
         nodes: Step options by a node's name, such as ``{"tools": {"once": True}}``. By default a step gets five tries
             for an overload or a lost connection, and one with ``once`` a single try.
+        stream: Whether the graph's models stream their answers, so that followers get the text as it comes. Some count
+            their tokens in a stream only if they are told to, such as ``ChatOpenAI(base_url=…, stream_usage=True)``.
+        approvals: Makes each ``interrupt`` an approval of the run, which waits for at most this long. If approved,
+            ``interrupt`` returns the answer's value, or True without one. If denied or timed out, it returns False.
+        expose_approvals: Lets clients and the gateway's users see and answer those, also the one who started the run.
+        events: What followers get: pieces of ``"text"``, or the events of the ``"ag-ui"`` protocol.
 
     Raises:
         ValueError: If `nodes` names a node that the graph lacks, or a run's graph has no checkpointer, or a
@@ -346,10 +365,13 @@ async def invoke(
     """
     if unknown := (nodes or {}).keys() - graph.nodes.keys():
         raise ValueError(f"invoke(nodes=…) names {min(unknown)!r}, but the graph has only {', '.join(graph.nodes)}")
+    check_events(events)
+    approver = Approver(approvals, expose_approvals, events)
     untyped: Any = graph
-    if (run := between_steps()) is None:
+    run = between_steps()
+    if run is None:
         return await untyped.ainvoke(input, config, context=context)
-    if isinstance(saver := untyped.checkpointer, bool | None):
+    if isinstance(untyped.checkpointer, bool | None):
         raise ValueError("a graph in a run needs checkpoints: compile it with checkpointer=RingcastSaver()")
     for node, subgraph in untyped.get_subgraphs(recurse=True):
         if subgraph.checkpointer is True:  # each superstep resumes the graph, and LangGraph then resumes this one too
@@ -357,62 +379,143 @@ async def invoke(
                 f"the subgraph {node!r} has checkpointer=True, so in a run it would be skipped from its second use on: "
                 "compile it without, and keep its memory in the outer graph's state"
             )
-    serde, name = saver.serde, run.numbered(graph.get_name())
-    limit = config.get("recursion_limit") or (graph.config or {}).get("recursion_limit") or _RECURSION_LIMIT
-    # Even a checkpoint_id of None would hide what the nodes of an unfinished superstep have done.
-    unpinned = {key: value for key, value in config.get("configurable", {}).items() if key != "checkpoint_id"}
-    newest: RunnableConfig = {**config, "configurable": unpinned}
-    chosen = _place(config)[2]
 
-    async def look(config: RunnableConfig = newest) -> _Position:
-        state, saved = await graph.aget_state(config), await saver.aget_tuple(config)
+    superstep = partial(run_superstep, graph, context=context, stream=stream, events=events)
+    while True:
+        invocation = _Invocation(run, graph, config, nodes or {}, superstep)
+        result, is_interrupted = await invocation.until_stop(input)
+        if not (is_interrupted and approver.is_on):
+            return result
+        interrupts = {one.id: one.value for one in result["__interrupt__"]}
+        questions = [Question(f"{invocation.name}: interrupt", request) for request in interrupts.values()]
+        decisions = await approver.ask(run, questions)
+        input = Command(resume=dict(zip(interrupts, map(_resume_value, decisions), strict=True)))
+        config = invocation.newest
+
+
+def _resume_value(decision: Decision) -> object:
+    """Return what ``interrupt`` returns for a decision. Only an approval can give something true."""
+    if not decision.approved:
+        return False
+    return True if decision.value is None else decision.value
+
+
+class _Invocation:
+    """Takes a graph to its end or its next interrupt, with one step for each superstep.
+
+    Attributes:
+        name: Begins the names of its steps.
+        newest: Its config without a checkpoint's id, which stands for the thread's newest checkpoint.
+    """
+
+    def __init__(
+        self,
+        run: CurrentRun,
+        graph: Any,
+        config: RunnableConfig,
+        nodes: Mapping[str, StepKeywords],
+        superstep: Callable[[object, RunnableConfig], Awaitable[None]],
+    ) -> None:
+        self.name = run.numbered(graph.get_name())
+        # Even a checkpoint_id of None would hide what the nodes of an unfinished superstep have done.
+        unpinned = {key: value for key, value in config.get("configurable", {}).items() if key != "checkpoint_id"}
+        self.newest: RunnableConfig = {**config, "configurable": unpinned}
+        self._run = run
+        self._history = history()
+        self._graph = graph
+        self._config = config
+        self._chosen_checkpoint = _place(config)[2]
+        self._nodes = nodes
+        self._superstep = superstep
+
+    async def until_stop(self, input: Any) -> tuple[Any, bool]:
+        """Return what ``ainvoke`` would, and whether the graph waits at an ``interrupt``."""
+        graph = self._graph
+        config = self._config
+        limit = config.get("recursion_limit") or (graph.config or {}).get("recursion_limit") or _RECURSION_LIMIT
+        resumes = input is None or (isinstance(input, Command) and cast("Any", input).resume is not None)
+        at = _Position(*await self._step("begin", partial(self._begin, resumes=resumes)))
+        running = at.next if input is None else []
+        if isinstance(input, Command):
+            command = cast("Command[Any]", input)
+            running = [*at.next, *_targets(command)]
+            if self._chosen_checkpoint in (None, at.checkpoint):
+                input = _addressed(command, at.interrupts)
+        while True:
+            if running:
+                limit -= 1
+                if limit < 0:
+                    raise GraphRecursionError(f"{graph.get_name()} has reached its recursion_limit without an end")
+            what = ", ".join(dict.fromkeys(running)) or "input"
+            if running:
+                await self._require_nodes(what, at.next)
+            advance = partial(self._advance, at, input, {**config, "recursion_limit": limit + 1})
+            at = _Position(*await self._step(what, advance, running))
+            breaks = _any_in(running, graph.interrupt_after_nodes) or _any_in(at.next, graph.interrupt_before_nodes)
+            if not at.next or at.interrupts or breaks:
+                result = graph.checkpointer.serde.loads_typed(await self._step("result", self._result))
+                return result, bool(at.interrupts)
+            running = at.next
+            input = None
+            config = self.newest
+
+    async def _step(self, what: str, call: Callable[[], Awaitable[Any]], running: Collection[str] = ()) -> Any:
+        """Take a step with the options of the nodes that are `running` in it."""
+        own = {option: value for node in running for option, value in self._nodes.get(node, {}).items()}
+        options = cast("StepKeywords", own if own.get("once") else {**MODEL_STEPS, **own})
+        return await take_step(self._run, f"{self.name}: {what}", call, **options)
+
+    async def _require_nodes(self, what: str, nodes: list[str]) -> None:
+        """Block the run if a superstep has yet to run, and a deployment has renamed or removed one of its nodes."""
+        record = self._history.record(next_name(f"{self.name}: {what}"))
+        if record is None or record.is_open:
+            for node in nodes:
+                if node not in self._graph.nodes:
+                    await self._history.block(lost_node_reason(self._graph.get_name(), node))
+
+    # ---- inside steps ----
+
+    async def _position(self, config: RunnableConfig) -> _Position:
+        state = await self._graph.aget_state(config)
+        saved = await self._graph.checkpointer.aget_tuple(config)
         commanded = sum(write[0] == _NO_TASK for write in saved.pending_writes or ()) if saved else 0
         names = [task.name for task in state.tasks]  # `state.next` lacks a node that waits at its second interrupt
         return _Position(_place(state.config)[2], names, [one.id for one in state.interrupts], commanded)
 
-    async def advance(expected: _Position, input: Any, config: RunnableConfig) -> tuple[Any, ...]:
-        now = await look()
-        if now.checkpoint == expected.checkpoint and set(now.interrupts) <= set(expected.interrupts):
-            if isinstance(input, Command) and now.commanded > expected.commanded:  # an earlier try has saved the rest
-                input = None if input.resume is None else Command(resume=input.resume)
-            options: Any = {"stream_mode": "messages", "subgraphs": True, "interrupt_before": "*", "durability": "sync"}
-            async for _, (message, _) in untyped.astream(input, config, context=context, **options):
-                if isinstance(message, AIMessage):
-                    emit_token(message.text)
-            now = await look()
+    async def _begin(self, *, resumes: bool) -> tuple[Any, ...]:
+        """Return where the thread stands. If it `resumes`, the graph must have the nodes at which it waits."""
+        config = self._config if self._chosen_checkpoint else self.newest
+        node = await lost_node(self._graph, config) if resumes else None
+        if node is not None:
+            await self._history.block(lost_node_reason(self._graph.get_name(), node))
+        now = await self._position(self.newest)
+        if self._chosen_checkpoint:
+            now = now._replace(next=(await self._position(config)).next)
         return tuple(now)
 
-    async def begin() -> tuple[Any, ...]:
-        now = await look()
-        return tuple(now._replace(next=(await look(config)).next) if chosen else now)
+    async def _advance(self, expected: _Position, input: Any, config: RunnableConfig) -> tuple[Any, ...]:
+        """Run one superstep, unless an earlier try has done that, and return where the graph stands then."""
+        now = await self._position(self.newest)
+        if now.checkpoint != expected.checkpoint or not set(now.interrupts) <= set(expected.interrupts):
+            return tuple(now)
+        if isinstance(input, Command):
+            if now.commanded > expected.commanded:  # an earlier try has saved all but the answer
+                answer: Any = cast("Any", input).resume
+                input = None if answer is None else Command(resume=answer)
+        elif input is not None and now.next and not self._chosen_checkpoint:
+            input = await with_open_calls_closed(self._graph, self.newest, input)
+        await self._superstep(cast("object", input), config)
+        return tuple(await self._position(self.newest))
 
-    async def result() -> _Typed:
-        state, wanted = await graph.aget_state(newest), graph.output_channels
-        values = state.values if isinstance(wanted, str) else {k: v for k, v in state.values.items() if k in wanted}
+    async def _result(self) -> _Typed:
+        state = await self._graph.aget_state(self.newest)
+        wanted = self._graph.output_channels
+        values: Any = state.values
+        if not isinstance(wanted, str):
+            values = {name: value for name, value in values.items() if name in wanted}
         if state.interrupts:
             values = {**(values if isinstance(values, dict) else {}), "__interrupt__": list(state.interrupts)}
-        return cast("_Typed", serde.dumps_typed(values))
-
-    async def step(what: str, call: Callable[[], Awaitable[Any]], running: Collection[str] = ()) -> Any:
-        own = {option: value for node in running for option, value in (nodes or {}).get(node, {}).items()}
-        options = cast("StepKeywords", own if own.get("once") else {**MODEL_STEPS, **own})
-        return await take_step(run, f"{name}: {what}", call, **options)
-
-    at = _Position(*await step("begin", begin))
-    running = at.next if input is None else []
-    command: Any = input
-    if isinstance(input, Command):
-        running = [*at.next, *_targets(command)]
-        input = _addressed(command, at.interrupts) if chosen in (None, at.checkpoint) else command
-    while True:
-        if running and (limit := limit - 1) < 0:
-            raise GraphRecursionError(f"{graph.get_name()} has reached its recursion_limit without an end")
-        call = partial(advance, at, input, {**config, "recursion_limit": limit + 1})
-        at = _Position(*await step(", ".join(dict.fromkeys(running)) or "input", call, running))
-        has_breakpoint = _any_in(running, graph.interrupt_after_nodes) or _any_in(at.next, graph.interrupt_before_nodes)
-        if not at.next or at.interrupts or has_breakpoint:
-            return serde.loads_typed(await step("result", result))
-        running, input, config = at.next, None, newest
+        return cast("_Typed", self._graph.checkpointer.serde.dumps_typed(values))
 
 
 def _targets(command: Command[Any]) -> list[str]:

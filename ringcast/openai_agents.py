@@ -6,23 +6,43 @@ tool is wrapped from outside, because the SDK hands the exceptions from within t
 
 from __future__ import annotations
 
+import contextlib
 import copy
+import json
 import uuid
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Mapping
 from contextvars import ContextVar
-from functools import cache, partial
+from datetime import timedelta
+from functools import cache, cached_property, partial
 from typing import Any, Literal, TypeVar, cast
 
-from . import DurableActor, Retry, RunCancelled, StepInterrupted, handler, stored_dict, using
-from .agent_steps import MODEL_STEPS, between_steps, check_cancellation, emit_token, refs_of, take_step
-from .types import Refs, StepKeywords
+from . import Decision, DurableActor, Retry, RunCancelled, StepInterrupted, handler, stored_dict, using
+from .agent_approvals import Approver, denial_text, tool_question
+from .agent_errors import CUT_STREAM
+from .agent_events import Events, Output, ToolCall, check_events, output_for
+from .agent_steps import (
+    MODEL_STEPS,
+    between_steps,
+    check_cancellation,
+    erase_actor,
+    history,
+    is_recorded,
+    lost_tool,
+    refs_of,
+    take_step,
+)
+from .types import CurrentRun, Refs, StepKeywords
 
 try:
     import agents
+    from agents._tool_identity import get_function_tool_lookup_key_for_call
     from agents.items import TResponseStreamEvent
     from agents.models import get_default_model_settings
+    from agents.models.fake_id import normalize_response_id
     from agents.tool_context import ToolContext
+    from agents.usage import _extract_raw_usage_snapshot, _response_usage_to_usage
+    from agents.util._approvals import evaluate_function_tool_approval
 except ImportError as error:
     raise ImportError("ringcast.openai_agents needs the Agents SDK: pip install 'ringcast[openai-agents]'") from error
 
@@ -42,6 +62,9 @@ def durable(
     model_steps: StepKeywords | None = None,
     stream: bool = True,
     provider: agents.ModelProvider | None = None,
+    approvals: timedelta | float | None = None,
+    expose_approvals: bool = False,
+    events: Literal["text", "ag-ui"] = "text",
 ) -> AgentT:
     """Return a copy of an agent whose model calls and function tools are steps of the current run, if there is one.
 
@@ -54,11 +77,22 @@ def durable(
         model_steps: Step options for model calls. By default they get five tries, of which a 400 ends the first.
         stream: Whether ``Runner.run`` streams each answer too, and so can `emit` its text.
         provider: Finds a model that is given by its name. That of a ``RunConfig`` cannot be seen from here.
+        approvals: Makes each call of a function tool that needs approval an approval of the run, which waits for at
+            most this long. ``Runner.run`` then goes on by itself, and returns no interruption for it.
+        expose_approvals: Lets clients and the gateway's users see and answer those, also the one who started the run.
+        events: What followers get: pieces of ``"text"``, or the events of the ``"ag-ui"`` protocol.
 
     Raises:
         UserError: If `tools` has a name that no tool has, and no MCP server could provide.
     """
-    wrapper = _Wrapper(tools or {}, {**MODEL_STEPS, **(model_steps or {})}, stream, provider or agents.MultiProvider())
+    check_events(events)
+    wrapper = _Wrapper(
+        tools or {},
+        {**MODEL_STEPS, **(model_steps or {})},
+        stream,
+        provider or agents.MultiProvider(),
+        Approver(approvals, expose_approvals, events),
+    )
     made = wrapper.agent(agent)
     if wrapper.knows_all_tools and (unknown := wrapper.tools.keys() - wrapper.seen):
         raise agents.UserError(f"durable(tools=…) names {min(unknown)!r}, but {agent.name} has no such function tool")
@@ -78,8 +112,14 @@ class _Wrapper:
         model_steps: StepKeywords,
         stream: bool,
         provider: agents.ModelProvider,
+        approver: Approver,
     ) -> None:
-        self.tools, self.model_steps, self.stream, self.provider = tools, model_steps, stream, provider
+        self.tools = tools
+        self.model_steps = model_steps
+        self.stream = stream
+        self.provider = provider
+        self.approver = approver
+        self.events: Events = approver.events
         self.seen: set[str] = set()
         self.knows_all_tools = True
         self._made: dict[int, Any] = {}
@@ -149,33 +189,158 @@ class _Wrapper:
             return tool
         has_own_steps = isinstance(getattr(tool, "_agent_instance", None), _Durable)
         options = self.tools.get(tool.name, False if has_own_steps else cast("StepKeywords", {}))
+        durable_tool = _Tool(self, agent, tool, options)
 
         async def invoke(context: ToolContext[Any], arguments: str) -> Any:
-            call = partial(tool.on_invoke_tool, context, arguments)
-            if (run := between_steps()) is None:
-                return await call()
-            name = f"{_prefix.get()}{agent} {context.tool_call_id}"
-            token = _prefix.set(f"{name}/")
-            try:
-                with run.self_contained():
-                    if options is not False:
-                        return await take_step(run, f"{name}: tool {tool.name}", call, **options)
-                    await check_cancellation(run)
-                    result = await call()
-                    await check_cancellation(run)
-            except (RunCancelled, StepInterrupted) as error:
-                # The SDK replaces any exception of a tool that is not one of its own.
-                error.__class__ = _passing(RunCancelled if isinstance(error, RunCancelled) else StepInterrupted)
-                raise
-            finally:
-                _prefix.reset(token)
-            return result
+            return await durable_tool.invoke(context, arguments)
 
         vars(invoke)["is_durable"] = True
         self.seen.add(tool.name)
         made = copy.copy(tool)
         made.on_invoke_tool = invoke
+        if self.approver.is_on and tool.needs_approval is not False:
+            made.needs_approval = durable_tool.needs_approval
         return made
+
+
+# ---- tools ---------------------------------------------------------------------------------------
+
+
+class _ToolCalls:
+    """The function calls that the models of one execution have asked for."""
+
+    def __init__(self) -> None:
+        self.asked: dict[tuple[str, str], tuple[agents.Agent[Any], Any]] = {}
+        """The agent and the output item of each call, by `_prefix` and the call's id."""
+        self.unreported: set[tuple[str, str]] = set()
+        """The keys of those whose results no step has emitted."""
+
+    def add(self, agent: agents.Agent[Any], item: Any) -> None:
+        key = (_prefix.get(), item.call_id)
+        self.asked[key] = (agent, item)
+        self.unreported.add(key)
+
+    def take_unreported(self, input: Any) -> list[tuple[str, object]]:
+        """Return the results in a model's input that no step has emitted, such as denials, by their calls' ids."""
+        found: list[tuple[str, object]] = []
+        for item in () if isinstance(input, str) else reversed(input):
+            key = (_prefix.get(), item.get("call_id"))
+            if item.get("type") == "function_call_output" and key in self.unreported:
+                self.unreported.remove(key)
+                found.append((item["call_id"], item["output"]))
+        return found[::-1]
+
+
+def _tool_calls() -> _ToolCalls:
+    calls: _ToolCalls = history().memory.setdefault(_ToolCalls, _ToolCalls())
+    return calls
+
+
+def _call_name(agent: str, call_id: str) -> str:
+    """Return what the names of a tool call's steps begin with."""
+    return f"{_prefix.get()}{agent} {call_id}"
+
+
+async def _require_tool(agent: str, call: Any, tools: set[str]) -> None:
+    """Block the run if the history has a call, or its approval, and a deployment has renamed or removed the tool."""
+    name = _call_name(agent, call.call_id)
+    if call.name not in tools and any(is_recorded(f"{name}: {what} {call.name}") for what in ("tool", "approve")):
+        await history().block(lost_tool(agent, call.name))
+
+
+class _Tool:
+    """A function tool of a durable agent. `options` are those of its steps, or False if its calls are no steps."""
+
+    def __init__(
+        self, wrapper: _Wrapper, agent: str, tool: agents.FunctionTool, options: StepKeywords | Literal[False]
+    ) -> None:
+        self._wrapper = wrapper
+        self._agent = agent
+        self._tool = tool
+        self._options: StepKeywords | Literal[False] = options
+
+    async def invoke(self, context: ToolContext[Any], arguments: str) -> Any:
+        """Make one call of the tool."""
+        call = partial(self._tool.on_invoke_tool, context, arguments)
+        run = between_steps()
+        if run is None:
+            return await call()
+        call_id = context.tool_call_id
+        name = _call_name(self._agent, call_id)
+
+        async def call_and_emit() -> Any:
+            result = await call()
+            output_for(self._wrapper.events).result(call_id, result)
+            return result
+
+        with run.self_contained(), _letting_through():
+            if is_recorded(f"{name}: approve {self._tool.name}"):
+                # A deployment has taken the approval off this tool, but somebody has been asked, and may say no.
+                decision = await self._ask(run, call_id, arguments)
+                if not decision.approved:
+                    return denial_text(decision)
+            if self._options is not False:
+                _tool_calls().unreported.discard((_prefix.get(), call_id))
+            token = _prefix.set(f"{name}/")
+            try:
+                if self._options is not False:
+                    return await take_step(run, f"{name}: tool {self._tool.name}", call_and_emit, **self._options)
+                await check_cancellation(run)
+                result = await call()
+                await check_cancellation(run)
+                return result
+            finally:
+                _prefix.reset(token)
+
+    async def needs_approval(
+        self, context: agents.RunContextWrapper[Any], parsed: dict[str, Any], call_id: str
+    ) -> bool:
+        """Answer the SDK's question whether a call must wait. In a run, wait for its approval here instead."""
+        tool = self._tool
+        run = between_steps()
+        asked = None if run is None else _tool_calls().asked.get((_prefix.get(), call_id))
+        # The original tool judges the text of the arguments. It also asks if its parameters' types would change them.
+        arguments = json.dumps(parsed) if asked is None else asked[1].arguments
+        verdict = await evaluate_function_tool_approval(tool, context, arguments, call_id)
+        is_needed = verdict.outcome != "invoke"
+        if run is None or asked is None:
+            return is_needed
+
+        name = _call_name(self._agent, call_id)
+        has_run = is_recorded(f"{name}: tool {tool.name}")  # before a deployment made it need approval
+        if not is_recorded(f"{name}: approve {tool.name}") and (has_run or not is_needed):
+            return False
+        with run.self_contained(), _letting_through():
+            decision = await self._ask(run, call_id, arguments)
+        if decision.approved:
+            return False
+        # The SDK checks for a rejection once more after this function, and then tells the model.
+        agent, item = asked
+        rejected = agents.ToolApprovalItem(
+            agent=agent,
+            raw_item=item,
+            tool_name=tool.name,
+            tool_namespace=getattr(item, "namespace", None),
+            tool_lookup_key=get_function_tool_lookup_key_for_call(item),
+        )
+        context.reject_tool(rejected, rejection_message=denial_text(decision))
+        return True
+
+    async def _ask(self, run: CurrentRun, call_id: str, arguments: str) -> Decision:
+        name = f"{_call_name(self._agent, call_id)}: approve {self._tool.name}"
+        question = tool_question(name, self._tool.name, json.loads(arguments or "{}"), call_id)
+        [decision] = await self._wrapper.approver.ask(run, [question])
+        return decision
+
+
+@contextlib.contextmanager
+def _letting_through() -> Generator[None]:
+    """Let ringcast's errors out of a tool. The SDK replaces any exception that is not one of its own."""
+    try:
+        yield
+    except (RunCancelled, StepInterrupted) as error:
+        error.__class__ = _passing(RunCancelled if isinstance(error, RunCancelled) else StepInterrupted)
+        raise
 
 
 @cache
@@ -191,73 +356,165 @@ def _passing(base: Any) -> Any:
 
 
 class _Model(agents.Model):
-    """An agent's model, as the SDK sees it between the steps of a run."""
+    """An agent's model, as the SDK sees it between the steps of a run. It passes on all that the SDK asks a model."""
 
     def __init__(self, wrapper: _Wrapper, agent: agents.Agent[Any], given: agents.Model | str | None) -> None:
-        self._wrapper, self._agent, self.given = wrapper, agent, given
+        self.given = given
+        self._wrapper = wrapper
+        self._agent = agent
 
-    def _inner(self) -> agents.Model:
+    @cached_property
+    def _inner(self) -> Any:
         return self.given if isinstance(self.given, agents.Model) else self._wrapper.provider.get_model(self.given)
 
-    def _completed(self, call: dict[str, Any]) -> dict[str, Any]:
-        """Return a call's arguments with the default settings that the SDK gives only to a model's name."""
-        if isinstance(self.given, agents.Model):
-            return call
-        if self._agent.model_settings != (defaults := get_default_model_settings(self.given)):
-            return call
-        return call | {"model_settings": defaults.resolve(call["model_settings"])}
+    def get_default_model_settings(self) -> Any:
+        return self._inner.get_default_model_settings()
 
-    async def _step(self, call: Callable[[], Awaitable[T]]) -> T:
-        if (run := between_steps()) is None:
-            return await call()
-        with run.self_contained():
-            name = f"{_prefix.get()}{self._agent.name}: model"
-            return await take_step(run, name, call, **self._wrapper.model_steps)
+    def get_live_input_mode(self) -> Any:
+        return self._inner.get_live_input_mode()
 
-    async def _streamed(self, call: dict[str, Any]) -> list[TResponseStreamEvent]:
-        """Emit an answer's text, and return the events from which the SDK builds its items."""
-        kept: list[TResponseStreamEvent] = []
-        async for event in self._inner().stream_response(**call):
-            if event.type == "response.output_text.delta":
-                emit_token(event.delta)
-            elif event.type in _KEPT:
-                kept.append(event)
-        return kept
+    def get_retry_advice(self, request: Any) -> Any:
+        return self._inner.get_retry_advice(request)
+
+    def _get_request_settings(self, settings: agents.ModelSettings, **request: Any) -> Any:
+        return self._inner._get_request_settings(settings, **request)
+
+    def _supports_default_prompt_cache_key(self) -> bool:
+        supports = getattr(self._inner, "_supports_default_prompt_cache_key", None)
+        return supports is not None and bool(supports())
+
+    async def _cleanup_on_run_end(self, owner: object) -> None:
+        await self._inner._cleanup_on_run_end(owner)
+
+    async def close(self) -> None:
+        await self._inner.close()
+
+    def _with_defaults(self, call: dict[str, Any]) -> dict[str, Any]:
+        """Return a call's arguments with the default settings, which the SDK gives only to a model that is named."""
+        agent = self._agent
+        name = self.given
+        if isinstance(name, agents.Model) or not agent._uses_implicit_model_settings():
+            return call
+        defaults = None if name is not None and "/" not in name else self._inner.get_default_model_settings()
+        if defaults is None:
+            defaults = agent.model_settings if name is None else get_default_model_settings(name)
+        chosen = call["model_settings"]
+        settings = defaults.resolve(chosen)
+        # A model may withdraw a default that does not fit the request, but never a setting of the application.
+        implicit = {
+            field
+            for field in agent._implicit_request_fields()
+            if getattr(chosen, field) is None and getattr(settings, field) is not None
+        }
+        if implicit:
+            request = {"prompt": call.get("prompt"), "has_tools": bool(call["tools"] or call["handoffs"])}
+            settings = self._get_request_settings(settings, implicit_fields=implicit, **request)
+        return call | {"model_settings": settings}
 
     async def get_response(self, *args: Any, **kwargs: Any) -> agents.ModelResponse:
-        call = self._completed(dict(zip(_PARAMETERS, args, strict=False)) | kwargs)
+        call = self._with_defaults(dict(zip(_PARAMETERS, args, strict=False)) | kwargs)
 
-        async def respond() -> agents.ModelResponse:
+        async def respond(output: Output) -> agents.ModelResponse:
             if self._wrapper.stream:
                 settings = agents.ModelSettings(include_usage=True).resolve(call["model_settings"])
-                try:
-                    return _response_of(await self._streamed(call | {"model_settings": settings}))
-                except NotImplementedError:
-                    pass
-            return await self._inner().get_response(**call)
+                with contextlib.suppress(NotImplementedError):  # the model cannot stream
+                    return _response_of(await self._streamed(call | {"model_settings": settings}, output), settings)
+            response: agents.ModelResponse = await self._inner.get_response(**call)
+            if self._wrapper.events == "ag-ui":
+                output.text("".join(agents.ItemHelpers.extract_last_text(item) or "" for item in response.output))
+            return response
 
-        return await self._step(respond)
+        return await self._step(call, respond, lambda response: response.output)
 
     async def stream_response(self, *args: Any, **kwargs: Any) -> AsyncIterator[TResponseStreamEvent]:
-        call = self._completed(dict(zip(_PARAMETERS, args, strict=False)) | kwargs)
-        for event in await self._step(partial(self._streamed, call)):
+        call = self._with_defaults(dict(zip(_PARAMETERS, args, strict=False)) | kwargs)
+        for event in await self._step(call, partial(self._streamed, call), _items_of):
             yield event
+
+    async def _step(
+        self, call: dict[str, Any], respond: Callable[[Output], Awaitable[T]], items_of: Callable[[T], list[Any]]
+    ) -> T:
+        """Make a model call as a step. `items_of` returns the output items in what `respond` returns."""
+        run = between_steps()
+        if run is None:
+            return await respond(Output())
+        calls = _tool_calls()
+        unreported = calls.take_unreported(call["input"]) if self._wrapper.events == "ag-ui" else []
+
+        async def one_try() -> T:
+            output = output_for(self._wrapper.events)
+            for call_id, content in unreported:
+                output.result(call_id, content)
+            response = await respond(output)
+            asked = [item for item in items_of(response) if item.type == "function_call"]
+            output.end(calls=[ToolCall(item.call_id, item.name, item.arguments) for item in asked])
+            return response
+
+        with run.self_contained():
+            name = f"{_prefix.get()}{self._agent.name}: model"
+            response = await take_step(run, name, one_try, **self._wrapper.model_steps)
+        tools = {tool.name for tool in call["tools"]}
+        for item in items_of(response):
+            if item.type == "function_call":
+                calls.add(self._agent, item)
+                await _require_tool(self._agent.name, item, tools)
+        return response
+
+    async def _streamed(self, call: dict[str, Any], output: Output) -> list[TResponseStreamEvent]:
+        """Emit an answer's text, and return the events from which the SDK builds its items."""
+        kept: list[Any] = []
+        try:
+            async for event in self._inner.stream_response(**call):
+                if event.type == "response.output_text.delta":
+                    output.text(event.delta)
+                elif event.type in _KEPT:
+                    kept.append(event)
+        except agents.ModelBehaviorError as error:
+            # The SDK has the provider's code only in the text of its error, and `is_transient` needs it.
+            vars(error)["code"] = _failure_code(kept[-1]) if kept else None
+            raise
+        if not kept or kept[-1].type == "response.output_item.done":
+            cut_off = agents.ModelBehaviorError("the model's stream has ended before its answer was complete")
+            vars(cut_off)["code"] = CUT_STREAM
+            raise cut_off
+        return kept
 
 
 _PARAMETERS = "system_instructions", "input", "model_settings", "tools", "output_schema", "handoffs", "tracing"
 _KEPT = "response.output_item.done", "response.completed", "response.incomplete", "response.failed", "error"
 
 
-def _response_of(events: list[Any]) -> agents.ModelResponse:
-    if not events or events[-1].type != "response.completed":
-        raise agents.ModelBehaviorError(f"the model has not completed its answer: {events[-1:]!r:.1000}")
-    response, usage = events[-1].response, agents.Usage(requests=1)
-    if used := response.usage:
-        details = used.input_tokens, used.input_tokens_details, used.output_tokens, used.output_tokens_details
-        usage = agents.Usage(1, *details, used.total_tokens)
-    output = response.output or [event.item for event in events[:-1]]
-    id = None if response.id == "__fake_id__" else response.id  # chat completions have none
-    return agents.ModelResponse(output, usage, id, getattr(response, "_request_id", None))
+def _failure_code(event: Any) -> str | None:
+    """Return the provider's code in an ``error`` or a ``response.failed`` event."""
+    failure = getattr(getattr(event, "response", None), "error", event)
+    return getattr(failure, "code", None)
+
+
+def _items_of(events: list[Any]) -> list[Any]:
+    """Return the output items of a stream. Some providers leave them out of its last event."""
+    whole = getattr(getattr(events[-1], "response", None), "output", None)
+    return whole or [event.item for event in events if event.type == "response.output_item.done"]
+
+
+def _response_of(events: list[Any], settings: agents.ModelSettings) -> agents.ModelResponse:
+    """Return what the model would have returned without a stream, as the SDK's streamed runs build it."""
+    last = events[-1]
+    control = getattr(last, "_agents_control", None)
+    checkpoint_reason = getattr(control, "checkpoint_reason", None)
+    if last.type != "response.completed" and checkpoint_reason is None:
+        error = agents.ModelBehaviorError(f"the model has not completed its answer: {last!r:.1000}")
+        vars(error)["code"] = _failure_code(last)
+        raise error
+    response = last.response
+    return agents.ModelResponse._from_provider_output(
+        output=_items_of(events),
+        usage=_response_usage_to_usage(response.usage) if response.usage else agents.Usage(requests=1),
+        response_id=normalize_response_id(response.id),
+        request_id=getattr(response, "_request_id", None),
+        raw_usage=_extract_raw_usage_snapshot(response) if settings.preserve_raw_usage else None,
+        checkpoint_reason=checkpoint_reason,
+        end_turn=getattr(control, "end_turn", None),
+    )
 
 
 # ---- sessions ------------------------------------------------------------------------------------
@@ -299,10 +556,11 @@ class RingcastSession(agents.SessionABC):
         self.session_id, self.session_settings, self._node = session_id, session_settings, node
 
     async def _ask(self, method: str, *args: object) -> Any:
-        history = refs_of(self._node, "RingcastSession").ref(_History, self.session_id)
-        if (run := between_steps()) is not None:
-            return await run.step(run.numbered(f"session {self.session_id}: {method}"), getattr(history, method), *args)
-        keyed = history if method == "last" else using(history, idempotency_key=uuid.uuid4().hex)
+        session = refs_of(self._node, "RingcastSession").ref(_History, self.session_id)
+        run = between_steps()
+        if run is not None:
+            return await run.step(run.numbered(f"session {self.session_id}: {method}"), getattr(session, method), *args)
+        keyed = session if method == "last" else using(session, idempotency_key=uuid.uuid4().hex)
         return await Retry()(getattr(keyed, method), *args)
 
     async def get_items(self, limit: int | None = None) -> list[agents.TResponseInputItem]:
@@ -323,3 +581,8 @@ class RingcastSession(agents.SessionABC):
     async def clear_session(self) -> None:
         """Remove all items."""
         await self._ask("clear")
+
+    async def erase(self) -> bool:
+        """Remove all that is stored of the session, also its id, and return whether there was any; see `Node.erase`."""
+        items = refs_of(self._node, "RingcastSession").ref(_History, self.session_id)
+        return await erase_actor(self._node, items, "RingcastSession")

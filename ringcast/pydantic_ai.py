@@ -7,41 +7,110 @@ nothing.
 
 from __future__ import annotations
 
-import secrets
+import math
+import re
+from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial
 from typing import Any, ClassVar, Literal, cast
 
-from . import DurableActor, current_run, handler
+from . import current_run
+from .agent_approvals import ANNOUNCEMENT, Approver, Question, denial_text, tool_question
+from .agent_errors import RETRY_AFTER_MAX, is_transient
+from .agent_events import Events, Output, ToolCall, check_events, output_for
 from .agent_steps import (
     MODEL_STEPS,
-    RETRY_AFTER_MAX,
     between_steps,
     check_cancellation,
-    emit_token,
-    is_transient,
+    history,
+    is_recorded,
+    lost_tool,
+    next_name,
     take_step,
 )
-from .types import CurrentRun, Refs, StepKeywords
+from .types import CurrentRun, StepKeywords
 
 try:
-    from pydantic import JsonValue
-    from pydantic_ai import AgentRunResult, RunContext, durable_exec, exceptions, messages
+    from pydantic_ai import (
+        AgentRunResult,
+        DeferredToolRequests,
+        DeferredToolResults,
+        RunContext,
+        ToolDenied,
+        durable_exec,
+        exceptions,
+        messages,
+    )
     from pydantic_ai.agent import EventStreamHandler
     from pydantic_ai.capabilities import WrapRunHandler
     from pydantic_ai.models import Model
     from pydantic_ai.tools import AgentDepsT
-    from pydantic_core import to_jsonable_python
+    from pydantic_core import PydanticSerializationError
+
+    from .pydantic_ai_waits import Waiter, fail_external_event, resolve_external_event
+    from .pydantic_ai_waits import _ExternalEvent as _ExternalEvent  # nodes look for the class in its `__module__`
 except ImportError as error:
     raise ImportError("ringcast.pydantic_ai needs pydantic-ai: pip install 'ringcast[pydantic-ai]'") from error
 
 __all__ = ["RingcastDurability", "fail_external_event", "resolve_external_event"]
 
+_TOOL_RECORD = re.compile(r"[^ ]+: (?:tool|approve) (?P<tool>[^ ]+)")
+"""What follows the name of an agent run and a space, in the name of a tool's step or of its approval."""
+
+
+@dataclass
+class _AgentRun:
+    """One run of an agent within the handler's run.
+
+    Attributes:
+        agent: The agent's name.
+        prefix: Begins the names of its steps.
+        is_judged: Whether something judges whole responses, which pydantic-ai does not do on a stream.
+        recorded_calls: The place in the history, the name and the tool of each recorded tool call and approval that is
+            yet to be checked, oldest first.
+        reported: The ids of the tool calls since the last model call whose steps have emitted their results.
+    """
+
+    agent: str
+    prefix: str
+    is_judged: bool
+    recorded_calls: deque[tuple[float, str, str]] = field(default_factory=deque[tuple[float, str, str]])
+    reported: set[str] = field(default_factory=set[str])
+
+    def load_recorded_calls(self) -> None:
+        found: list[tuple[float, str, str]] = []
+        for record in history().unreached(f"{self.prefix} "):
+            match = _TOOL_RECORD.match(record.name, len(self.prefix) + 1)
+            if match is not None and not record.name.endswith(ANNOUNCEMENT):
+                found.append((record.order, record.name, match["tool"]))
+        self.recorded_calls.extend(sorted(found))
+
+    async def require_recorded_calls(self, before: float) -> None:
+        """Block the run unless the agent has come to all tool calls that the history has before a place.
+
+        pydantic-ai looks a tool up and checks its arguments between steps. If a deployment makes that fail, the call
+        never reaches its record. The model would be told that it has failed, and would make it again.
+        """
+        while self.recorded_calls and self.recorded_calls[0][0] < before:
+            _, name, tool = self.recorded_calls.popleft()
+            if not history().is_reached(name):
+                await history().block(lost_tool(self.agent, tool))
+
+
+_agent_run: ContextVar[_AgentRun | None] = ContextVar("ringcast_agent_run", default=None)
+"""The innermost agent run."""
+
 _prefix: ContextVar[str | None] = ContextVar("ringcast_agent_prefix", default=None)
-"""Begins the steps' names of the innermost agent run, so that runs side by side do not take each other's numbers."""
+"""Begins the steps' names of the innermost agent run or tool call, so that each has numbers of its own."""
+
+_tool_call: ContextVar[Question | None] = ContextVar("ringcast_tool_call", default=None)
+"""The innermost tool call, as an approver would be asked about it."""
+
+_output: ContextVar[Output | None] = ContextVar("ringcast_model_output", default=None)
+"""Inside the step of a model call, where its text goes."""
 
 
 class RingcastDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
@@ -53,10 +122,14 @@ class RingcastDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
     Args:
         model_steps: Step options for model calls. By default they get five tries, of which a 400 ends the first.
         tool_steps: Step options for all tool calls. By default they get one try.
-        stream: Whether to stream each answer, and `emit` its text.
+        stream: Whether to stream each answer, and `emit` its text. An agent that judges whole responses, such as one
+            that falls back after a cut-off answer, does not stream, and emits each text in one piece.
         models: Further models that a run may select, by name.
         event_stream_handler: Gets the agent's events, inside steps.
         name: Begins the names of the steps; by default the agent's name.
+        approvals: Makes each tool call that needs approval an approval of the run, which waits for at most this long.
+        expose_approvals: Lets clients and the gateway's users see and answer those, also the one who started the run.
+        events: What followers get: pieces of ``"text"``, or the events of the ``"ag-ui"`` protocol.
     """
 
     engine_spec: ClassVar[durable_exec.DurabilityEngineSpec] = durable_exec.DurabilityEngineSpec(
@@ -78,10 +151,16 @@ class RingcastDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
         models: Mapping[str, Model] | None = None,
         event_stream_handler: EventStreamHandler[AgentDepsT] | None = None,
         name: str | None = None,
+        approvals: timedelta | float | None = None,
+        expose_approvals: bool = False,
+        events: Literal["text", "ag-ui"] = "text",
     ) -> None:
+        check_events(events)
         emitting = partial(_emit_tokens, event_stream_handler) if stream else event_stream_handler
         super().__init__(models=models, event_stream_handler=emitting, name=name)
-        self._emits, self._has_handler = stream, event_stream_handler is not None
+        self._emits = stream
+        self._has_handler = event_stream_handler is not None
+        self._approver = Approver(approvals, expose_approvals, events)
         self._model_steps: StepKeywords = {**MODEL_STEPS, "retry_if": _is_transient, **(model_steps or {})}
         self._tool_steps: StepKeywords = {"retry_if": _may_pass, **(tool_steps or {})}
 
@@ -95,7 +174,7 @@ class RingcastDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
         options = durable_exec.RoleBasedOperationConfig[StepKeywords](
             model=self._model_steps, event={}, capability={}, tool={}, resolve_tool=self._options_of
         )
-        return _Steps(self.name, self.default_model_id, options)
+        return _Steps(self.name, self.default_model_id, options, self._approver, emits=self._emits)
 
     def _options_of(
         self, operation: durable_exec.DurableOperationId, tool: Any, name: str
@@ -113,32 +192,80 @@ class RingcastDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
 
     async def wrap_run(self, ctx: RunContext[AgentDepsT], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
         """Give the agent run a name of its own within the handler's run."""
-        if (run := between_steps()) is None:
+        run = between_steps()
+        if run is None:
             return await handler()
         outer = _prefix.get()
-        token = _prefix.set(run.numbered(self.name if outer is None else f"{outer}/{self.name}"))
+        prefix = run.numbered(self.name if outer is None else f"{outer}/{self.name}")
+        agent_run = _AgentRun(self.name, prefix, _judges_responses(ctx))
+        agent_run.load_recorded_calls()
+        prefix_token = _prefix.set(prefix)
+        run_token = _agent_run.set(agent_run)
         try:
             with run.self_contained(), durable_exec.replay_scope():
                 return await super().wrap_run(ctx, handler=handler)
+        except exceptions.UnexpectedModelBehavior:
+            # That is how an unknown tool or wrong arguments end an agent which has no retries left.
+            await agent_run.require_recorded_calls(before=math.inf)
+            raise
         finally:
-            _prefix.reset(token)
+            _agent_run.reset(run_token)
+            _prefix.reset(prefix_token)
 
     async def wrap_tool_execute(self, ctx: RunContext[AgentDepsT], **call: Any) -> Any:
         """Begin no tool after a cancellation, also none that is no step."""
-        if (run := between_steps()) is None:
+        run = between_steps()
+        if run is None:
             return await super().wrap_tool_execute(ctx, **call)
         await check_cancellation(run)
+        part: messages.ToolCallPart = call["call"]
+        call_token = _tool_call.set(_question(ctx, part))
         # Calls side by side may get here in any order, so their numbers would not tell them apart.
-        token = _prefix.set(f"{_prefix.get()} {call['call'].tool_call_id}")
+        prefix_token = _prefix.set(f"{_prefix.get()} {part.tool_call_id}")
         try:
             return await super().wrap_tool_execute(ctx, **call)
         finally:
-            _prefix.reset(token)
+            _tool_call.reset(call_token)
+            _prefix.reset(prefix_token)
+
+    # ---- approvals ----
+
+    def _handles_deferred_tool_calls(self, ctx: RunContext[AgentDepsT]) -> bool:
+        """Without approvals, ``run_stream`` must end at a deferred call, as it does for an agent without a handler."""
+        return self._approver.is_on and self.in_durable_context
+
+    async def handle_deferred_tool_calls(
+        self, ctx: RunContext[AgentDepsT], *, requests: DeferredToolRequests
+    ) -> DeferredToolResults | None:
+        """With ``approvals=``, ask for an approval of each call that needs one, and wait for all answers."""
+        run = between_steps()
+        if run is None or not self._approver.is_on or not requests.approvals:
+            return None
+        results = DeferredToolResults()
+        questions: list[Question] = []
+        for part in requests.approvals:
+            question = _question(ctx, part)
+            has_run = is_recorded(f"{_prefix.get()} {part.tool_call_id}: tool {part.tool_name}")
+            if has_run and not is_recorded(question.name):
+                results.approvals[part.tool_call_id] = True  # it needed no approval before a deployment
+            else:
+                questions.append(question)
+        decisions = await self._approver.ask(run, questions) if questions else []
+        for question, decision in zip(questions, decisions, strict=True):
+            assert question.call_id is not None
+            results.approvals[question.call_id] = decision.approved or ToolDenied(denial_text(decision))
+        return results
+
+    # ---- streams and waits ----
 
     @property
     def has_wrap_run_event_stream(self) -> bool:
         """Whether the agent streams its model calls although its caller has not asked for that."""
-        return self._has_handler or (self._emits and self.in_durable_context and _can_stream(self.agent))
+        if self._has_handler:
+            return True
+        agent_run = _agent_run.get()
+        is_judged = agent_run is not None and agent_run.is_judged
+        return self._emits and self.in_durable_context and _can_stream(self.agent) and not is_judged
 
     def wrap_run_event_stream(
         self, ctx: RunContext[AgentDepsT], *, stream: AsyncIterable[messages.AgentStreamEvent]
@@ -154,7 +281,7 @@ class RingcastDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
 
     def external_event_waiter(self) -> durable_exec.ExternalEventWaiter:
         """Return the waiter whose tokens `resolve_external_event` takes."""
-        return _Waiter()
+        return Waiter(_prefix.get)
 
 
 def _run() -> CurrentRun:
@@ -163,18 +290,36 @@ def _run() -> CurrentRun:
     return run
 
 
+def _question(ctx: RunContext[Any], call: messages.ToolCallPart) -> Question:
+    """Return the question about a tool call. Its name has the round, because some providers use an id in each round."""
+    name = f"{_prefix.get()} {call.tool_call_id}: approve {call.tool_name} in round {ctx.run_step}"
+    return tool_question(name, call.tool_name, call.args_as_dict(), call.tool_call_id)
+
+
 # ---- steps ---------------------------------------------------------------------------------------
 
 
 class _Steps(durable_exec.JournalCallableOperationBackend[StepKeywords]):
     """Takes each of an agent's operations as a step."""
 
-    def __init__(self, agent: str, model: str | None, options: durable_exec.DurableOperationConfig[StepKeywords]):
+    def __init__(
+        self,
+        agent: str,
+        model: str | None,
+        options: durable_exec.DurableOperationConfig[StepKeywords],
+        approver: Approver,
+        *,
+        emits: bool,
+    ) -> None:
         super().__init__(agent_name=agent, default_model_id=model, config=options)
         self._agent = agent
+        self._approver = approver
+        self._events: Events = approver.events
+        self._emits = emits
 
     def execution_attempt(self) -> int:
-        return ((run := current_run()) and run.try_number) or 1
+        run = current_run()
+        return (run and run.try_number) or 1
 
     async def execute(
         self,
@@ -185,8 +330,11 @@ class _Steps(durable_exec.JournalCallableOperationBackend[StepKeywords]):
         cache_key: tuple[object, ...],
         config: StepKeywords,
     ) -> object:
-        if (run := between_steps()) is None:
+        run = between_steps()
+        if run is None:
             return await body()
+        prefix = _prefix.get() or self._agent
+        agent_run = _agent_run.get() or _AgentRun(self._agent, prefix, is_judged=False)
         has_run = False
 
         async def call() -> object:
@@ -194,21 +342,95 @@ class _Steps(durable_exec.JournalCallableOperationBackend[StepKeywords]):
             has_run = True
             return await body()
 
-        match operation_id:  # a release may change the model, or move a tool to another toolset
-            case durable_exec.ModelRequestId():
-                what = "model"
-            case durable_exec.ToolsetCallToolId():
-                what = f"tool {cache_key[0]}"
-            case _:
-                what = name.removeprefix(f"{self._agent}__")
         try:
-            return await take_step(run, f"{_prefix.get() or self._agent}: {what}", call, **config)
+            match operation_id:  # the names leave out what a deployment may change: the model, and a tool's toolset
+                case durable_exec.ModelRequestId():
+                    step = f"{prefix}: model"
+                    await check_cancellation(run)
+                    await agent_run.require_recorded_calls(before=history().order_of(next_name(step)))
+                    unreported = _unreported_results(agent_run, cache_key[1]) if self._events == "ag-ui" else []
+                    return await take_step(run, step, partial(self._ask_model, agent_run, call, unreported), **config)
+                case durable_exec.ToolsetCallToolId():
+                    step = f"{prefix}: tool {cache_key[0]}"
+                    question = _tool_call.get()
+                    call_id = "" if question is None else str(question.call_id)
+                    if question is not None:
+                        await self._await_earlier_approval(run, question, step)
+                    payload = await take_step(run, step, partial(self._call_tool, call, call_id), **config)
+                    if _tool_result(payload):
+                        agent_run.reported.add(call_id)
+                    return payload
+                case _:
+                    what = name.removeprefix(f"{self._agent}__")
+                    return await take_step(run, f"{prefix}: {what}", call, **config)
         finally:
             durable_exec.record_durable_unit(executed=has_run)
 
+    async def _await_earlier_approval(self, run: CurrentRun, question: Question, step: str) -> None:
+        """Wait for a call's approval that a deployment has taken off its tool. Somebody was asked, and may say no."""
+        # A tool that raises `ApprovalRequired` itself has a step before its approval, which is not this case.
+        if history().order_of(next_name(question.name)) < history().order_of(next_name(step)):
+            [decision] = await self._approver.ask(run, [question])
+            if not decision.approved:
+                raise exceptions.SkipToolExecution(denial_text(decision))
+
+    async def _ask_model(
+        self, agent_run: _AgentRun, call: Callable[[], Awaitable[Any]], unreported: list[tuple[str, object]]
+    ) -> object:
+        """Be one try of a model's step: make the call, and emit what followers get of it."""
+        output = output_for(self._events)
+        for call_id, content in unreported:
+            output.result(call_id, content)
+        token = _output.set(output)
+        try:
+            payload = await call()
+        finally:
+            _output.reset(token)
+
+        parts: list[dict[str, Any]] = payload.get("response", payload).get("parts", [])
+        wants_text = self._events == "ag-ui" or (self._emits and agent_run.is_judged)
+        if wants_text and not output.has_text:  # it was not streamed
+            output.text("".join(part["content"] for part in parts if part["part_kind"] == "text"))
+        calls = [part for part in parts if part["part_kind"] == "tool-call"]
+        output.end(calls=[ToolCall(part["tool_call_id"], part["tool_name"], part["args"]) for part in calls])
+        return payload
+
+    async def _call_tool(self, call: Callable[[], Awaitable[object]], call_id: str) -> object:
+        """Be one try of a tool's step: make the call, and emit its result."""
+        payload = await call()
+        for result in _tool_result(payload):
+            output_for(self._events).result(call_id, result)
+        return payload
+
+
+def _tool_result(payload: Any) -> list[object]:
+    """Return ``[result]`` from the record of a tool call, or ``[]`` if that asks for a retry or an approval instead."""
+    match payload:
+        case {"kind": "tool_return", "result": {"kind": "tool-return", "return_value": result}}:
+            return [result]  # the metadata of a `ToolReturn` is not meant for users
+        case {"kind": "tool_return" | "tool_content_result", "result": result}:
+            return [result]
+        case _:
+            return []
+
+
+def _unreported_results(agent_run: _AgentRun, sent: Any) -> list[tuple[str, object]]:
+    """Return the results in a model's request that no step has emitted, such as denials, by their calls' ids."""
+    found: list[tuple[str, object]] = []
+    for part in sent[-1].parts if sent else ():
+        if isinstance(part, messages.ToolReturnPart):
+            found.append((part.tool_call_id, part.model_response_str()))
+        elif isinstance(part, messages.RetryPromptPart) and part.tool_name is not None:
+            found.append((part.tool_call_id, part.model_response()))
+    unreported = [(call_id, content) for call_id, content in found if call_id not in agent_run.reported]
+    # A fallback sends the same request again, which must not emit them twice.
+    agent_run.reported = {call_id for call_id, _ in found}
+    return unreported
+
 
 def _may_pass(error: Exception) -> bool:
-    return not durable_exec.is_non_retryable(error)
+    # A result that cannot be encoded comes from a tool that has acted, and would only act again.
+    return not (durable_exec.is_non_retryable(error) or isinstance(error, PydanticSerializationError))
 
 
 def _is_transient(error: Exception) -> bool | float:
@@ -231,16 +453,35 @@ def _can_stream(agent: Any) -> bool:
     return not is_plain and getattr(model, "stream_function", ...) is not None  # that of a FunctionModel
 
 
+def _judges_responses(ctx: RunContext[Any]) -> bool:
+    """Return whether the agent's model or one of its capabilities may reject a whole response."""
+    candidates: list[Any] = [ctx.model]
+    if ctx.root_capability is not None:
+        ctx.root_capability.apply(candidates.append)
+    while candidates:
+        candidate = candidates.pop()
+        # `FallbackModel`, `ModelFallback` and `RetryOnModelErrors` all keep their conditions here.
+        conditions = getattr(candidate, "_predicates", None)
+        judges = ("response_handlers", "content_filter", "output_token_limit", "empty_error_response")
+        if any(getattr(conditions, judge, None) for judge in judges):
+            return True
+        inner = [getattr(candidate, "wrapped", None), *(getattr(candidate, "models", None) or ())]
+        candidates += [model for model in inner if isinstance(model, Model)]
+    return False
+
+
 async def _emit_tokens(
     then: EventStreamHandler[Any] | None, ctx: RunContext[Any], events: AsyncIterable[messages.AgentStreamEvent]
 ) -> None:
+    output = _output.get() or Output()  # an agent that runs wholly inside a step has no step of its own
+
     async def emitting() -> AsyncIterator[messages.AgentStreamEvent]:
         async for event in events:
             match event:
                 case messages.PartStartEvent(part=messages.TextPart(content=text)):
-                    emit_token(text)
+                    output.text(text)
                 case messages.PartDeltaEvent(delta=messages.TextPartDelta(content_delta=text)):
-                    emit_token(text)
+                    output.text(text)
                 case _:
                     pass
             yield event
@@ -250,85 +491,3 @@ async def _emit_tokens(
         await then(ctx, passing)
     async for _ in passing:
         pass
-
-
-# ---- approvals and other events ------------------------------------------------------------------
-
-
-@dataclass
-class _Pending:
-    is_open: bool = False
-    outcome: tuple[Any, str | None] | None = None
-    """The payload, and the reason of a failure."""
-
-
-class _ExternalEvent(DurableActor[_Pending], name="ringcast.pydantic_ai.ExternalEvent"):
-    """One wait, by its token. The agent's run waits for `wait` as for any child, and so leaves memory."""
-
-    async def open(self) -> None:
-        self.state.is_open = True
-
-    async def settle(self, payload: Any, failure: str | None) -> bool:
-        if not self.state.is_open or self.state.outcome is not None:
-            return False
-        self.state.outcome = payload, failure
-        return True
-
-    @handler(resumable=True)
-    async def wait(self, seconds: float | None) -> None:
-        await self.context.until(lambda: self.state.outcome is not None or not self.state.is_open, seconds, name="wait")
-
-    async def close(self) -> tuple[Any, str | None] | None:
-        outcome = self.state.outcome
-        await self.context.delete_state()
-        return outcome
-
-
-class _Waiter(durable_exec.ExternalEventWaiter):
-    async def wait(
-        self,
-        name: str,
-        *,
-        ask: Callable[[str], Awaitable[JsonValue]],
-        timeout: timedelta | None,  # noqa: ASYNC109
-    ) -> JsonValue:
-        run = _run()
-        await check_cancellation(run)
-        name = run.numbered(f"{_prefix.get()}: {name}"[:900])
-        token = await run.step(f"{name} token", secrets.token_urlsafe)
-        event = run.context.ref(_ExternalEvent, token)
-        try:
-            await run.step(f"{name} open", event.open)
-            if (answer := await run.step(f"{name} ask", ask, token)) is not None:
-                return answer
-            await run.step(f"{name} wait", event.wait, None if timeout is None else timeout.total_seconds())
-        finally:
-            outcome = await run.step(f"{name} close", event.close)
-        payload, failure = outcome or (None, f"No answer has come within {timeout}.")
-        if failure is not None:
-            raise durable_exec.ExternalEventError(failure)
-        return cast("JsonValue", payload)
-
-
-async def resolve_external_event(node: Refs, token: str, payload: object) -> None:
-    """Answer a run that waits with `token`, for example with the `DeferredToolResults` of an approval.
-
-    Args:
-        node: A node, or an actor's context.
-        token: The resume token that the agent has handed out.
-        payload: The answer. It arrives as JSON.
-
-    Raises:
-        UserError: If no run waits with this token, or not any more.
-    """
-    await _settle(node, token, to_jsonable_python(payload, by_alias=True), None)
-
-
-async def fail_external_event(node: Refs, token: str, reason: str) -> None:
-    """End a wait without an answer, which denies the calls that wait for approval; see `resolve_external_event`."""
-    await _settle(node, token, None, reason)
-
-
-async def _settle(node: Refs, token: str, payload: object, failure: str | None) -> None:
-    if not await node.ref(_ExternalEvent, token).settle(payload, failure):
-        raise exceptions.UserError("no run waits with this token: it is wrong, or its wait was answered or has ended")

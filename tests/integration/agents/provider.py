@@ -7,6 +7,7 @@ After the last round, the answer is "You said:", the prompt, and the tools' resu
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import os
 import threading
@@ -48,6 +49,9 @@ class Provider:
 
     Attributes:
         failures: For the next requests, a status with headers. Status 0 cuts a stream off after two words.
+        stream_errors: For the next streams, the form and the code of an error that comes after two words. The form is
+            ``error``, or ``failed`` for the responses' event of that name.
+        replayed: The events that the path ``/replay`` sends.
         holds: Prompts whose next answer stops after two words, until `released` is set.
         pace: Seconds between two words.
     """
@@ -55,6 +59,9 @@ class Provider:
     url: str = ""
     requests: list[Request] = field(default_factory=list[Request])
     failures: list[tuple[int, dict[str, str]]] = field(default_factory=list[tuple[int, dict[str, str]]])
+    bodies: list[Json] = field(default_factory=list[Json])
+    stream_errors: list[tuple[str, str]] = field(default_factory=list[tuple[str, str]])
+    replayed: list[Json] = field(default_factory=list[Json])
     holds: set[str] = field(default_factory=set[str])
     released: threading.Event = field(default_factory=threading.Event)
     pace: float = 0.0
@@ -88,6 +95,10 @@ class _Handler(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         body, provider = json.loads(self.rfile.read(int(self.headers["Content-Length"]))), self.provider
+        if self.path.endswith("/replay"):
+            self._stream(iter(provider.replayed))
+            return
+        provider.bodies.append(body)
         items = body.get("messages") or body["input"]
         prompt, number, tools, answer = _read(items)
         questions = sum(item.get("role") == "user" for item in items)
@@ -106,6 +117,8 @@ class _Handler(BaseHTTPRequestHandler):
         ]
         form = _completion if "messages" in body else _response
         whole, events = form(calls, answer, self._words(prompt, answer, is_cut=status == 0))
+        if body.get("stream") and provider.stream_errors:
+            events = iter([*itertools.islice(events, 3), _stream_error(whole, *provider.stream_errors.pop(0))])
         with contextlib.suppress(ConnectionError):
             self._stream(events) if body.get("stream") else self._send(200, whole, {})
 
@@ -136,6 +149,16 @@ class _Handler(BaseHTTPRequestHandler):
             data = f"data: {event if isinstance(event, str) else json.dumps(event)}\n\n".encode()
             self.wfile.write(b"%x\r\n%s\r\n" % (len(data), data))
         self.wfile.write(b"0\r\n\r\n")
+
+
+def _stream_error(whole: Json, form: str, code: str) -> Json:
+    """Return the event with which a stream fails, in the API of the answer `whole`."""
+    error = {"code": code, "message": f"scripted {code}"}
+    if "choices" in whole:
+        return {"error": error | {"type": code}}
+    if form == "failed":
+        return {"type": "response.failed", "response": whole | {"status": "failed", "output": [], "error": error}}
+    return {"type": "error", "param": None, "sequence_number": 0, **error}
 
 
 def _completion(calls: list[tuple[str, str, str]], answer: str, words: Iterator[str]) -> tuple[Json, Iterator[Any]]:
@@ -192,6 +215,10 @@ def _response(calls: list[tuple[str, str, str]], answer: str, words: Iterator[st
         yield {"type": "response.created", "response": whole | {"status": "in_progress", "output": []}}
         yield from ({"type": "response.output_text.delta", "delta": word, **place} for word in words)
         for number, item in enumerate(output):
+            if item["type"] == "function_call":
+                at = {"output_index": number, "item_id": item["id"]}
+                yield {"type": "response.output_item.added", "item": item | {"arguments": ""}, **at}
+                yield {"type": "response.function_call_arguments.delta", "delta": item["arguments"], **at}
             yield {"type": "response.output_item.done", "output_index": number, "item": item}
         yield {"type": "response.completed", "response": whole}
 

@@ -21,9 +21,11 @@ from fastmcp.client.transports import StdioTransport
 from langchain_core.messages import AIMessage
 from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.errors import GraphRecursionError
+from langgraph.func import entrypoint, task
 from langgraph.graph import START, MessagesState, StateGraph
 from langgraph.prebuilt import ToolNode
 from langgraph.types import Command, Send, interrupt
+from pydantic_ai.capabilities import HandleDeferredToolCalls
 from pydantic_ai.external_events import ExternalEventError, wait_for_external_event
 from pydantic_ai.mcp import MCPToolset
 from pydantic_ai.models.function import FunctionModel
@@ -175,6 +177,66 @@ async def test_a_tool_waits_for_an_event_out_of_memory(end: str) -> None:
             with pytest.raises(pydantic_ai.UserError, match="no run waits"):
                 await resolve_external_event(cast("Any", c), token, "late")
         assert len(tokens) == 1
+
+
+@pytest.mark.parametrize("end", ["all calls", "some calls", "erasure"])
+@simulated
+async def test_a_token_refuses_an_answer_that_its_run_cannot_use(end: str) -> None:
+    asked: list[tuple[str, list[str]]] = []
+
+    async def ask(_: Any, requests: pydantic_ai.DeferredToolRequests, token: str) -> None:
+        asked.append((token, [call.tool_call_id for call in requests.approvals]))
+
+    async def pay() -> str:
+        return "paid"
+
+    tools = [pydantic_ai.Tool[Any](pay, name=name, requires_approval=True) for name in "ab"]
+    capabilities: Any = [HandleDeferredToolCalls(ask), RingcastDurability()]
+    agent = pydantic_ai.Agent("test", name="a", tools=tools, capabilities=capabilities)
+
+    async def story() -> str:
+        # An agent that may return the other calls takes a part of the answers.
+        output_type: Any = [str, pydantic_ai.DeferredToolRequests] if end == "some calls" else str
+        return type((await agent.run("go", output_type=output_type)).output).__name__
+
+    async with cluster(1) as c:
+        run = await begin(c, story)
+        await asyncio.sleep(5)
+        [(token, calls)] = asked
+
+        async def approve(calls: list[str]) -> None:
+            results = pydantic_ai.DeferredToolResults(approvals=dict.fromkeys(calls, True))
+            await resolve_external_event(cast("Any", c), token, results)
+
+        if end == "some calls":
+            await approve(calls[:1])
+            assert await run.result() == "DeferredToolRequests"
+        elif end == "erasure":
+            await c.erase(c.ref(Teller, str(len(STORIES) - 1)))
+            with pytest.raises(pydantic_ai.UserError, match="no run waits"):
+                await approve(calls)
+        else:
+            for wrong in (calls[:1], [*calls, "other"]):
+                with pytest.raises(pydantic_ai.UserError, match="still waits"):
+                    await approve(wrong)
+            await approve(calls)
+            assert await run.result() == "str"
+
+
+@simulated
+async def test_a_tool_whose_result_cannot_be_stored_is_not_tried_again() -> None:
+    rows: list[object] = []
+    agent = pydantic_ai.Agent("test", name="a", capabilities=[RingcastDurability(tool_steps={"tries": 3})])
+
+    @agent.tool_plain
+    async def insert() -> Any:
+        rows.append(object())
+        return rows[-1]
+
+    async with cluster(1) as c:
+        with pytest.raises(Exception, match="Unable to serialize unknown type"):
+            await told(c, lambda: agent.run("go"))
+    assert len(rows) == 1
 
 
 # ---- MCP -----------------------------------------------------------------------------------------
@@ -534,6 +596,75 @@ async def test_once_holds_however_a_node_is_reached(way: str) -> None:
         with pytest.raises(ConnectionError):
             await told(c, lambda: invoke(graph, command, config, nodes={"mail": {"once": True}}))
         assert len(calls) == 2
+
+
+@simulated
+async def test_a_user_is_erased_with_threads_and_sessions() -> None:
+    graph = graph_of([], checkpointer=RingcastSaver())
+
+    async def story() -> None:
+        await invoke(graph, {"seen": ["private"]}, {"configurable": {"thread_id": "private"}})
+        await RingcastSession("private").add_items([{"role": "user", "content": "private"}])
+
+    async with cluster(1) as c:
+        store = c.sim.store
+        await told(c, story)
+        assert "private" in repr([*store._rows, *store._items])
+        assert await c.erase(c.ref(Teller, str(len(STORIES) - 1)))
+        assert await RingcastSaver(cast("Any", c)).erase_thread("private")
+        assert await RingcastSession("private", cast("Any", c)).erase()
+        assert "private" not in repr([*store._rows, *store._items])
+
+
+@pytest.mark.parametrize("shape", ["one node", "subgraph"])
+@simulated
+async def test_a_later_run_does_not_resume_a_thread_whose_node_is_gone(shape: str) -> None:
+    async def other(_: Any) -> None: ...
+
+    old = asking(shape, [], []).compile(checkpointer=RingcastSaver())
+    inner: Any = StateGraph(Trail)
+    builder: Any = inner.add_node(other).add_edge(START, "other")
+    if shape == "subgraph":
+        outer: Any = StateGraph(Trail)
+        builder = outer.add_node("inner", inner.compile()).add_edge(START, "inner")
+    deployed = [builder.compile(checkpointer=RingcastSaver())]
+    config: Any = {"configurable": {"thread_id": "t"}}
+
+    async def resume() -> Any:
+        return (await invoke(deployed[-1], Command(resume="yes"), config))["__interrupt__"][0].value
+
+    async def first() -> None:
+        await invoke(old, {"seen": []}, config)
+
+    async with cluster(1) as c:
+        await told(c, first)
+        run = await begin(c, resume)
+        await asyncio.sleep(5)
+        assert await run.status() == "blocked"
+        await c.leave(0)
+        deployed.append(old)
+        await c.start(0)
+        assert await RunHandle(c.ref(Teller, str(len(STORIES) - 1)).tell, run.id).result() == "second?"
+
+
+@simulated
+async def test_the_functional_api_asks_twice_through_approvals() -> None:
+    @task
+    async def ask(question: str) -> Any:
+        return interrupt(question)
+
+    async def both(_: Any) -> list[Any]:
+        return [await ask("first?"), await ask("second?")]
+
+    graph: Any = cast("Any", entrypoint(checkpointer=RingcastSaver()))(both)
+    async with cluster(1, replay=True) as c:
+        run = await begin(c, lambda: invoke(graph, {}, {"configurable": {"thread_id": "t"}}, approvals=60))
+        for question, answer in (("first?", run.approve), ("second?", run.deny)):
+            await asyncio.sleep(5)
+            [pending] = await run.approvals()
+            assert pending.request == question
+            await answer(pending.name, "because")
+        assert await run.result() == ["because", False]
 
 
 @simulated

@@ -1,0 +1,162 @@
+"""Serves a run to a client of the AG-UI protocol: ``async for event in ringcast.ag_ui.follow(run)``.
+
+An adapter with ``events="ag-ui"`` emits the protocol's events for messages, tool calls and waiting approvals. But it
+does not know when its handler begins or ends, and a step that begins again cannot take its events back. `follow` adds
+what the protocol has for those, so that its clients accept the stream as it is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
+from contextlib import aclosing
+from typing import Any, TypeAlias, cast
+
+from . import NodeStopped, RunCancelled, RunHandle
+
+__all__ = ["follow"]
+
+_Event: TypeAlias = dict[str, Any]
+
+
+async def follow(
+    run: RunHandle[Any], *, messages: Iterable[Mapping[str, Any]] = ()
+) -> AsyncGenerator[dict[str, Any], None]:
+    """Yield a run from its beginning as the events of AG-UI, each a dict in the protocol's JSON form.
+
+    The stream begins with ``RUN_STARTED``, and ends with ``RUN_FINISHED`` or ``RUN_ERROR``. While an approval waits,
+    the last event is a ``RUN_FINISHED`` with an interrupt, and another ``RUN_STARTED`` follows once the agent goes on.
+    When a step begins again, a ``MESSAGES_SNAPSHOT`` takes its messages back. Items that are no events are left out.
+
+    Args:
+        run: The run. Its actor's key is the ``threadId``, and its id is the ``runId``.
+        messages: The messages that the client had before this run, as in its ``RunAgentInput``. A snapshot replaces all
+            messages of a client, so it must repeat these.
+
+    Raises:
+        UnknownRun: If there is no such run, or if it is not kept any more.
+    """
+    stream = _Stream({"threadId": str(run._ref._key), "runId": run.id}, [dict(message) for message in messages])
+    for event in stream.start():
+        yield event
+    async with aclosing(run.follow()) as emitted:
+        async for one in emitted:
+            for event in stream.restart(one.step) if one.is_restart else stream.add(one.step, one.item):
+                yield event
+
+    last: _Event = {"type": "RUN_FINISHED", **stream.ids}
+    try:
+        await run.result()
+    except NodeStopped:  # that is this process, and says nothing about the run
+        raise
+    except RunCancelled:
+        last = {"type": "RUN_ERROR", "message": "The run was cancelled.", "code": "cancelled"}
+    except Exception:  # its text is for the application's log, and not for a browser
+        last = {"type": "RUN_ERROR", "message": "The run has failed.", "code": "failed"}
+    for event in stream.end(last):
+        yield event
+
+
+class _Stream:
+    """Keeps a stream within the protocol's rules. Its methods yield the events to send. No I/O.
+
+    The rules are that each event lies between a ``RUN_STARTED`` and a ``RUN_FINISHED``, and that no message is open at
+    the latter.
+    """
+
+    def __init__(self, ids: dict[str, str], earlier: list[_Event]) -> None:
+        self.ids = ids
+        self._earlier = earlier
+        self._is_running = False
+        self._events: list[tuple[str, _Event]] = []
+        """The events that still count, each with its step."""
+        self._open: dict[tuple[str, str], str] = {}
+        """The step of each open message and tool call, by the type of its last event and its id."""
+        self._interrupts: list[_Event] = []
+        """The approvals that began to wait while a message was open, and are yet to be announced."""
+
+    def start(self) -> Iterator[_Event]:
+        if not self._is_running:
+            self._is_running = True
+            yield {"type": "RUN_STARTED", **self.ids}
+
+    def add(self, step: str, item: object) -> Iterator[_Event]:
+        if not isinstance(item, dict) or "type" not in item:
+            return
+        event = cast("_Event", item)
+        match event:
+            case {"type": "RUN_FINISHED", "outcome": {"interrupts": interrupts}}:
+                self._interrupts += interrupts
+            case _:
+                self._track(step, event)
+                yield from self.start()
+                yield event
+        yield from self._announce_interrupts()
+
+    def _track(self, step: str, event: _Event) -> None:
+        self._events.append((step, event))
+        match event["type"]:
+            case "TEXT_MESSAGE_START":
+                self._open["TEXT_MESSAGE_END", event["messageId"]] = step
+            case "TOOL_CALL_START":
+                self._open["TOOL_CALL_END", event["toolCallId"]] = step
+            case "TEXT_MESSAGE_END" | "TOOL_CALL_END" as kind:
+                self._open.pop((kind, event.get("messageId") or event["toolCallId"]), None)
+            case _:
+                pass
+
+    def _announce_interrupts(self) -> Iterator[_Event]:
+        if self._interrupts and not self._open:
+            yield from self.start()
+            yield {"type": "RUN_FINISHED", **self.ids, "outcome": {"type": "interrupt", "interrupts": self._interrupts}}
+            self._interrupts = []
+            self._is_running = False
+
+    def restart(self, step: str) -> Iterator[_Event]:
+        kept = [(its_step, event) for its_step, event in self._events if its_step != step]
+        if len(kept) == len(self._events):
+            return
+        self._events = kept
+        yield from self.start()
+        yield from self._close(step)
+        yield {"type": "MESSAGES_SNAPSHOT", "messages": [*self._earlier, *_messages(event for _, event in kept)]}
+        yield from self._announce_interrupts()
+
+    def end(self, last: _Event) -> Iterator[_Event]:
+        yield from self.start()
+        yield from self._close(None)
+        yield last
+
+    def _close(self, step: str | None) -> Iterator[_Event]:
+        """End the open messages and tool calls of a step that was cut off, or with None those of all steps."""
+        for (kind, id), its_step in list(self._open.items()):
+            if step in (None, its_step):
+                del self._open[kind, id]
+                yield {"type": kind, "messageId" if kind == "TEXT_MESSAGE_END" else "toolCallId": id}
+
+
+def _messages(events: Iterable[_Event]) -> list[_Event]:
+    """Return the messages that a client builds from some events."""
+    messages: dict[str, _Event] = {}
+    pieces: dict[str, list[str]] = {}
+    functions: dict[str, _Event] = {}
+    for event in events:
+        match event:
+            case {"type": "TEXT_MESSAGE_START", "messageId": id}:
+                messages[id] = {"id": id, "role": event.get("role", "assistant")}
+                pieces[id] = []
+            case {"type": "TEXT_MESSAGE_CONTENT", "messageId": id, "delta": delta} if id in pieces:
+                pieces[id].append(delta)
+            case {"type": "TOOL_CALL_START", "toolCallId": call_id, "toolCallName": name}:
+                id = event.get("parentMessageId", call_id)
+                functions[call_id] = {"name": name, "arguments": ""}
+                call = {"id": call_id, "type": "function", "function": functions[call_id]}
+                messages.setdefault(id, {"id": id, "role": "assistant"}).setdefault("toolCalls", []).append(call)
+            case {"type": "TOOL_CALL_ARGS", "toolCallId": call_id, "delta": delta} if call_id in functions:
+                functions[call_id]["arguments"] += delta
+            case {"type": "TOOL_CALL_RESULT", "messageId": id, "toolCallId": call_id, "content": content}:
+                messages[id] = {"id": id, "role": "tool", "toolCallId": call_id, "content": content}
+            case _:
+                pass
+    for id, text in pieces.items():
+        messages[id]["content"] = "".join(text)
+    return list(messages.values())

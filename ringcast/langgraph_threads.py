@@ -1,0 +1,105 @@
+"""Checks and repairs the thread of a graph before `ringcast.langgraph.invoke` continues it."""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+from langchain_core.messages import AIMessage, RemoveMessage, ToolMessage, convert_to_messages
+from langchain_core.runnables import RunnableConfig
+from langgraph.channels import BinaryOperatorAggregate, DeltaChannel
+from langgraph.types import Send, StateSnapshot
+
+_TRIGGER = "branch:to:"
+"""Followed by a node's name, the channel that makes the node run next."""
+
+_SENDS = "__pregel_tasks"
+"""The channel that holds the `Send` objects for the next superstep."""
+
+CANCELLED = "The tool call was cancelled before it had a result."
+
+
+def lost_node_reason(graph: str, node: str) -> str:
+    """Return why a run is blocked whose thread is about to run a node that the graph lacks."""
+    return (
+        f"its graph {graph!r} is about to run the node {node!r}, and the deployed graph has no such node, so that work "
+        f"would be dropped. Keep a node of that name until the threads that wait at it have gone on"
+    )
+
+
+async def lost_node(graph: Any, config: RunnableConfig) -> str | None:
+    """Return the name of a node that a thread is about to run, and that the graph or its subgraph no longer has.
+
+    LangGraph derives a thread's tasks from today's nodes. So it takes such a thread for finished, and says nothing.
+    """
+    pending = [(graph, await graph.aget_state(config, subgraphs=True))]
+    while pending:
+        part, state = pending.pop()
+        saved = await graph.checkpointer.aget_tuple(state.config)
+        for node in _next_nodes({} if saved is None else saved.checkpoint["channel_values"]):
+            if node not in part.nodes:
+                return node
+        subgraphs = dict(part.get_subgraphs())
+        for task in state.tasks:
+            if isinstance(task.state, StateSnapshot) and task.name in subgraphs:
+                pending.append((subgraphs[task.name], task.state))
+    return None
+
+
+def _next_nodes(channels: dict[str, Any]) -> list[str]:
+    """Return the nodes that a checkpoint triggers, whatever graph reads it."""
+    nodes = [name.removeprefix(_TRIGGER) for name in channels if name.startswith(_TRIGGER)]
+    nodes += [send.node for send in channels.get(_SENDS) or () if isinstance(send, Send)]
+    for name, arrived in channels.items():
+        # The channel ``join:a+b:c`` holds those of a and b that have ended, and triggers c once it has both.
+        if name.startswith("join:") and isinstance(arrived, set | list):
+            sources, _, node = name.removeprefix("join:").rpartition(":")
+            if set(sources.split("+")) == set(cast("set[str]", arrived)):
+                nodes.append(node)
+    return nodes
+
+
+async def with_open_calls_closed(graph: Any, config: RunnableConfig, input: Any) -> Any:
+    """Return new input for a thread that was stopped, with a result for each tool call that its messages leave open.
+
+    Providers refuse a conversation with a call that has no result. So each later question would fail.
+    """
+    if not isinstance(input, dict):
+        return input
+    update = dict(cast("dict[str, Any]", input))
+    # New input discards what the finished tasks of an unfinished superstep have written. The newest state shows those
+    # writes, and the same checkpoint by its id does not.
+    with_writes = await graph.aget_state(config)
+    without_writes = await graph.aget_state(with_writes.config)
+    for key, new in update.items():
+        if not isinstance(graph.channels.get(key), BinaryOperatorAggregate | DeltaChannel):
+            continue  # the input replaces this value, and is not added to it
+        open_calls = _open_calls(without_writes.values.get(key))
+        if not open_calls:
+            continue
+        added: list[Any] = [*cast("Any", new)] if isinstance(new, list) else [new]
+        try:
+            given = convert_to_messages(added)
+        except (NotImplementedError, ValueError):  # such as an `Overwrite`
+            continue
+        if any(isinstance(message, RemoveMessage | ToolMessage) for message in given):
+            continue  # the application repairs the thread itself
+        finished = {one.tool_call_id: one for one in with_writes.values[key] if isinstance(one, ToolMessage)}
+        results = [
+            finished.get(call["id"])
+            or ToolMessage(CANCELLED, tool_call_id=call["id"], name=call["name"], status="error")
+            for call in open_calls
+        ]
+        update[key] = [*results, *added]
+    return update
+
+
+def _open_calls(messages: Any) -> list[Any]:
+    """Return the tool calls of a conversation's last answer that have no result yet."""
+    answered: set[str] = set()
+    for message in reversed(cast("list[object]", messages) if isinstance(messages, list) else []):
+        if isinstance(message, AIMessage):
+            return [call for call in message.tool_calls if call["id"] not in answered]
+        if not isinstance(message, ToolMessage):
+            break
+        answered.add(message.tool_call_id)
+    return []
