@@ -1,15 +1,16 @@
-"""The agent, with its one tool and a model that needs no key."""
+"""The agent, with one tool that calls another service and one that needs an approval and writes a table."""
 
-import asyncio
-import json
-import os
 from collections.abc import AsyncIterator
+from datetime import timedelta
+from typing import Any
 
-from pydantic_ai import Agent, ModelMessage, Tool, ToolReturnPart
-from pydantic_ai.models import Model
-from pydantic_ai.models.function import AgentInfo, DeltaToolCall, DeltaToolCalls, FunctionModel
+from pydantic_ai import Agent, Tool
 
+from ringcast import current_run
 from ringcast.pydantic_ai import RingcastDurability
+
+from .models import chosen_model
+from .refunds import Refunds
 
 
 async def send_mail(text: str) -> str:
@@ -18,29 +19,21 @@ async def send_mail(text: str) -> str:
     return "The mail was sent."
 
 
-async def scripted(messages: list[ModelMessage], _: AgentInfo) -> AsyncIterator[str | DeltaToolCalls]:
-    """Repeat the last message, five words a second. Send one that begins with "mail" as a mail."""
-    said = str(getattr(last := messages[-1].parts[-1], "content", ""))
-    if said.startswith("mail "):
-        yield {0: DeltaToolCall("send_mail", json.dumps({"text": said.removeprefix("mail ")}))}
-        return
-    for word in (said if isinstance(last, ToolReturnPart) else f"You said: {said}").split():
-        await asyncio.sleep(0.2)
-        yield f"{word} "
-
-
-def chosen_model() -> Model | str:
-    if not (url := os.environ.get("CHAT_URL")):
-        return os.environ.get("CHAT_MODEL") or FunctionModel(stream_function=scripted)
-    from pydantic_ai.models.openai import OpenAIChatModel
-    from pydantic_ai.providers.openai import OpenAIProvider
-
-    provider = OpenAIProvider(base_url=url, api_key=os.environ.get("CHAT_KEY", "none"))
-    return OpenAIChatModel(os.environ.get("CHAT_MODEL", "default"), provider=provider)
+async def refund(cents: int) -> str:
+    """Pay the user back."""
+    run = current_run()
+    assert run is not None
+    # A step that is a handler of a durable actor takes effect exactly once, with the rows that it writes.
+    total = await run.step(run.numbered("refund"), run.context.ref(Refunds, run.context.key).pay, cents)
+    return f"I have refunded {cents} cents, and {total} in all."
 
 
 async def open_agent() -> AsyncIterator[Agent]:
     """Provide one agent, and so one HTTP client, for all chats of the node."""
-    mail = Tool(send_mail, metadata={"ringcast": {"once": True}})
-    async with Agent(chosen_model(), name="assistant", tools=[mail], capabilities=[RingcastDurability()]) as agent:
+    tools: list[Tool[Any]] = [
+        Tool(send_mail, metadata={"ringcast": {"once": True}}),
+        Tool(refund, requires_approval=True, durable=False, sequential=True),  # it takes its own step
+    ]
+    durability = RingcastDurability[Any](approvals=timedelta(days=3), events="ag-ui")
+    async with Agent(chosen_model(), name="assistant", tools=tools, capabilities=[durability]) as agent:
         yield agent

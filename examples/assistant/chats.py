@@ -2,11 +2,31 @@
 
 from datetime import timedelta
 
-from pydantic_ai import Agent, ModelMessagesTypeAdapter
+from pydantic_ai import (
+    Agent,
+    ModelMessage,
+    ModelMessagesTypeAdapter,
+    ModelRequest,
+    ModelResponse,
+    ToolReturnPart,
+    capture_run_messages,
+)
 
-from ringcast import DurableActor, handler, provided, start, stored_list, using
+from ringcast import DurableActor, RunCancelled, handler, provided, start, stored_list, using
 
 from .accounts import Account
+
+
+def with_all_results(messages: list[ModelMessage]) -> list[ModelMessage]:
+    """Return the messages of a stopped answer, with a result for each tool call. Providers insist on that."""
+    calls = [call for message in messages if isinstance(message, ModelResponse) for call in message.tool_calls]
+    requests = [message for message in messages if isinstance(message, ModelRequest)]
+    answered = {getattr(part, "tool_call_id", None) for request in requests for part in request.parts}
+    text = "The user has stopped this call."
+    stopped = [
+        ToolReturnPart(call.tool_name, text, call.tool_call_id) for call in calls if call.tool_call_id not in answered
+    ]
+    return [*messages, ModelRequest(stopped)] if stopped else messages
 
 
 class Chat(DurableActor[int], name="assistant.Conversation"):
@@ -29,7 +49,14 @@ class Chat(DurableActor[int], name="assistant.Conversation"):
     async def answer(self, text: str) -> str:
         exchanges = await self.context.step("recall", self.exchanges.last, 20)
         history = [message for one in exchanges for message in ModelMessagesTypeAdapter.validate_json(one)]
-        result = await self.agent.run(text, message_history=history)  # each model call and tool call is a step
+        with capture_run_messages() as messages:
+            try:
+                result = await self.agent.run(text, message_history=history)  # each model call and tool call is a step
+            except RunCancelled:
+                # Its tools may have acted, which the model must know when it gets the next question.
+                stopped = ModelMessagesTypeAdapter.dump_json(with_all_results(messages[len(history) :]))
+                await self.context.step("remember", self._remember, stopped, 0)
+                raise
         await self.context.step("remember", self._remember, result.new_messages_json(), result.usage.total_tokens)
         return result.output
 

@@ -1,7 +1,5 @@
 """The routes. Any worker serves any chat, wherever its actor runs."""
 
-import json
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Annotated
 
@@ -9,15 +7,19 @@ from fastapi import Body, FastAPI, Header
 from fastapi.responses import FileResponse, StreamingResponse
 from pydantic_ai import Agent
 
-from ringcast import Node, NodeStopped, RunHandle
+from ringcast import Node, RunHandle
 
 from .accounts import Account
 from .agent import open_agent
 from .chats import Chat
+from .inbox import inbox_routes
+from .refunds import Database, open_database
+from .streams import as_ag_ui, as_text
 
 
 def create_app(node: Node) -> FastAPI:
     app = FastAPI(lifespan=node.lifespan)
+    app.include_router(inbox_routes(node))
 
     @app.get("/")
     async def page() -> FileResponse:
@@ -33,19 +35,13 @@ def create_app(node: Node) -> FastAPI:
 
     @app.get("/chats/{name}/answers/{id}")
     async def follow(name: str, id: str, last_event_id: Annotated[str | None, Header()] = None) -> StreamingResponse:
-        async def events() -> AsyncIterator[str]:
-            run, problem = RunHandle(node.ref(Chat, name).answer, id), ""
-            try:
-                async for event in run.follow(after=last_event_id):  # a token of None says that its step begins again
-                    yield f"id: {event.position}\ndata: {json.dumps([event.step, event.item])}\n\n"
-                await run.result()
-            except NodeStopped:  # the browser comes back, to another worker
-                return
-            except Exception as error:
-                problem = "Stopped." if await run.status() == "cancelled" else str(error).partition("\n")[0]
-            yield f"event: end\ndata: {json.dumps(problem)}\n\n"
+        run = RunHandle(node.ref(Chat, name).answer, id)
+        return StreamingResponse(as_text(run, last_event_id), media_type="text/event-stream")
 
-        return StreamingResponse(events(), media_type="text/event-stream")
+    @app.api_route("/chats/{name}/answers/{id}/ag-ui", methods=["GET", "POST"])  # the protocol's clients post
+    async def events(name: str, id: str) -> StreamingResponse:
+        run = RunHandle(node.ref(Chat, name).answer, id)
+        return StreamingResponse(as_ag_ui(run), media_type="text/event-stream")
 
     @app.post("/chats/{name}/interrupt")
     async def interrupt(name: str) -> int:
@@ -58,5 +54,5 @@ def create_app(node: Node) -> FastAPI:
     return app
 
 
-node = Node(provide={Agent: open_agent})
+node = Node(provide={Agent: open_agent, Database: open_database})
 app = create_app(node)

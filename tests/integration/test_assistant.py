@@ -12,10 +12,12 @@ import subprocess
 import sys
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import httpx
+import psycopg
 import pytest
 from playwright.sync_api import expect
 
@@ -23,7 +25,7 @@ from ringcast import Node, RunHandle, StepInterrupted
 from ringcast.testing import cluster, simulated
 from tests.integration.agents.provider import serve
 from tests.integration.web.processes import browser_page
-from tests.servers import free_port
+from tests.servers import free_port, postgresql_server
 
 pytestmark = pytest.mark.slow
 
@@ -100,11 +102,35 @@ async def test_the_tool_is_called_once(dies_in_tool: bool, monkeypatch: pytest.M
         assert mails == ["hello there"]
 
 
+@simulated
+async def test_a_stopped_answer_stays_in_the_history(monkeypatch: pytest.MonkeyPatch) -> None:
+    from pydantic_ai import Agent
+    from pydantic_ai.models.function import DeltaToolCall, FunctionModel
+
+    from examples.assistant import agent, chats
+
+    sent: list[list[str]] = []
+
+    async def model(messages: Any, _: Any) -> AsyncIterator[Any]:
+        sent.append([str(getattr(part, "content", "call")) for message in messages for part in message.parts])
+        calls = {0: DeltaToolCall("send_mail", '{"text": "a"}'), 1: DeltaToolCall("refund", '{"cents": 1}')}
+        yield calls if len(messages) == 1 else "fine"
+
+    monkeypatch.setattr(agent, "chosen_model", lambda: FunctionModel(stream_function=model))
+    async with cluster(1, provide={Agent: agent.open_agent}) as c:
+        chat = c.ref(chats.Chat, "a")
+        await chat.ask("both")
+        await asyncio.sleep(900)
+        assert await chat.interrupt() == 1
+        assert await chat.answer("next") == "fine"
+    assert sent[-1] == ["both", "call", "call", "The mail was sent.", "The user has stopped this call.", "next"]
+
+
 @contextlib.contextmanager
-def processes() -> Iterator[Callable[..., subprocess.Popen[bytes]]]:
+def processes(**variables: str) -> Iterator[Callable[..., subprocess.Popen[bytes]]]:
     """Yield a function that starts Python modules in examples/, as nodes of one cluster."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("RINGCAST_", "CHAT_"))}
-    environment |= {"RINGCAST_CLUSTER": f"assistant-{uuid.uuid4().hex}", "RINGCAST_LOG": "warning"}
+    environment |= {"RINGCAST_CLUSTER": f"assistant-{uuid.uuid4().hex}", "RINGCAST_LOG": "warning", **variables}
     environment["RINGCAST_CONFIG"] = "drain_timeout=80"  # a node that leaves must outwait the answers
     started: list[subprocess.Popen[bytes]] = []
 
@@ -219,3 +245,43 @@ def test_the_page_keeps_its_answers_in_order_through_a_reload_a_kill_and_a_stop(
         expect(page.locator("li[data-problem='Stopped.']")).to_have_count(2)
         expect(page.locator("li")).to_have_text(shown)
         assert (len(shown), shown[-1], page.locator("li b").count(), problems) == (10, "", 0, [])
+
+
+def test_a_refund_is_approved_in_the_inbox_after_a_kill_and_written_once() -> None:
+    """``ASSISTANT_PICTURE=docs/pictures/approval.png`` also takes the guide's picture."""
+    expect.set_options(timeout=LIMIT * 1000)
+    port = free_port()
+    url = f"http://127.0.0.1:{port}"
+    server = "uvicorn", "assistant.web:app", "--port", str(port), "--log-level", "warning"
+    with postgresql_server() as database, processes(RINGCAST_STORE=database.address) as start, browser_page() as page:
+        first = start(*server)
+        wait_for_nodes(url, 1)
+        page.set_viewport_size({"width": 1100, "height": 500})
+        page.goto(f"{url}/status")
+        frame = "<iframe src='{}' style='width: 49%; height: 470px; border: 1px solid #ccc'></iframe>"
+        page.set_content(frame.format(f"{url}/#ann") + " " + frame.format(f"{url}/inbox"))
+        chat, inbox = page.frame_locator("iframe >> nth=0"), page.frame_locator("iframe >> nth=1")
+        answers = chat.locator("li.assistant")
+
+        def ask_for(cents: int) -> None:
+            chat.get_by_label("Message").fill(f"refund {cents}")
+            chat.get_by_role("button", name="Send").click()
+            expect(inbox.locator("code")).to_have_text(f'refund {{"cents":{cents}}}')
+            expect(answers.last).to_have_attribute("data-problem", "Waiting for an approval.")
+
+        ask_for(950)
+        first.kill()
+        start(*server)
+        wait_for_nodes(url, 1)
+        inbox.get_by_role("button", name="Approve").click()
+        expect(answers.last).to_have_text("I have refunded 950 cents, and 950 in all.")
+
+        ask_for(12000)
+        expect(inbox.locator("small")).to_contain_text("Chat ann")
+        if "ASSISTANT_PICTURE" in os.environ:
+            page.screenshot(path=os.environ["ASSISTANT_PICTURE"])
+        inbox.get_by_role("button", name="Deny").click()
+        expect(answers.last).to_have_text("The tool call was denied.")
+        expect(inbox.locator("li")).to_have_count(0)
+        with psycopg.connect(database.address) as connection:
+            assert connection.execute("SELECT cents FROM refunds").fetchall() == [(950,)]
