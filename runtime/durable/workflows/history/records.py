@@ -301,7 +301,7 @@ class StepRecord(NamedTuple):
         return self._replace(attempt=self.attempt + 1, is_parked=False)
 
 
-_from_fields = cast("Callable[[tuple[Any, ...]], StepRecord]", functools.partial(tuple.__new__, StepRecord))
+_from_fields: Callable[[tuple[Any, ...]], StepRecord] = functools.partial(cast("Any", tuple).__new__, StepRecord)
 
 
 @dataclass(slots=True)

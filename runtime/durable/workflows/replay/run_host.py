@@ -31,14 +31,20 @@ class RunHost(Protocol):
         records: Its history as of the last write, by name.
         unsaved_steps: The results that steps on this node could not save.
         forces_replay: Whether a test has asked for each run to be evicted and replayed after each step.
-        progress_before_replay: In such a test, how far the previous execution had come.
     """
 
     id: str
     records: dict[str, StepRecord]
     unsaved_steps: UnsavedSteps
     forces_replay: bool
-    progress_before_replay: Progress | None
+
+    @property
+    def progress_before_replay(self) -> Progress | None:
+        """In a test with `forces_replay`, how far the previous execution had come."""
+        ...
+
+    @progress_before_replay.setter
+    def progress_before_replay(self, progress: Progress | None) -> None: ...
 
     @property
     def may_continue(self) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from functools import partial
 from typing import Any
 
 import pytest
@@ -156,7 +157,7 @@ async def test_adding_it_to_the_past_of_a_run_blocks_that_instead_of_charging_ag
     async with cluster(1, hosts=[MODULE]) as c:
         await start(c.ref(Trip, 1).lenient)
         await asyncio.sleep(20)
-        await deploy(c, lambda trip: script(trip, months=2))
+        await deploy(c, partial(script, months=2))
         assert (len(acts), "continue_as_new" in log_entries(c, "a run cannot go on")[0]["error"]) == (3, True)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -130,7 +131,7 @@ async def test_a_run_keeps_its_decision(method: str, old: Script, new: Script, d
 @pytest.mark.parametrize("new", [wait_for_of_python_3_11, wait_for_of_python_3_12])
 @simulated()
 async def test_so_does_a_run_of_release_0_4(new: Script, decide: Script, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(timers, "encode_timer_origin", lambda origin: None)  # that is all which 0.4 does not record
+    monkeypatch.setattr(timers, "encode_timer_origin", Mock(return_value=None))  # all that 0.4 does not record
     old = wait_for_of_python_3_11
     first, *later = await decisions_around("lenient", old, new, decide, monkeypatch.undo)
     assert later == [first, first]

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-import msgpack
 import pytest
 
 from ringcast.runtime.durable.rows.printable import printable
@@ -15,6 +14,7 @@ from ringcast.runtime.durable.workflows.history.format import (
     RunDecoder,
     cancellation_record,
     cancellations,
+    decode,
     decode_header,
     decode_metadata,
     decode_record,
@@ -84,9 +84,9 @@ def test_runs_are_read_oldest_first_without_the_garbage_of_an_ended_one() -> Non
     ("item", "value"),
     [
         ("", b"\xc1"),
-        ("", msgpack.packb([["place"], 1.0])),
+        ("", encode([["place"], 1.0])),
         ("", encode_header(RunHeader("place", 1.0, crashes=-3))),
-        (":1", msgpack.packb(7)),
+        (":1", encode(7)),
         (":1", encode_record(StepRecord("a", "step", 9))),
         (":1", encode_record(StepRecord("a", "step", StepStatus.DONE, outcome=FAILURE))),
         (":1", encode_record(StepRecord("a", "step", StepStatus.FAILED))),
@@ -282,7 +282,7 @@ def test_the_ranges_of_a_round_hold_its_records_and_no_others(round: int) -> Non
 
 def test_a_node_that_lacks_a_feature_blocks_the_run_and_names_the_feature() -> None:
     assert "time travel" in str(stored_run({extras_record(RunExtras(needs=("time travel",))): 0}).damage)
-    kind = msgpack.unpackb(encode_live_record(extras_record(RunExtras(needs=(NEEDS_STRICT,)))))[1]
+    kind = decode(encode_live_record(extras_record(RunExtras(needs=(NEEDS_STRICT,)))))[1]
     with pytest.raises(ValueError, match="strict=True; upgrade"):
         int(kind.split("@")[1], 16)  # as release 0.4 reads it
 

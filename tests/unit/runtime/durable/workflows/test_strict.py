@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from contextvars import Context
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import pytest
@@ -128,7 +129,7 @@ async def test_a_removed_timeout_blocks_a_run_in_which_it_has_fired() -> None:
     async with cluster(1, hosts=[MODULE]) as c:
         await start(c.ref(Trip, 1).strict)
         await asyncio.sleep(20)
-        await deploy(c, lambda trip: gives_up(trip, None))
+        await deploy(c, partial(gives_up, limit=None))
         assert (acts, "a timer of asyncio" in log_entries(c, "a run cannot go on")[0]["error"]) == (
             ["hotel", "book"],
             True,

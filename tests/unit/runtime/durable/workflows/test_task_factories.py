@@ -25,7 +25,9 @@ def wrapping_factory() -> None:
         async def wrapper() -> Any:
             return await coro
 
-        task = previous(loop, wrapper(), **options) if previous else asyncio.Task(wrapper(), loop=loop, **options)
+        task: asyncio.Task[Any] = (
+            previous(loop, wrapper(), **options) if previous else asyncio.Task(wrapper(), loop=loop, **options)
+        )
         task.add_done_callback(lambda _: coro.close())
         return task
 
