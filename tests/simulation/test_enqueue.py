@@ -6,11 +6,12 @@ import asyncio
 import json
 from collections.abc import Callable, Iterable
 from typing import Any, cast
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from ringcast import Actor, Backoff, ConfigError, DurableActor, Node, OneForOne, RunHandle, handler
-from ringcast.runtime.durable.enqueue import outbox
+from ringcast.runtime.durable.enqueue import outbox, poller
 from ringcast.runtime.reports.attention import of_node
 from ringcast.runtime.stores import enqueued_items
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
@@ -38,6 +39,10 @@ class Till(DurableActor[list[int]], name="enqueue.Till", supervision=OneForOne(b
 
     async def add_slowly(self, number: int) -> None:
         await asyncio.sleep(1)
+        self.state.append(number)
+
+    async def add_very_slowly(self, number: int) -> None:
+        await asyncio.sleep(100)
         self.state.append(number)
 
     async def clear(self) -> None:
@@ -145,7 +150,7 @@ async def test_stuck_slow_and_failed_messages_keep_no_other_out(small_window: No
         await asyncio.sleep(30)
         await commit(node, [(c.ref(Bell, 1).ring, 1)])
         await c.until(lambda: rung == [1], 2, "a message beside the others")
-        assert len(node.node._parts.durable.enqueuing._row.outbox._stored) <= 13 * 4  # type: ignore[union-attr]
+        assert len(outbox_of(node)._stored) <= 13 * 4
 
         await asyncio.sleep(40)
         assert (total(c, "messages_unsent"), total(c, "messages_put_aside")) == (60, 6)
@@ -162,6 +167,77 @@ async def test_stuck_slow_and_failed_messages_keep_no_other_out(small_window: No
         assert await states(c, range(10)) == [list(range(key, 60, 10)) for key in range(10)]
         assert await states(c, [20, 21]) == [[102, 104], [103, 105]]
         assert total(c, "messages_unsent") == total(c, "messages_put_aside") == 0
+
+
+def outbox_of(node: ClusterNode) -> Any:
+    return cast("Any", node.node._parts.durable.enqueuing._row).outbox
+
+
+@pytest.mark.slow
+@simulated
+async def test_slow_handlers_leave_their_backlog_in_the_store(
+    small_window: None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(outbox, "SLOW_LINES_MAX", 10)
+    async with cluster(1, hosts=HOSTS) as c:
+        node = c.node(0)
+        await commit(node, [(c.ref(Till, number).add_very_slowly, number) for number in range(40)])
+        await asyncio.sleep(80)
+        assert 10 <= outbox_of(node).waiting <= 10 + outbox.LINES_MAX
+        await commit(node, [(c.ref(Bell, 1).ring, 1)])
+        await c.until(lambda: rung == [1], 2, "a message for another class")
+        await asyncio.sleep(400)
+        assert await states(c, range(40)) == [[number] for number in range(40)]
+
+
+@simulated
+async def test_a_page_costs_the_same_however_many_targets_are_stuck(
+    small_window: None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    broken.update(range(30))
+    async with cluster(1, hosts=HOSTS) as c:
+        node = c.node(0)
+        await commit(node, [(c.ref(Till, number).add, number) for number in range(30)])
+        await asyncio.sleep(30)
+        assert outbox_of(node).waiting == 30
+        monkeypatch.setattr(outbox_of(node), "_size_of_line", measure := Mock(wraps=outbox_of(node)._size_of_line))
+        await commit(node, [(c.ref(Bell, 1).ring, 1)])
+        await c.until(lambda: rung == [1], 2, "a message beside the others")
+        assert {call.args[0] for call in measure.call_args_list} == {("enqueue.Bell", 1)}
+
+
+@simulated
+async def test_many_unknown_classes_are_passed_in_whole_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A trigger that has the class and the key in the wrong order names a new class each time."""
+    monkeypatch.setattr(poller, "PAGE", 12)
+    monkeypatch.setattr(poller, "PROBE", 2)
+    async with cluster(1, hosts=HOSTS) as c:
+        for number in range(4 * poller.PAGE):
+            from_sql(c, str(number), 1, "add", {})
+        items = c.sim.store.enqueued
+        monkeypatch.setattr(items, "page", read := AsyncMock(wraps=items.page))
+        await commit(c.node(0), [(c.ref(Bell, 1).ring, 1)])
+        await c.until(lambda: rung == [1], 2, "a message beside the others")
+        limits = [call.args[2] for call in read.call_args_list]
+        assert limits.count(poller.PROBE) < limits.count(poller.PAGE)
+
+
+@simulated
+async def test_a_target_behind_an_unknown_class_gets_a_whole_page(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(poller, "PAGE", 12)
+    monkeypatch.setattr(poller, "PROBE", 2)
+    till = enqueued_items.key_prefix("enqueue.Till", "")
+    sorts_first = next(name for name in map(str, range(1000)) if enqueued_items.key_prefix(name, "") < till)
+    async with cluster(1, hosts=HOSTS) as c:
+        await commit(c.node(0), [(c.ref(Bell, 1).ring, 1)])
+        await asyncio.sleep(5)
+        for _ in range(poller.PAGE):
+            from_sql(c, sorts_first, 1, "add", {})
+        monkeypatch.setattr(outbox_of(c.node(0)), "write", write := AsyncMock(wraps=outbox_of(c.node(0)).write))
+        await commit(c.node(0), [(c.ref(Till, 1).add, number) for number in range(poller.PAGE)])
+        await asyncio.sleep(1)
+        assert await states(c, [1]) == [list(range(poller.PAGE))]
+        assert write.call_count <= 2
 
 
 @simulated

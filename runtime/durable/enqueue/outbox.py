@@ -1,12 +1,14 @@
 """The outbox of enqueued messages. It holds only a window of them, so that any backlog drains in bounded memory.
 
 Lines that are stuck do not count towards the window, and a message that is put aside leaves the outbox for an item of
-its own. So neither can keep other messages out.
+its own. So neither can keep other messages out. Lines whose handlers merely take long count only towards a limit of
+their own class.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -15,10 +17,16 @@ from ..outbox.outbox import Name, Outbox, Sent
 from .messages import describe
 
 if TYPE_CHECKING:
+    from ..outbox.relay import Relay
+    from ..rows.row_items import RowItems
+    from ..turn.cell import TransactionalCell
     from ..turn.row_claim import ItemChanges
 
 LINES_MAX = 1000
 """The most targets to which messages are on their way at once."""
+
+SLOW_LINES_MAX = 10_000
+"""The targets of one class whose handlers take long, at which that class gets no more messages."""
 
 LINE_MAX, LINE_BYTES = 256, 1 << 20
 """The messages, and their bytes, at which the line to one target is full."""
@@ -32,11 +40,15 @@ class Window:
     """How much is in the outbox, while a page of waiting messages is considered.
 
     Attributes:
-        lines: The number and the bytes of the messages for each target.
+        size_of_line: Returns the number and the bytes of the messages that the outbox has for a target.
+        lines: Those two for the targets that were considered, with the messages that were admitted.
+        slow_lines: For each class, the number of targets whose handlers take long.
         moving_lines, moving_messages, moving_bytes: The totals of the lines that are not stuck.
         refused: The targets of which a message was refused. The later ones must not overtake it.
     """
 
+    size_of_line: Callable[[Name], tuple[int, int]] = lambda target: (0, 0)
+    slow_lines: Counter[str] = field(default_factory=Counter[str])
     lines: dict[Name, tuple[int, int]] = field(default_factory=dict[Name, tuple[int, int]])
     moving_lines: int = 0
     moving_messages: int = 0
@@ -48,10 +60,16 @@ class Window:
         """Whether no target may get another message."""
         return self.moving_lines >= LINES_MAX or self.moving_bytes >= BYTES_MAX
 
+    def has_room_for_class(self, message: Sent) -> bool:
+        """Return whether a message's class keeps up. Otherwise all of its backlog would end up in memory."""
+        return self.slow_lines[message.target[0]] < SLOW_LINES_MAX
+
     def admit(self, message: Sent) -> bool:
         """Count a message in if its line has room, and return whether it has."""
         target = message.target[:2]
-        count, size = self.lines.get(target, (0, 0))
+        if target not in self.lines:
+            self.lines[target] = self.size_of_line(target)
+        count, size = self.lines[target]
         # However many messages wait for slow targets, a target that has none gets its first.
         most = LINE_MAX if self.moving_messages < MESSAGES_MAX else 1
         if count >= most or size >= LINE_BYTES or target in self.refused:
@@ -71,7 +89,11 @@ class EnqueuedOutbox(Outbox):
         has_put_aside: Whether a message was put aside since this was last reset.
     """
 
-    has_put_aside = False
+    def __init__(self, cell: TransactionalCell, items: RowItems, relay: Relay) -> None:
+        super().__init__(cell, items, relay)
+        self.has_put_aside = False
+        self._unstuck: dict[Name, None] = {}
+        """The targets that were not seen stuck since they last got a message. There may be very many others."""
 
     @property
     def is_usable(self) -> bool:
@@ -81,15 +103,27 @@ class EnqueuedOutbox(Outbox):
 
     def window(self) -> Window:
         """Return how full the outbox is now."""
-        window = Window()
-        for target, line in self._lines.items():
-            size = sum(len(message.packed) for message in line.values())
-            window.lines[target] = len(line), size
-            if line.error is None and line.running_since is None:
+        window = Window(self._size_of_line)
+        for target in list(self._unstuck):
+            line = self._lines.get(target)
+            if line is None or line.error is not None:
+                del self._unstuck[target]
+            elif line.running_since is not None:
+                window.slow_lines[target[0]] += 1
+            else:
+                count, size = self._size_of_line(target)
                 window.moving_lines += 1
-                window.moving_messages += len(line)
+                window.moving_messages += count
                 window.moving_bytes += size
         return window
+
+    def _size_of_line(self, target: Name) -> tuple[int, int]:
+        line = self._lines.get(target)
+        return (0, 0) if line is None else (len(line), sum(len(message.packed) for message in line.values()))
+
+    def _keep(self, sent: Sent) -> None:
+        super()._keep(sent)
+        self._unstuck[sent.target[:2]] = None
 
     def first_ids(self) -> Iterator[str]:
         """Yield the id of the first message of each line."""

@@ -18,7 +18,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, StoreError
 
 from ...flow.wakeup import Signal
-from ...stores.enqueued_items import ANY_WAITING, WAITING, after_class, after_target
+from ...stores.enqueued_items import AFTER_ALL, ANY_WAITING, WAITING, after_class, after_target
 from ...stores.versions import INTERVAL, Versions
 from .outbox import Window
 
@@ -31,7 +31,7 @@ FIRST_PAUSE = 0.002
 """Seconds before the first poll after a hint or a find."""
 
 PAGE, PROBE = 256, 16
-"""The items in a page, and in one that follows a page of which nothing could be taken."""
+"""The items in a page, and in one that follows a page that one skipped class or target has filled."""
 
 
 class Poller:
@@ -113,7 +113,7 @@ class Poller:
             if window.is_full:
                 is_last_page = False
                 break
-            if row.is_hosted(message):
+            if row.is_hosted(message) and window.has_room_for_class(message):
                 cursor = after_target(key)
                 if window.admit(message):
                     taken[key] = message
@@ -131,6 +131,10 @@ class Poller:
             self._pause = FIRST_PAUSE
         if len(taken) < len(page.keys) or not is_last_page:
             self._backlog.note_leftovers()
-        self._page_size = PROBE if messages and not taken else PAGE
+        if taken and self._page_size == PROBE and not is_last_page:
+            cursor = self._cursor  # or a target behind a skipped one would get only a few messages in each sweep
+        # Short pages suit long runs of skipped messages. Among many short runs they would only cost more requests.
+        is_one_run = bool(messages) and cursor.startswith(messages[0][0][: len(cursor) - len(AFTER_ALL)])
+        self._page_size = PROBE if is_one_run and not taken else PAGE
         self._cursor = WAITING if is_last_page else cursor
         return not is_last_page
