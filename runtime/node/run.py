@@ -487,3 +487,5 @@ class Run:
         if self.state == "running" and names != self.membership.me.hosts:
             self.membership.update(hosts=names, describe=hosting_features)
             self.parts.durable.look(names)
+        elif self.state == "running":  # a class that is sent by value changes no name
+            self.parts.durable.enqueuing.follow()

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from .enqueued_items import CLOCK_DIGITS, HASH_DIGITS, ID_DIGITS, ID_TIME_DIGITS, ROW, WAITING
+from .sql_views import literal
 
 DATABASE = "current_database() || ' ' || extract(epoch FROM pg_postmaster_start_time())"
 """Tells one database from all others until its server restarts. Every role may evaluate it."""
@@ -91,6 +92,26 @@ BEGIN
     RETURN message_id;
 END $ringcast_send$;
 """
+
+_CLOSE = """DO $close$
+DECLARE
+    made regprocedure := {signature};
+    grantees text;
+BEGIN
+    SELECT concat_ws(', ', 'PUBLIC', string_agg(grantee::regrole::text, ', ')) INTO grantees
+        FROM pg_proc, aclexplode(proacl) WHERE oid = made AND grantee NOT IN (0, proowner);
+    EXECUTE format('REVOKE ALL ON FUNCTION %s FROM %s', made, grantees);
+END $close$;
+"""
+
+
+def closing_statement(signature: str) -> str:
+    """Return the statement that closes a new function to all but its owner.
+
+    A new function is open to PUBLIC, and to the roles in its creator's default privileges. Those are looked up when
+    the statement runs, because an administrator may run it in the node's place.
+    """
+    return _CLOSE.format(signature=literal(signature))
 
 
 def function_signatures(schema: str) -> list[str]:

@@ -27,6 +27,7 @@ import contextlib
 import random
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from functools import cached_property
 from typing import Any, TypeVar, cast
 
 import asyncpg
@@ -363,10 +364,10 @@ class PostgreSQLStore:
         query = VERSIONS_AND_WAITING if ANY_WAITING in ids and self._has_items else sql.VERSIONS
         return {row["id"]: row["ver"] or 0 for row in await self._fetch(query, ids)}
 
-    @property
+    @cached_property  # unlike a property, it lets a subclass have an attribute of this name
     def enqueued(self) -> PostgreSQLEnqueued:
         """The messages that applications have inserted in transactions of their own."""
-        return PostgreSQLEnqueued(self.name, self._server.address.schema, self._repeatable, self._require_items)
+        return PostgreSQLEnqueued(self._server, self._repeatable, self._require_items)
 
     async def reply(self, id: str, key: str, now: float) -> bytes | None:
         """See `Store`."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, cast
@@ -10,9 +11,16 @@ import asyncpg
 
 from ringcast.errors import NOT_SENT, StoreError
 
-from .enqueue_statements import DATABASE, Limits, Location, function_definitions, function_signatures
+from .enqueue_statements import (
+    DATABASE,
+    Limits,
+    Location,
+    closing_statement,
+    function_definitions,
+    function_signatures,
+)
 from .enqueued_items import AFTER_ALL, ANY_WAITING, ROW, WAITING, Page
-from .postgresql_access import VISITORS
+from .postgresql_server import FAILURES, TIMEOUT, PostgreSQLServer
 from .postgresql_statements import VERSIONS
 
 _asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
@@ -33,8 +41,11 @@ _SCHEMA = "SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = 'ri
 _LOCATION = f"SELECT ({_SCHEMA}), {DATABASE}"
 _MICROSECONDS = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint"
 _SOURCE = "SELECT prosrc FROM pg_proc WHERE oid = to_regprocedure($1)"
-_STRANGERS = f"""SELECT concat_ws(', ', 'PUBLIC', string_agg(quote_ident(rolname), ', '))
-    FROM pg_roles WHERE rolname IN ({VISITORS})"""
+_LOCATION_IF_THERE = f"""SELECT relnamespace::regnamespace::text, {DATABASE}
+    FROM pg_class WHERE oid = to_regclass('ringcast_item')"""
+_MAY_HAVE_TABLE = """SELECT coalesce(
+    has_table_privilege(to_regclass('ringcast_item'), 'DELETE'), has_schema_privilege(relnamespace, 'CREATE'))
+    FROM pg_class WHERE oid = 'ringcast_state'::regclass"""
 
 
 class PostgreSQLEnqueued:
@@ -42,21 +53,20 @@ class PostgreSQLEnqueued:
 
     def __init__(
         self,
-        store_name: str,
-        schema: str,
+        server: PostgreSQLServer,
         run: Callable[[Callable[[Any], Awaitable[Any]]], Awaitable[Any]],
         require_items: Callable[[], Awaitable[None]],
     ) -> None:
         """Use a store's connections.
 
         Args:
-            store_name: The store's name, for errors.
-            schema: The schema in the store's address, or an empty string.
+            server: The store's server.
             run: Calls a function, which must be safe to repeat, with a connection.
             require_items: Creates the table of items if it is missing.
         """
-        self.schema = schema
-        self._store_name = store_name
+        self.schema = server.address.schema
+        self.store_name = server.address.name
+        self._server = server
         self._run = run
         self._require_items = require_items
 
@@ -64,6 +74,25 @@ class PostgreSQLEnqueued:
         """Return where applications must insert their messages, and create that table if it is missing."""
         await self._require_items()
         return Location(*await self._run(lambda connection: connection.fetchrow(_LOCATION)))
+
+    async def locate_unopened(self) -> Location | None:
+        """Like `locate`, on a connection of its own while the store is not open. Return None if there is no table."""
+        connection: Any = None
+        try:
+            async with asyncio.timeout(TIMEOUT):
+                connection = await self._server.connect()
+                row = await connection.fetchrow(_LOCATION_IF_THERE)
+                await connection.close()
+        except FAILURES as error:
+            raise StoreError(f"{self.store_name}: {error!r}", certainty=NOT_SENT) from error
+        finally:
+            if connection is not None:
+                connection.terminate()
+        return None if row is None else Location(*row)
+
+    async def may_have_table(self) -> bool:
+        """Return whether the role may use the table of items, or create it. Trying would fill the server's log."""
+        return bool(await self._run(lambda connection: connection.fetchval(_MAY_HAVE_TABLE)))
 
     async def page(self, after: str, before: str, limit: int, max_bytes: int) -> Page:
         """Return up to `limit` items between two keys, as of one moment. Values end once they exceed `max_bytes`."""
@@ -91,7 +120,7 @@ class PostgreSQLEnqueued:
                     await connection.execute(statements)
         except _asyncpg.InsufficientPrivilegeError:
             raise StoreError(
-                f"{self._store_name}: this node's role may not create or update the function. Let the owner of the "
+                f"{self.store_name}: this node's role may not create or update the function. Let the owner of the "
                 f"tables run, in one transaction:\n{statements}",
                 certainty=NOT_SENT,
             ) from None
@@ -102,10 +131,8 @@ async def _missing_statements(connection: Any, schema: str, limits: Limits) -> s
     statements = ""
     for signature, definition in zip(function_signatures(schema), function_definitions(schema, limits), strict=True):
         source = await connection.fetchval(_SOURCE, signature)
-        if source is None:  # a new function is open to PUBLIC, and some hosts also grant it to their visitors
-            statements += (
-                f"{definition}REVOKE ALL ON FUNCTION {signature} FROM {await connection.fetchval(_STRANGERS)};\n"
-            )
+        if source is None:
+            statements += definition + closing_statement(signature)
         elif source not in definition:
             statements += definition
     return statements

@@ -11,6 +11,7 @@ import uuid
 from collections.abc import AsyncGenerator, Generator
 from typing import Any
 
+from .enqueued_items import ROW
 from .interfaces import FLOOR, UNFINISHED, require_finished
 from .postgresql_access import row_security
 from .postgresql_address import PostgreSQLAddress
@@ -34,6 +35,8 @@ _MAY_IDLE = _LIFT.format(is_local="false", names="'idle_session_timeout'")
 
 _VERSIONS = "SELECT sum(ver) || ' ' || count(*) FROM ringcast_state"
 """Changes with every claim, write and removal."""
+_ENQUEUED = f"SELECT count(*) FROM ringcast_item WHERE id = '{ROW}'"
+"""Changes with every message that an application sends in its own transaction, which raises no version."""
 
 _HAS_RECORDS = "SELECT EXISTS (SELECT FROM {} WHERE left(id, length($1::text)) <> $1)"
 
@@ -88,7 +91,7 @@ class PostgreSQLTransfer:
         async with self._transaction("repeatable_read") as connection:
             if not await self._require_all_rows():
                 await connection.execute("SET LOCAL row_security = off")  # if it is turned on meanwhile, reads fail
-            self._versions = await connection.fetchval(_VERSIONS, timeout=_PATIENCE)
+            self._versions = await self._read_versions()
             for table in await self._tables():
                 # A cursor is read by count. So records are read in classes of size, the larger the fewer at a time.
                 size = f"coalesce(octet_length({table.content}), 0)"
@@ -103,8 +106,14 @@ class PostgreSQLTransfer:
 
     async def has_changed(self) -> bool:
         """See `Source`."""
-        async with self._transaction() as connection:
-            return bool(await connection.fetchval(_VERSIONS, timeout=_PATIENCE) != self._versions)
+        async with self._transaction():
+            return await self._read_versions() != self._versions
+
+    async def _read_versions(self) -> object:
+        """Return a value that differs after any change."""
+        has_items = Table.ITEMS in await self._tables()
+        enqueued = await self._connection.fetchval(_ENQUEUED, timeout=_PATIENCE) if has_items else 0
+        return await self._connection.fetchval(_VERSIONS, timeout=_PATIENCE), enqueued
 
     async def begin(self) -> None:
         """See `Target`."""

@@ -4,25 +4,31 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, cast
 
+from ringcast.clock import monotonic
 from ringcast.delays import delays
 from ringcast.errors import CallError, ConfigError, StoreError
 
-from ....actors.actor import imported_type
-from ....actors.naming import NAME_MAX
+from ....actors.actor import Actor, imported_type
+from ....actors.naming import NAME_MAX, travels_by_value
 from ....discovery.partitions.groups import ENQUEUE_GROUP
 from ....discovery.partitions.ring import KEY_BYTES_MAX
+from ... import stores
+from ...flow.wakeup import Signal
 from ...stores import MemoryStore
 from ...stores.enqueue_statements import Limits, Location
 from ...stores.memory_enqueued import MemoryEnqueued
 from ...stores.opting_in import not_own, unfitted
 from ...stores.versions import versions_of
 from ...transport import verbs
+from ..rows.class_names import classes_below
 from ..turn.participant import Feature
 from .backlog import Backlog, Survey
 from .commit_hooks import on_commit
+from .connections import is_instance
 from .outbox import EnqueuedOutbox
 from .poller import FIRST_PAUSE, Poller
 from .row import EnqueuedRow
@@ -40,19 +46,39 @@ if TYPE_CHECKING:
 _KEY_OVERHEAD = 16
 """Bytes that are left for the encoding of a key, beyond its text."""
 
+_TABLE_PAUSE = 60.0
+"""Seconds after which a node whose role may not have the table of items looks again."""
+
 
 def enqueued_in(store: Store) -> PostgreSQLEnqueued | MemoryEnqueued | None:
     """Return a store's enqueued messages, or None if it can have none. A wrapper might change what is written."""
     store = cast("Store", unfitted(store))
+    # An application's own store may have an attribute of this name, with another meaning.
     if isinstance(store, MemoryStore):
-        return store.enqueued
-    if hasattr(type(store), "enqueued") and not not_own(store, ["enqueued"]):
-        return cast("PostgreSQLEnqueued", cast("Any", store).enqueued)
+        found: object = getattr(store, "enqueued", None)
+        return found if isinstance(found, MemoryEnqueued) else None
+    if is_instance(store, f"{stores.__name__}.postgresql", "PostgreSQLStore") and not not_own(store, ["enqueued"]):
+        from ...stores.postgresql_enqueued import PostgreSQLEnqueued  # it needs asyncpg, which is optional
+
+        found = cast("Any", store).enqueued
+        return found if isinstance(found, PostgreSQLEnqueued) else None
     return None
 
 
+def _has_sql_handler(cls: type) -> bool:
+    """Return whether a class has a handler with ``from_sql=True``, without the cost of describing the class."""
+    functions = filter(inspect.isfunction, (value for base in cls.__mro__ for value in vars(base).values()))
+    return any(hasattr(function, "__handler_from_sql__") for function in functions)
+
+
 class Enqueuing(Feature):
-    """Transactional enqueue on one node."""
+    """Transactional enqueue on one node.
+
+    Attributes:
+        hosts_by_value: Whether the node takes classes that are sent by value; set by the node.
+    """
+
+    hosts_by_value = False
 
     def __init__(self, host: Host, store: NodeStore, relay: Relay, system: NodeCalls) -> None:
         self._host = host
@@ -64,6 +90,8 @@ class Enqueuing(Feature):
         self._poller: Poller | None = None
         self._inserter = Inserter(self._locate)
         self._first_tries: list[asyncio.Event] = []
+        self._locating: asyncio.Task[Location | None] | None = None
+        self._table_is_wanted = Signal()
         self._is_creating_function = False
         self._is_hinting = False
         self._owes_hint = False
@@ -92,10 +120,16 @@ class Enqueuing(Feature):
         """Have ``ringcast_send`` created, once this node hosts a handler that it can reach."""
         if self._row is None or isinstance(self._row.items, MemoryEnqueued) or self._is_creating_function:
             return
-        actors = filter(None, map(imported_type, self._store.hosted_names))
-        if any(message.is_from_sql for actor in actors for message in actor.messages.values()):
+        if self._hosts_sql_handler():
             self._is_creating_function = True
             self._host.background(self._create_function(self._row.items, self._new_first_try()))
+
+    def _hosts_sql_handler(self) -> bool:
+        actors = filter(None, map(imported_type, self._store.hosted_names))
+        if any(message.is_from_sql for actor in actors for message in actor.messages.values()):
+            return True
+        # The classes of a notebook or a function are sent by value, and so are not among the hosted names.
+        return self.hosts_by_value and any(map(_has_sql_handler, filter(travels_by_value, classes_below(Actor))))
 
     async def was_prepared(self) -> None:
         """Wait until the table and the function exist, or the first attempt to create them has failed."""
@@ -108,15 +142,18 @@ class Enqueuing(Feature):
 
     async def _prepare_table(self, items: PostgreSQLEnqueued, store: Store, first_try: asyncio.Event) -> None:
         """Create the table of items, into which clients insert while no node runs, and then start polling."""
-        for pause in delays(1.0, 60.0):
+        for backoff in delays(1.0, _TABLE_PAUSE):
+            pause = _TABLE_PAUSE
             try:
-                self._inserter = Inserter(self._locate, await items.locate())
-                break
+                if await items.may_have_table():
+                    self._inserter = Inserter(self._locate, await items.locate())
+                    break
             except StoreError as error:  # no warning: an application that never sends needs no right to that table
+                pause = backoff
                 self._host.log.debug("messages cannot be enqueued in this store yet", error=str(error))
             finally:
                 first_try.set()
-            await asyncio.sleep(pause)
+            await self._table_is_wanted.wait(monotonic() + pause)
         self._start_polling(store)
 
     async def _create_function(self, items: PostgreSQLEnqueued, first_try: asyncio.Event) -> None:
@@ -149,6 +186,8 @@ class Enqueuing(Feature):
         self.poll_if_used()
         if self._poller is not None:
             self._poller.hurry()
+        else:  # an administrator may have created the table since the last attempt
+            self._table_is_wanted()
 
     async def load(self, cell: TransactionalCell, claimed: Claimed) -> Claimed:
         """Give the built-in actor its own kind of outbox. This must happen before the relay loads the row."""
@@ -190,9 +229,21 @@ class Enqueuing(Feature):
         return self._host.router.stopped is None and self._host.kinds.view is not None
 
     async def _locate(self, connection: Connection) -> Location:
-        """Ask the store where it is. A node that does not run can only search the catalog, as a client does."""
+        """Ask the store where it is. The application's connection may lead to another database with another store."""
         items = cast("PostgreSQLEnqueued", enqueued_in(self._store.unopened()))
-        return await items.locate() if self._is_running else await find_in_catalog(connection, items.schema)
+        if self._is_running:
+            return await items.locate()
+        # A burst of first sends shares one connection. Such a node may be used on one event loop after another.
+        loop = asyncio.get_running_loop()
+        if self._locating is None or self._locating.done() or self._locating.get_loop() is not loop:
+            self._locating = loop.create_task(items.locate_unopened())
+        try:
+            location = await asyncio.shield(self._locating)
+        except StoreError:  # for example, the application's transactions hold all the connections of a pooler
+            return await find_in_catalog(connection, items.schema)
+        if location is None:
+            raise ConfigError(f"send has found no ringcast store in {items.store_name}: start a node on it once")
+        return location
 
     def _add_in_memory(self, items: MemoryEnqueued, item: Item) -> None:
         items.add(*item)

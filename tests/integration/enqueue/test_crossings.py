@@ -13,6 +13,7 @@ import pytest
 
 from ringcast import Client, DurableActor, Node, NodeConfig, Seeds, StoreError, handler
 from ringcast.runtime.durable.enqueue import outbox
+from ringcast.runtime.stores.postgresql_transfer import PostgreSQLTransfer
 from tests.integration.enqueue.shop import NOWHERE, TIMEOUT, Database, Ledger, new_database, recorded
 from tests.released.check import extract
 from tests.servers import Server
@@ -120,6 +121,22 @@ async def test_a_backup_carries_the_messages_in_each_place(server: Server, datab
             await restored.admin.execute(TO_ONE, "enqueue.Ledger", "record", 1)
             assert await recorded(node, "a", 3) == [1, 2, 0]
             await eventually(lambda: node.stats()["messages_put_aside"] == 1, TIMEOUT)
+
+
+async def test_a_copy_carries_first_messages_and_notices_one_that_it_misses(server: Server, database: Database) -> None:
+    async with database.node():  # it has nothing to deliver, so the messages' row does not exist yet
+        pass
+    await database.admin.execute(TO_ONE, "enqueue.Ledger", "record", 2)
+    async with new_database(server) as copy:
+        assert (await invoke("store", "copy", database.address, copy.address)).exit_code == 0
+        async with copy.node() as node:
+            assert await recorded(node, "a", 2) == [0, 1]
+    async with contextlib.aclosing(PostgreSQLTransfer(database.address)) as source:
+        await source.open()
+        assert [batch async for batch in source.read()]
+        assert not await source.has_changed()
+        await database.admin.execute(TO_ONE, "enqueue.Ledger", "record", 1)
+        assert await source.has_changed()
 
 
 EARLIER = """

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import sys
 from typing import Any, cast
+from urllib.parse import urlsplit
 from uuid import UUID, uuid4
 
 import asyncpg
@@ -80,13 +83,14 @@ async def test_sql_and_python_share_one_order(database: Database, key: object, c
 async def test_only_a_role_that_was_granted_the_function_may_call_it(database: Database) -> None:
     admin = database.admin
     await admin.execute("DO $$ BEGIN CREATE ROLE anon LOGIN; EXCEPTION WHEN duplicate_object THEN END $$")
-    await admin.execute("ALTER DEFAULT PRIVILEGES GRANT EXECUTE ON FUNCTIONS TO anon")
+    reporter = await database.role()
+    await admin.execute(f"ALTER DEFAULT PRIVILEGES GRANT EXECUTE ON FUNCTIONS TO anon, {urlsplit(reporter).username}")
     async with Node(discovery=[], store=database.address, hosts=[__name__]):
         assert await admin.fetchval("SELECT count(*) FROM pg_proc WHERE proname = 'ringcast_send'") == 0
     async with database.node():
         granted = await database.role(TEXT_KEYS)
     async with database.node(config=NodeConfig(max_state_bytes=5000)) as node:  # this replaces the function
-        for address in (await database.role(), database.address.replace("//ringcast@", "//anon@")):
+        for address in (await database.role(), reporter, database.address.replace("//ringcast@", "//anon@")):
             async with connected(address) as stranger:
                 with pytest.raises(errors.InsufficientPrivilegeError, match="ringcast_send"):
                     await stranger.execute(SEND, "enqueue.Ledger", "a", "record", '{"number": 1}')
@@ -98,6 +102,41 @@ async def test_only_a_role_that_was_granted_the_function_may_call_it(database: D
             with pytest.raises(errors.InsufficientPrivilegeError):
                 await connection.execute("SELECT FROM public.ringcast_item")
         assert await recorded(node, "a", 1) == [2]
+
+
+@pytest.mark.parametrize("is_defined_first", [True, False])
+async def test_a_class_that_is_sent_by_value_gets_the_function(database: Database, is_defined_first: bool) -> None:
+    """A class of a notebook or of ``python -c`` is not among the names that a node hosts."""
+    arguments = sys.executable, "-c", IN_A_NOTEBOOK, database.address, str(is_defined_first)
+    program = await asyncio.create_subprocess_exec(*arguments)
+    assert await program.wait() == 0
+
+
+IN_A_NOTEBOOK = """
+import asyncio, sys, asyncpg
+from ringcast import DurableActor, Node, handler
+
+def define():
+    class Tally(DurableActor[int], name="cell.Tally"):
+        @handler(from_sql=True)
+        async def add(self) -> None:
+            self.state += 1
+    return Tally
+
+async def main():
+    connection = await asyncpg.connect(sys.argv[1])
+    tally = define() if sys.argv[2] == "True" else None
+    async with Node(discovery=[], store=sys.argv[1]) as node, asyncio.timeout(30):
+        if tally is None:
+            tally = define()
+            while not await connection.fetchval("SELECT count(*) FROM pg_proc WHERE proname = 'ringcast_send'"):
+                await asyncio.sleep(0.02)
+        await connection.execute("SELECT ringcast_send('cell.Tally', 1, 'add')")
+        while await node.read(node.ref(tally, 1)) != 1:
+            await asyncio.sleep(0.02)
+
+asyncio.run(main())
+"""
 
 
 async def test_the_function_rejects_what_is_past_a_limit(database: Database) -> None:

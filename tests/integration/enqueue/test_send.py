@@ -16,11 +16,12 @@ from sqlalchemy.orm import Session
 
 import ringcast
 from ringcast import Client, CodecError, ConfigError, Node, NodeConfig, RunHandle, StoreError
-from ringcast.runtime.stores import Write, Written
+from ringcast.runtime.stores import MemoryStore, Write, Written
 from ringcast.runtime.stores.postgresql import PostgreSQLStore
 from tests.integration.enqueue.libraries import ASYNC, LIBRARIES, Order, place
 from tests.integration.enqueue.shop import NOWHERE, Database, Ledger, connected, new_database, recorded
 from tests.servers import Server, postgresql_server
+from tests.unit.runtime.places import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -135,6 +136,57 @@ async def test_a_connection_to_another_database_is_refused(server: Server, datab
         assert await other.orders() == []
         await ASYNC["asyncpg"](node, Order(database.address, "a", 2))
         assert await recorded(node, "a", 1) == [2]
+
+
+async def test_a_node_that_was_never_started_sends_only_to_its_own_store(server: Server, database: Database) -> None:
+    async with new_database(server) as other:
+        async with other.node(), database.node(store=f"{database.address}?schema=others"):
+            pass
+        node = database.node()
+        record = node.ref(Ledger, "a").record
+        with pytest.raises(ConfigError, match="no ringcast store"):
+            await node.send(database.admin, record, -1)
+        async with database.node():
+            pass
+        with pytest.raises(ConfigError, match="another database"):
+            await node.send(other.admin, record, -2)
+        await database.admin.execute("SET search_path = others")
+        await node.send(database.admin, record, 1)
+    async with database.node() as node:
+        assert await recorded(node, "a", 1) == [1]
+
+
+async def test_a_node_that_may_have_no_items_does_not_try_until_it_may(server: Server, database: Database) -> None:
+    async with Node(discovery=[], store=database.address, hosts=[]):
+        await database.admin.execute("ALTER TABLE ringcast_item RENAME TO hidden")
+    await database.admin.execute("REVOKE CREATE ON SCHEMA public FROM PUBLIC")
+    limited = await database.role("ALL ON ringcast_state, ringcast_reply, ringcast_store, hidden")
+    logged = len(server.log.read_text())
+    async with Node(discovery=[], store=limited, hosts=[]) as node:
+        assert "permission denied" not in server.log.read_text()[logged:]
+        await database.admin.execute("ALTER TABLE hidden RENAME TO ringcast_item")
+        await node.send(database.admin, node.ref(Ledger, "a").record, 1)
+        await eventually(lambda: node.stats()["messages_unsent"] == 1, 30)
+
+
+class CountingPostgreSQLStore(PostgreSQLStore):
+    def __init__(self, address: str) -> None:
+        super().__init__(address)
+        cast("Any", self).enqueued = 0
+
+
+class CountingMemoryStore(MemoryStore):
+    def __init__(self) -> None:
+        super().__init__()
+        cast("Any", self).enqueued = 0
+
+
+async def test_an_applications_store_may_have_an_attribute_named_enqueued(database: Database) -> None:
+    for store in (CountingPostgreSQLStore(database.address), CountingMemoryStore()):
+        async with Node(discovery=[], store=store, hosts=[Ledger.__module__]) as node:
+            await node.ref(Ledger, "a").record(1)
+            with pytest.raises(ConfigError, match="without a wrapper"):
+                await node.send(database.admin, node.ref(Ledger, "a").record, 2)
 
 
 async def test_a_client_refuses_to_guess_between_two_stores(database: Database) -> None:
