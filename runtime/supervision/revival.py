@@ -36,7 +36,7 @@ from .declaration import Terms
 from .spawn_state import spawn_state_of
 from .stop_exchange import has_older_member
 from .stop_log import Origin, Target, origin_in
-from .tree_changes import children_by_parent, revived
+from .tree_changes import children_by_parent, revived, with_inner_marks
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -212,6 +212,9 @@ class Revival:
     def _log_end(self, actor: str, why: str) -> None:
         self._host.log.warning("an actor has ended for good, because its node had to rejoin", actor=actor, why=why)
 
+    def _log_left_behind(self, actor: str, why: str) -> None:
+        self._host.log.warning("an actor of a node that is out of reach does not start again", actor=actor, why=why)
+
     # ---- after rejoining -------------------------------------------------------------------------
 
     async def _bring_back(self, absence: _Absence) -> None:
@@ -229,13 +232,19 @@ class Revival:
         roots = [row for row in absence.rows.values() if self._returns(row, absence, view, knows_all_stops)]
         only_spawned = [row for row in self._spawned.values() if row.id not in absence.rows]
         returning = {row.id for row in roots}
-        others = [row for row in absence.rows.values() if row.id in absence.ran and row.id not in returning]
-        self._host.background(self._report_ended(others))
+        others = [row for row in absence.rows.values() if row.id not in returning]
+        ran_here = [row for row in others if row.id in absence.ran]
+        self._host.background(self._report_ended(ran_here, self._log_end))
+        if view.lineage != absence.left.lineage:
+            # A machine that has lost power logs nothing, so the nodes that had its actors' rows speak for it.
+            members = self._host.kinds.members
+            left_behind = [row for row in others if row.host is not None and row.host[0] not in members]
+            self._host.background(self._report_ended(left_behind, self._log_left_behind))
         absence.rows = {row.id: row for root in roots for row in _tree_of(root, children)}
         absence.has_rejoined = True
 
         async def revive(row: Row) -> None:
-            found = await self._claim(row)
+            found = await self._claim(with_inner_marks(row, children))
             # In its own lineage, a tree that has kept its row has also kept its children.
             if found is not None and (view.lineage != absence.left.lineage or found.claim != row.claim):
                 await self._lifecycle.tree_changes.restore(row, children, with_added=knows_all_stops)
@@ -322,11 +331,11 @@ class Revival:
             self.forget_if_stopped(row.actor)
         return found
 
-    async def _report_ended(self, rows: list[Row]) -> None:
-        """Log those of the actors that this node ran which neither were stopped nor run anywhere now."""
+    async def _report_ended(self, rows: list[Row], log: Callable[[str, str], None]) -> None:
+        """Call `log` with the name of each of these actors that neither was stopped nor runs now, and the reason."""
         # An unnamed child ends with its parent's activation in any case, and a declared one is its supervisor's affair.
         rows = [row for row in rows if row.is_named or row.parent is None]
-        rows = [row for row in rows if not Terms.among(row.notes.removed).is_declared]
+        rows = [row for row in rows if row.restart is TEMPORARY or not Terms.among(row.notes.removed).is_declared]
         if not rows:
             return
         await asyncio.sleep(REPORT_AFTER)
@@ -336,10 +345,17 @@ class Revival:
                 async with self._turns, asyncio.timeout(REPORT_AFTER):
                     host, _ = await self._registry.find(*row.actor)
                 if host is None and not self._is_stopped(row):
-                    why = "nothing has spawned it again" if row.is_named else "it has no name"
-                    self._log_end(display(*row.actor), why)
+                    log(display(*row.actor), _why_ended(row))
 
         await _for_each(rows, report)
+
+
+def _why_ended(row: Row) -> str:
+    if row.restart is TEMPORARY:
+        return "it is TEMPORARY"
+    if row.is_local:
+        return "it was spawned with on=Local()"
+    return "nothing has spawned it again" if row.is_named else "it has no name"
 
 
 def _tree_of(root: Row, children: dict[RowId, list[Row]]) -> Iterator[Row]:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import json
 from bisect import bisect_left, bisect_right
+from collections.abc import Collection
 from dataclasses import dataclass
 from itertools import islice
 from typing import TYPE_CHECKING, Any, cast
 
 from ...actors.ref import ActorRef
-from ...actors.supervision import TEMPORARY, Restart
-from ..registry.rows import Notes, Row
+from ...actors.supervision import TEMPORARY, TRANSIENT, Restart
+from ..registry.rows import Notes, Row, RowId
 from .declaration import NO_TERMS, TERM, Declaration, Terms
 
 if TYPE_CHECKING:
@@ -21,6 +23,9 @@ SUBSCRIBED = "/topic "
 
 SETTLED = "\1"
 """Marks, among `Notes.removed`, the declarations that a move does not carry out again; see `SpawnState.settle`."""
+
+_CARRIED = SETTLED + "/"
+"""Marks what a supervisor that was brought back carries for those below it. Like `SETTLED`, a restart drops it."""
 
 WATCHING_MAX = 1000
 """The most watches that move with an actor to another node. This bounds the size of a row."""
@@ -118,6 +123,25 @@ class SpawnState:
         """Return whether `settle` was called for a declaration of this name, class and restart policy."""
         return self.is_removed(_settled(name, declaration))
 
+    def finished_among(self, marks: Collection[str]) -> list[str]:
+        """Return the names of the declared `TRANSIENT` children that another copy of this supervisor has settled."""
+        return [
+            name
+            for name, declaration in (self.declared or {}).items()
+            if declaration.restart is TRANSIENT and _settled(name, declaration) in marks
+        ]
+
+    def take_marks_for(self, child: RowId) -> tuple[str, ...]:
+        """Take the entries that `carried_for` has made for a child out of `removed`, and return them for its own."""
+        prefix = _carried_prefix(child)
+        start = end = bisect_left(self.removed, prefix)
+        while end < len(self.removed) and self.removed[end].startswith(prefix):
+            end += 1
+        marks = tuple(one.removeprefix(prefix) for one in self.removed[start:end])
+        if marks:
+            self.removed = self.removed[:start] + self.removed[end:]
+        return marks
+
     def unsettle(self) -> None:
         """Let the next start carry out all declarations, as a restart does."""
         self.removed = tuple(name for name in self.removed if not name.startswith(SETTLED))
@@ -142,6 +166,26 @@ class SpawnState:
 def removed_children(notes: Notes) -> tuple[str, ...]:
     """Return the names of the declared children that were stopped permanently, without the marks among them."""
     return tuple(name for name in notes.removed if not name.startswith((SUBSCRIBED, TERM, SETTLED)))
+
+
+def settled_marks(notes: Notes) -> list[str]:
+    """Return the marks that `SpawnState.settle` has made."""
+    return [one for one in notes.removed if one.startswith(SETTLED) and not one.startswith(_CARRIED)]
+
+
+def settled_name(mark: str) -> str:
+    """Return the name of the child that a mark of `SpawnState.settle` is about."""
+    return mark.split(" ", 2)[2]
+
+
+def carried_for(child: Row) -> list[str]:
+    """Return a supervisor's `SpawnState.removed`, encoded so that its parent can carry it until it declares it."""
+    own = [one for one in child.notes.removed if not one.startswith((SUBSCRIBED, TERM))]
+    return [_carried_prefix(child.id) + one for one in own]
+
+
+def _carried_prefix(child: RowId) -> str:
+    return _CARRIED + json.dumps(child)
 
 
 def _settled(name: str, declaration: Declaration) -> str:

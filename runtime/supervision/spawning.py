@@ -54,7 +54,7 @@ from ..activation.cell import Cell
 from ..activation.context import open_transaction
 from ..activation.life import FENCED, Life
 from ..registry.host_choice import placement_to_wire
-from ..registry.rows import NONE, Row, RowId
+from ..registry.rows import NONE, Notes, Row, RowId
 from ..routing.node_calls import AT_ONCE, Again, NodeCalls
 from ..transport import verbs
 from .arguments import arguments_in, changed_argument, fits
@@ -295,8 +295,9 @@ class Spawner:
         claim_id = f"{me[0]} {me[1]:x} {next(self._claims):x}"
         if may_return:
             claim_id = str(self._lifecycle.stop_exchange.new_origin((kind.name, ref._key), claim_id))
+        row_id = kind.name, ref._key[1]
         row = Row(
-            (kind.name, ref._key[1]),
+            row_id,
             declaration.spec,
             restart,
             parent_id,
@@ -305,7 +306,7 @@ class Spawner:
             claim_id,
             me if is_local else None,
             (0, 0),
-            notes=declaration.terms.notes,
+            notes=self._first_notes(row_id, declaration.terms, parent),
         )
         if is_local:
             self._local_arguments[row.claim] = args, kwargs
@@ -325,6 +326,14 @@ class Spawner:
         if may_return and parent is None:
             await self._lifecycle.revival.remember(row, where, is_new=is_new)
         return where, is_new
+
+    def _first_notes(self, child: RowId, terms: Terms, parent: Cell | None) -> Notes:
+        """Return the notes for a new row. An inner supervisor gets back what it had before its tree was fenced."""
+        state = spawn_state_of(parent)
+        if state is None or not terms.is_declared or not state.removed or not (marks := state.take_marks_for(child)):
+            return terms.notes
+        self._lifecycle.notes.note(state)
+        return replace(terms.notes, removed=terms.notes.removed + marks)
 
     async def add_again(self, parent: Cell, ref: ActorRef, row: Row) -> None:
         """Start a child that was added to an earlier activation of `parent`, from the row that it had then."""

@@ -2,7 +2,11 @@
 
 A supervisor's code declares only its first children. What `add_child` and `remove_child` have changed since is in the
 rows of its tree, which a node has noted at its fence (`revival`). That node goes through the tree from the top, and
-sends each supervisor its changes. Both kinds are idempotent, so any number of nodes may do this.
+sends each supervisor its changes, and which children have finished. All of that is idempotent, so any number of nodes
+may do it.
+
+A child that was removed or has finished should not even start. A supervisor that is claimed again has those names in
+its row. It carries the names for the inner supervisors too (`with_inner_marks`), because it declares these anew.
 """
 
 from __future__ import annotations
@@ -21,7 +25,7 @@ from ..registry.rows import Row, RowId, row_from_wire
 from ..routing.node_calls import Again, NodeCalls
 from ..transport import verbs
 from .declaration import Terms
-from .spawn_state import children_of, removed_children, spawn_state_of
+from .spawn_state import carried_for, children_of, removed_children, settled_marks, settled_name, spawn_state_of
 from .stop_log import origin_in
 
 if TYPE_CHECKING:
@@ -56,6 +60,15 @@ def children_by_parent(rows: Iterable[Row]) -> dict[RowId, list[Row]]:
     return children
 
 
+def with_inner_marks(row: Row, children: dict[RowId, list[Row]]) -> Row:
+    """Return a row whose notes also say which children the declared supervisors below it must leave out."""
+    declared = [child for child in children.get(row.id, ()) if Terms.among(child.notes.removed).is_declared]
+    carried = [mark for child in declared for mark in carried_for(with_inner_marks(child, children))]
+    if not carried:
+        return row
+    return replace(row, notes=replace(row.notes, removed=tuple(sorted({*row.notes.removed, *carried}))))
+
+
 class TreeChanges:
     """Sends the changes of the trees that one node knew, and applies those for its own supervisors."""
 
@@ -77,18 +90,22 @@ class TreeChanges:
             with_added: Whether added children return too. They must not if their stops may be unknown.
         """
         below = [row for row in children.get(parent.id, ()) if row.is_named and not self._is_stopped(row)]
-        added = [row for row in below if with_added and _was_added(row)]
-        removed = list(removed_children(parent.notes))
-        if removed:
-            await self._send(parent.id, removed, [])
+        added = [with_inner_marks(row, children) for row in below if with_added and _was_added(row)]
+        settled = settled_marks(parent.notes)
+        # A declared child in whose place another was added must make way for it again.
+        added_names = {row.path.removeprefix(f"{parent.path}/") for row in added}
+        replaced = [name for name in map(settled_name, settled) if name in added_names]
+        removed = [*removed_children(parent.notes), *replaced]
+        if removed or settled:
+            await self._send(parent.id, removed, settled, [])
         for start in range(0, len(added), BATCH):
-            await self._send(parent.id, [], added[start : start + BATCH])
-        inner = [row for row in below if row.id in children or removed_children(row.notes)]
+            await self._send(parent.id, [], [], added[start : start + BATCH])
+        inner = [row for row in below if row.id in children or carried_for(row)]
         await asyncio.gather(*(self.restore(row, children, with_added=with_added) for row in inner))
 
-    async def _send(self, parent: RowId, removed: list[str], added: list[Row]) -> None:
+    async def _send(self, parent: RowId, removed: list[str], settled: list[str], added: list[Row]) -> None:
         name, path = parent
-        request = verbs.RESTORE_CHILDREN(name, path, removed, [row.to_wire() for row in added])
+        request = verbs.RESTORE_CHILDREN(name, path, removed, settled, [row.to_wire() for row in added])
 
         async def attempt() -> Again | None:
             host, _ = await self._lifecycle.registry.find(name, (SPAWNED, path))
@@ -103,7 +120,9 @@ class TreeChanges:
 
     # ---- on the supervisor's node ----------------------------------------------------------------
 
-    async def _on_restore_children(self, name: str, path: str, removed: list[str], added: list[list[Any]]) -> bool:
+    async def _on_restore_children(
+        self, name: str, path: str, removed: list[str], settled: list[str], added: list[list[Any]]
+    ) -> bool:
         """Apply changes to a supervisor. Return False if it is not here, or has not declared its children yet."""
         cell = self._host.kinds.named(name).cells.get((SPAWNED, path))
         state = spawn_state_of(cell)
@@ -114,16 +133,14 @@ class TreeChanges:
         if state.declared is None or state.is_declaring:
             return False
         for child_name in removed:
-            await self._remove(cell, child_name)
+            if (child := _declared_child(cell, child_name)) is not None:
+                await self._lifecycle.stop(child, by=cell)
+        if not state.restarts:  # a restart gives finished children another run
+            for child_name in state.finished_among(set(settled)):
+                if (child := _declared_child(cell, child_name)) is not None:
+                    await self._lifecycle.spawner.stop(child, supervisors_reason="ended")
         await asyncio.gather(*(self._add(cell, row_from_wire(parts)) for parts in added))
         return True
-
-    async def _remove(self, parent: Cell, name: str) -> None:
-        children = children_of(parent)
-        child = None if children is None else children.by_name.get(name)
-        # A child of this name that is not the declared one was added after the removal.
-        if children is not None and child is not None and children.is_declared(child):
-            await self._lifecycle.stop(child, by=parent)
 
     async def _add(self, parent: Cell, row: Row) -> None:
         spawner, me = self._lifecycle.spawner, self._lifecycle.registry.me
@@ -132,6 +149,13 @@ class TreeChanges:
         if me is None or self._is_stopped(row) or (children is not None and ref in children):
             return
         await spawner.add_again(parent, ref, revived(row, me))
+
+
+def _declared_child(parent: Cell, name: str) -> Any:
+    """Return the ref of the child of this name; None if there is none, or it was added in place of the declared one."""
+    children = children_of(parent)
+    child = None if children is None else children.by_name.get(name)
+    return child if children is not None and child is not None and children.is_declared(child) else None
 
 
 def _was_added(row: Row) -> bool:

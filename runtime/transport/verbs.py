@@ -158,7 +158,7 @@ DRAIN_ACTOR: Verb[[str, Key], None] = Verb("drain_actor")
 STOPPED: Verb[[list[Parts], int], None] = Verb("stopped", feature=STOPS)
 STOP_LOG: Verb[[int], Parts] = Verb("stop_log", feature=STOPS)
 ROW_OF: Verb[[str, str], Parts | None] = Verb("row_of", feature=STOPS)
-RESTORE_CHILDREN: Verb[[str, str, list[str], list[Parts]], bool] = Verb("restore_children", feature=STOPS)
+RESTORE_CHILDREN: Verb[[str, str, list[str], list[str], list[Parts]], bool] = Verb("restore_children", feature=STOPS)
 
 # ---- keys that linger: `supervision.pin_exchange` ------------------------------------------------------------------
 

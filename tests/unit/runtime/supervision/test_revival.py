@@ -33,6 +33,26 @@ class Bench(Supervisor):
         return [ChildSpec(props(Device), name=name) for name in ("kept", "removed")]
 
 
+class Jobs(Supervisor):
+    def __init__(self, depth: int = 2) -> None:
+        self.depth = depth
+
+    def children(self) -> list[ChildSpec]:
+        inner = [ChildSpec(props(Jobs, self.depth - 1), name="inner")] if self.depth else []
+        job = ChildSpec(props(Device), name="job", restart=TRANSIENT)
+        return [job, ChildSpec(props(Device), name="removed"), *inner]
+
+
+class Spare(Device):
+    pass
+
+
+async def levels(top: Any) -> list[Any]:
+    """Return the three supervisors of a tree of `Jobs`."""
+    middle = await top.child("inner")
+    return [top, middle, await middle.child("inner")]
+
+
 def running(c: Cluster) -> Counter[str]:
     """Count the activations of `Device` by path or key."""
     cells = [cell for node in c.running for cell in node.node._host.cells() if isinstance(cell.actor, Device)]
@@ -86,6 +106,59 @@ async def test_what_ends_for_good_is_named_in_the_log() -> None:
         assert sorted(name.partition("(")[2][:-1] for name in ended) == sorted(
             ["/temporary", "/local", unnamed._key[1]]
         )
+
+
+@pytest.mark.parametrize("lost", [0, 1])
+@simulated
+async def test_the_survivor_names_what_has_ended_with_a_machine_that_lost_power(lost: int) -> None:
+    async with cluster(2, **CONTINUE) as c:
+        for number, node in enumerate(c.nodes):
+            await node.spawn(props(Device), name=f"temporary {number}", restart=TEMPORARY)
+            await node.spawn(props(Device), name=f"local {number}", on=Local())
+            await node.spawn(props(Device))
+        paths = list(running(c))
+        await c.node(0).spawn(props(Device), name="returns")
+        await c.power_off(lost)
+        await asyncio.sleep(25)
+        ended = [
+            entry.values["actor"]
+            for entry in c.sim.log
+            if "ended for good" in entry.event or "does not start again" in entry.event
+        ]
+        assert sorted(name.partition("(")[2][:-1] for name in ended) == sorted(paths)
+
+
+@simulated
+async def test_finished_and_removed_children_do_not_start_again_at_any_depth(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with cluster(2, **CONTINUE) as c:
+        for level in await levels(await c.node(0).supervise(Jobs)):
+            await (await level.child("job")).finish()
+            await level.remove_child("removed")
+        await asyncio.sleep(1)
+        constructed: list[Device] = []
+        monkeypatch.setattr(Device, "__init__", lambda self: constructed.append(self))
+        await split(c)
+        await heal(c)
+        assert not constructed
+        assert len(await levels(await c.node(0).supervise(Jobs))) == 3
+
+
+@pytest.mark.parametrize("side", [0, 1])
+@simulated
+async def test_a_child_that_has_finished_or_was_replaced_on_one_side_ends_on_the_other(side: int) -> None:
+    async with cluster(2, **CONTINUE) as c:
+        top = await c.node(side).supervise(Jobs)
+        await levels(top)
+        await split(c)
+        for level in await levels(top):
+            await (await level.child("job")).finish()
+            await level.remove_child("removed")
+            await level.add_child(ChildSpec(props(Spare), name="removed"))
+        for _ in range(2):  # the second time shows that the supervisor which has won remembers it
+            await heal(c)
+            assert running(c) == Counter(["/Jobs/removed", "/Jobs/inner/removed", "/Jobs/inner/inner/removed"])
+            assert all(["Spare" in repr(await level.child("removed")) for level in await levels(top)])
+            await split(c)
 
 
 @pytest.mark.parametrize("hindrance", ["none", "too many stops", "older release"])
