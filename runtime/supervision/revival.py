@@ -26,6 +26,7 @@ from ringcast.errors import CallError
 
 from ...actors.ref import SPAWNED, display, is_spawned
 from ...actors.supervision import TEMPORARY
+from ...discovery.agreement.continuing import all_continue
 from ...discovery.cluster_row import is_decided_by_store
 from ...discovery.member import View, founded_at
 from ..flow.slices import TASKS_PER_SLICE
@@ -59,6 +60,9 @@ SPAWNER_WAIT = 0.5
 
 REPORT_AFTER = 10.0
 """Seconds after which an actor that is not brought back is looked up, and logged if its parent has not spawned it."""
+
+REPORT_TRIES = 3
+"""How often that is tried while the node is fenced again and again."""
 
 CLAIMS_AT_ONCE = 100
 """The most actors that one node brings back, or looks up, at the same time."""
@@ -110,6 +114,9 @@ class Revival:
         self._spawned: dict[RowId, Row] = {}
         """The named actors under the root that this process has spawned or found, until they are stopped."""
         self._absence: _Absence | None = None
+        self._fences = 0
+        self._missing: set[str] = set()
+        """The ids of the former fellow members with ``split_brain="continue"`` that this node has not met again."""
         self._task: asyncio.Task[None] | None = None
         self._turns = asyncio.Semaphore(CLAIMS_AT_ONCE)
         self._registry.on_fenced = self._note_fence
@@ -138,7 +145,7 @@ class Revival:
     def spawned_at_ms(self, actor: Target) -> int:
         """Return when an actor was spawned, if this node may yet bring it back; otherwise 0."""
         row = self._spawned_row(actor)
-        if row is None and self._absence is not None:
+        if row is None and self._absence is not None and is_spawned(actor[1]):
             row = self._absence.rows.get((actor[0], actor[1][1]))
         origin = None if row is None else origin_in(row.claim)
         return 0 if origin is None else origin.at_ms
@@ -148,9 +155,15 @@ class Revival:
         return self._spawned.get((name, key[1])) if is_spawned(key) else None
 
     def view_changed(self, view: View) -> None:
-        """Forget what this process has spawned while a member reports no stops, because any of it may have ended."""
+        """Note who is back. While a member reports no stops, forget what this process has spawned: it may be over."""
+        self._missing.difference_update(member.id for member in view.members)
         if has_older_member(view):
             self._spawned.clear()
+
+    @property
+    def may_be_split(self) -> bool:
+        """Whether former fellow members may be serving apart from this node."""
+        return bool(self._missing)
 
     async def _row_on(self, node: str, row_id: RowId) -> Row | None:
         """Return the row of an actor that runs on a node; None if it is not there, or the node does not say."""
@@ -170,6 +183,9 @@ class Revival:
     # ---- the fence -------------------------------------------------------------------------------
 
     def _note_fence(self, left: View, replicated: Iterable[Row]) -> None:
+        self._fences += 1
+        if all_continue(left):
+            self._missing.update(member.id for member in left.members)
         lease_watch = self._host.lease_watch
         without_lease = lease_watch.seconds_without_lease
         since_ms = self._lifecycle.stop_exchange.now_ms - int(without_lease * 1000)
@@ -336,18 +352,27 @@ class Revival:
         # An unnamed child ends with its parent's activation in any case, and a declared one is its supervisor's affair.
         rows = [row for row in rows if row.is_named or row.parent is None]
         rows = [row for row in rows if row.restart is TEMPORARY or not Terms.among(row.notes.removed).is_declared]
-        if not rows:
-            return
-        await asyncio.sleep(REPORT_AFTER)
 
         async def report(row: Row) -> None:
-            with contextlib.suppress(CallError, TimeoutError):  # one that waits for a node has not ended
-                async with self._turns, asyncio.timeout(REPORT_AFTER):
-                    host, _ = await self._registry.find(*row.actor)
-                if host is None and not self._is_stopped(row):
-                    log(display(*row.actor), _why_ended(row))
+            is_gone = False
+            for _ in range(REPORT_TRIES):
+                fences = self._fences
+                await asyncio.sleep(REPORT_AFTER)
+                is_gone = await self._is_gone(row)
+                # Just after another fence, even an actor that is about to return has no row.
+                if fences == self._fences or (is_gone and not row.is_named):
+                    break
+            if is_gone and not self._is_stopped(row):
+                log(display(*row.actor), _why_ended(row))
 
         await _for_each(rows, report)
+
+    async def _is_gone(self, row: Row) -> bool:
+        with contextlib.suppress(CallError, TimeoutError):  # one that waits for a node has not ended
+            async with self._turns, asyncio.timeout(REPORT_AFTER):
+                host, _ = await self._registry.find(*row.actor)
+            return host is None
+        return False
 
 
 def _why_ended(row: Row) -> str:

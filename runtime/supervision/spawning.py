@@ -430,7 +430,7 @@ class Spawner:
             else verbs.STOP_CHILD(name, key, supervisors_reason, True)
         )
         if target._node is None:
-            await self._system.call(self._host.kinds.owner(self._host.kinds.named(name), key, None), order)
+            await self._stop_keyed(name, key, order)
             return
         where = self._registry.known_host(target)
         last: str | None = None
@@ -459,6 +459,15 @@ class Spawner:
                 return Again(LEAVE_DELAY)
 
         await self._system.repeat(attempt, RETRY_DELAY, despite=())
+
+    async def _stop_keyed(self, name: str, key: Any, order: verbs.Request[Any]) -> None:
+        kind, stop_exchange = self._host.kinds.named(name), self._lifecycle.stop_exchange
+        last_stop_ms = stop_exchange.log.time_for((name, key), 0)
+        await self._system.call(self._host.kinds.owner(kind, key, None), order)
+        is_recorded = stop_exchange.log.time_for((name, key), 0) != last_stop_ms
+        # Only three nodes know that an actor keeps running, and all of them may be on the other side of a split.
+        if self._lifecycle.revival.may_be_split and not is_recorded and not kind.is_durable:
+            await self._stop_name((name, key))
 
     async def _stop_name(self, actor: tuple[str, Any]) -> None:
         """Record the stop of an actor that runs nowhere here, because a node that is away could bring it back."""

@@ -161,6 +161,41 @@ async def test_a_child_that_has_finished_or_was_replaced_on_one_side_ends_on_the
             await split(c)
 
 
+@simulated
+async def test_a_side_that_has_no_record_of_a_kept_actor_can_stop_it() -> None:
+    async with cluster(4, **CONTINUE) as c:
+        keys = "abcdefghijklmnop"  # so many that node 0 is neither the owner nor a backup of some
+        for key in [*keys, "stays"]:
+            await c.node(1).ref(Device, key).keep()
+        await split(c)
+        for key in keys:
+            await c.node(0).stop(c.node(0).ref(Device, key))
+        await heal(c)
+        assert running(c) == {"stays": 1}
+        await c.node(1).ref(Device, "a").keep()
+        await split(c)
+        await heal(c)
+        assert running(c) == {"stays": 1, "a": 1}
+
+
+@simulated
+async def test_a_loose_cable_ends_nothing_and_the_log_claims_no_end() -> None:
+    async with cluster(2, **CONTINUE) as c:
+        bench = await c.node(0).supervise(Bench)
+        await bench.add_child(ChildSpec(props(Device), name="added"))
+        await c.node(0).pool(props(Device), size=2, name="pool")
+        before = running(c)
+        for seconds in (7.5, 8, 6, 9):
+            await c.partition([0], [1])
+            await asyncio.sleep(seconds)
+            await c.heal()
+            await asyncio.sleep(1.7)
+        await heal(c)
+        await asyncio.sleep(20)
+        assert running(c) == before
+        assert not [entry for entry in c.sim.log if "for good" in entry.event or "does not start" in entry.event]
+
+
 @pytest.mark.parametrize("hindrance", ["none", "too many stops", "older release"])
 @simulated
 async def test_a_node_that_was_cut_off_does_not_bring_back_what_the_majority_has_stopped(
