@@ -274,7 +274,7 @@ class RunIndex:
 
 async def gather_outside_turn(reads: Iterable[Awaitable[T]]) -> list[T]:
     """Await some reads side by side. Their tasks get an empty context, so they do not count as the calling turn's."""
-    return await Context().run(asyncio.gather, *reads)
+    return list(await Context().run(asyncio.gather, *reads))
 
 
 async def _take(entries: AsyncIterator[_Listed], count: int) -> list[_Listed]:

@@ -109,7 +109,8 @@ class RunStreams:
         cell = self._cell
         name, verb = split_verb(envelope.message.name)
         handler = cell.kind.actor.messages[name]
-        id, after, option, *_ = (*envelope.args, None, None, None)
+        padded: list[object] = [*envelope.args, None, None, None]
+        id, after, option = padded[:3]
         found = await find_run(self._runner, handler, id, envelope)
         if found is None:
             _fail(envelope, unknown_run(cell, handler, id))

@@ -226,7 +226,8 @@ class Unwinding:
         state.is_ending = True
         if isinstance(outcome, asyncio.CancelledError) and state.deadlock_raises > DEADLOCK_RAISES:
             return self._deadlock_error()  # It was cancelled by rule 3, on behalf of the run's cancellation.
-        if len(self._alive) == 1 or not isinstance(outcome, Exception | BaseExceptionGroup):
+        is_abort = isinstance(outcome, asyncio.CancelledError | GeneratorExit | KeyboardInterrupt | SystemExit)
+        if len(self._alive) == 1 or is_abort:
             return None
         # The end of the handler cuts off all other tasks, whatever it ends with. And a compensation that fails raises
         # another exception, with the `RunCancelled` as its context.

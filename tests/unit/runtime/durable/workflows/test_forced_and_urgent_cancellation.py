@@ -27,6 +27,10 @@ class Quote:
     cents: int
 
 
+def allow_all(*_: object) -> bool:
+    return True
+
+
 async def quoted(order: Order) -> None:
     await order.context.step("quote", Quote, 5)
     await order._book("hotel")
@@ -110,7 +114,7 @@ async def test_a_client_and_a_limited_node_may_cancel_but_not_by_force(is_busy: 
     secret = Secret.parse(SECRET, "secret")
     limited = issue(secret, "simulated", "node", "edge", now=time.time(), ttl=600, allow=["cancelled.Order.*"])
     write_private(tmp_path / "edge", limited.render())
-    async with cluster(2, authorize=lambda *_: True, hosts=[orders.__name__]) as c:
+    async with cluster(2, authorize=allow_all, hosts=[orders.__name__]) as c:
         await c.leave(1)
         await c.start(1, secret=tmp_path / "edge", hosts=[])
         await c.settled()

@@ -114,10 +114,13 @@ async def test_a_queued_request_whose_user_loses_the_right_starts_nothing(whose_
 async def test_a_hook_that_uses_up_a_ticket_can_be_asked_only_once(authorize_once: bool, status: int) -> None:
     tickets = [False, True]
 
+    def use_ticket(*_: object) -> bool:
+        return tickets.pop()
+
     async def browse(node: Node) -> httpx.Response:
         with pytest.raises(ConfigError, match="authorize_once"):
             gateway(node, [Order], authorize_once="no")  # type: ignore[arg-type]
-        app = gateway(node, [Order], authorize=lambda *_: tickets.pop(), authorize_once=authorize_once)
+        app = gateway(node, [Order], authorize=use_ticket, authorize_once=authorize_once)
         return await post(app, "/Order/a/wait", hangs_up=False)
 
     async with cluster(1) as c:
