@@ -133,8 +133,6 @@ class Router:
         chain: tuple[ChainEntry, ...] = ()
         if (options := ref._options) is not None:
             limit, once = options.timeout or limit, options.idempotency_key
-            if options.timeout and turn is not None:
-                report_limited_call(route.name, message.name, options.timeout)
         if self.tracer is not None and (span := self.tracer.call(message, route.key, route.link)):
             trace = span.field
         try:
@@ -144,6 +142,8 @@ class Router:
                     check_not_fenced(cell)
                     chain = turn.envelope.chain if type(turn) is AskingStep else ()
                 trace = trace or self.trace_of(turn)
+                if options is not None and options.timeout:
+                    report_limited_call(route.name, message.name, options.timeout)
                 if (options is None or not options.detached) and cell.is_running(turn.number):  # tasks may outlive it
                     chain = (*turn.envelope.chain, (cell.kind.name, cell.key, cell.epoch, turn.number))
                     if stream is None and (left := turn.envelope.deadline - now) < limit:
