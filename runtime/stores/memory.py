@@ -147,6 +147,10 @@ class MemoryStore:
         row = self._rows.get(id)
         return None if row is None else RowVersion(row.ver, row.op_id)
 
+    async def open_transactions(self, idle_seconds: float) -> dict[str, float | None]:
+        """See `TransactionStore`. This store is in no database."""
+        return {}
+
     def _test_of_holder(self) -> Callable[[], bool]:
         """Return a function that tells whether the calling code is still alive. Only a simulated one can be killed."""
         return lambda: True

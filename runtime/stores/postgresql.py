@@ -321,6 +321,10 @@ class PostgreSQLStore:
         self._acknowledged(id, found.ver)
         return found
 
+    async def open_transactions(self, idle_seconds: float) -> dict[str, float | None]:
+        """See `TransactionStore`."""
+        return {row["id"]: row["age"] for row in await self._fetch(sql.OPEN_TRANSACTIONS, idle_seconds)}
+
     def _text(self, statement: str) -> str:
         """Return a statement with the store's id filled in.
 

@@ -58,6 +58,15 @@ FOUND_WRITES = f"""UPDATE ringcast_state SET op_id = op_id WHERE id = ANY ($1::t
 # Rewriting the row waits for a transaction that holds it, and then for any synchronous standby to have that one.
 READ_SETTLED = f"""UPDATE ringcast_state SET op_id = op_id WHERE id = $1 AND {_IS_OURS}
     RETURNING ver, op_id, {DURABLY}"""
+# Each transaction holds a lock on its own id, which every role can see. Only its own role can see what it does.
+# The server's limit on idleness does not run in the middle of a request, as between asyncpg's Parse and its Execute, so
+# the last condition stands in for it. A COPY reads from its client for as long as it has rows.
+OPEN_TRANSACTIONS = """SELECT l.virtualxid AS id, extract(epoch FROM clock_timestamp() - a.xact_start)::float8 AS age
+    FROM pg_locks AS l JOIN pg_stat_activity AS a USING (pid)
+    WHERE l.locktype = 'virtualxid' AND l.mode = 'ExclusiveLock' AND a.datname = current_database()
+    AND l.pid <> pg_backend_pid()
+    AND (a.wait_event = 'ClientRead' AND a.state = 'active' AND a.query NOT ILIKE '%COPY%STDIN%'
+        AND extract(epoch FROM clock_timestamp() - a.state_change)::float8 > $1::float8) IS NOT TRUE"""
 SCHEMA = "SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = 'ringcast_state'::regclass"
 # Run on an application's connection, which lacks `postgresql_server.SESSION`. Under SERIALIZABLE a sequential scan
 # locks the whole table, so unrelated turns would conflict; and without scans the write looks worth compiling.

@@ -79,6 +79,16 @@ class TransactionStore(Store, Protocol):
         """
         ...
 
+    async def open_transactions(self, idle_seconds: float) -> dict[str, float | None]:
+        """Return the ids of the database's open transactions, each with its age in seconds, or None if that is hidden.
+
+        One that has waited for the rest of a request for over `idle_seconds` is left out.
+
+        Raises:
+            StoreError: If the store is unavailable.
+        """
+        ...
+
 
 def with_transactions(store: Store) -> TransactionStore:
     """Return the store, or raise `ConfigError` if it cannot commit with an application's transaction.

@@ -11,7 +11,8 @@ the store waits for that transaction to end, and the actor's row then tells what
 
 Both sides limit how long they wait for a silent other. The server ends a transaction that is idle for ``ask_timeout``,
 or from the write on for ``store_timeout``, so that a vanished node does not keep the next owner from its row. The node
-cuts a connection that does not answer one of ringcast's own statements within ``store_timeout``.
+cuts a connection that does not answer one of ringcast's own statements within ``store_timeout``. The application's
+statements may take any time, so a `SilenceWatch` looks after those.
 """
 
 from __future__ import annotations
@@ -38,6 +39,7 @@ from ringcast.errors import (
 from ..turn.write_carrier import NotCommitted, WriteCarrier, mark_interruption
 from . import sources
 from .rules import Fate, Phase, Symptoms, Verdict, fate_of, judge
+from .silence_watch import SilenceWatch
 
 if TYPE_CHECKING:
     from ...stores import Write, Written
@@ -92,6 +94,7 @@ class ApplicationTransaction(WriteCarrier):
         self._store = cell.store.transaction_store()
         self._driver = sources.driver_for(source, needs_sql=self._store.writes_by_sql)
         self._ask_timeout = cell.host.router.ask_timeout
+        self._watch = SilenceWatch(self._store, self._driver, self._ask_timeout)
         self._begun_at: float | None = None
         self._handler_ended_at: float | None = None
         self._closing: asyncio.Task[None] | None = None
@@ -135,6 +138,8 @@ class ApplicationTransaction(WriteCarrier):
             self.opened.set()
         self.phase = Phase.HANDLING
         self._begun_at = monotonic()
+        if self._store.writes_by_sql:
+            self._watch.start(cell.host.loop, interval=self.idle_seconds / 2)
         return self.session
 
     def _not_awaited(self) -> RuntimeError:
@@ -160,13 +165,16 @@ class ApplicationTransaction(WriteCarrier):
         if self.phase is Phase.OPENING:
             raise self._not_awaited()
         self._handler_ended_at = monotonic()
-        with self._disconnecting_after(self._ask_timeout):
-            await self._driver.flush()
+        await self._driver.flush()
         if self._driver.has_left_transaction:
             raise RuntimeError(
                 f"{name} has ended the transaction of context.transaction() itself, by SQL or on its connection. Its "
                 f"state is not saved, but rows may be. Leave the commit to ringcast; to undo a part, use a savepoint"
             )
+        if self._driver.link is not None and not self._store.writes_by_sql:
+            # If the handler has swallowed an error, the server answers COMMIT with a rollback, and does not complain.
+            # Any other statement fails then, but the memory store's write is none.
+            await self._driver.fetch_value("SELECT 1", ())
 
     def prepare(self) -> bool:
         """Ask for a write in any case, because it is the fence for the rows."""
@@ -187,6 +195,7 @@ class ApplicationTransaction(WriteCarrier):
 
     async def _write(self, write: Write) -> None:
         self.phase = Phase.WRITING
+        self._watch.stop()
         try:
             with self._disconnecting_after(self.idle_seconds):
                 is_committed = await self._store.write_and_commit(write, self)
@@ -214,6 +223,11 @@ class ApplicationTransaction(WriteCarrier):
         """See `OpenTransaction`."""
         self.phase = Phase.COMMITTING
         await self._driver.commit()
+        if self._store.writes_by_sql and self._driver.is_in_transaction:
+            raise RuntimeError(
+                f"{self._cell.name}.{self._turn.method}: the transaction of context.transaction() is still open after "
+                f"the session's commit(). Give the actors a session class whose commit() commits"
+            )
 
     async def _why_not_found(self, write: Write) -> Exception:
         """Return the error for a write that did not find its row: a fence, or a connection to another database."""
@@ -301,7 +315,7 @@ class ApplicationTransaction(WriteCarrier):
             # ringcast's own errors have their explanation, and a cancellation needs none.
             is_connection_lost=is_lost and isinstance(error, Exception) and not isinstance(error, RingcastError),
             is_pool_timeout=sources.is_pool_timeout(error),
-            is_past_idle_limit=held >= self._ask_timeout,
+            is_past_idle_limit=held >= self._ask_timeout and not self._watch.has_cut,
         )
 
     def _undone(self, why: str) -> StoreError:
@@ -326,6 +340,7 @@ class ApplicationTransaction(WriteCarrier):
 
     def _leave(self) -> None:
         cell = self._cell
+        self._watch.stop()
         cell.leave(self)
         if cell.row.writer is self:
             cell.row.writer = cell.store

@@ -31,6 +31,10 @@ class AsyncpgLink:
     def has_left_transaction(self) -> bool:
         return not self.is_closed and not self._connection.is_in_transaction()
 
+    @property
+    def may_be_waiting(self) -> bool:
+        return not self.is_closed and not self.has_left_transaction  # asyncpg also listens between statements
+
     def disconnect(self) -> None:
         with contextlib.suppress(_Released):
             self._connection.terminate()

@@ -37,6 +37,9 @@ class Link(Protocol):
     @property
     def has_left_transaction(self) -> bool: ...
 
+    @property
+    def may_be_waiting(self) -> bool: ...
+
     def disconnect(self) -> None: ...
 
 
@@ -47,6 +50,8 @@ class Driver(abc.ABC):
     """What the handler gets, once `begin` has returned."""
     link: Link | None = None
     """None while it has no connection. A fake never has one."""
+    transactions_begun = 0
+    """Grows whenever the session begins again after a rollback."""
 
     @abc.abstractmethod
     async def connect(self) -> None:
@@ -89,6 +94,16 @@ class Driver(abc.ABC):
         """Whether the connection is alive and outside any transaction, as after a ``COMMIT`` in the handler's SQL."""
         return self.link is not None and self.link.has_left_transaction
 
+    @property
+    def is_in_transaction(self) -> bool:
+        """Whether the connection is alive and inside a transaction."""
+        return self.link is not None and not self.link.is_closed and not self.link.has_left_transaction
+
+    @property
+    def may_be_waiting(self) -> bool:
+        """Whether the library is listening to the server, and so would have noticed the end of the transaction."""
+        return self.link is not None and self.link.may_be_waiting
+
 
 class CallableDriver(Driver):
     """The driver of any session with async ``commit`` and ``close``. Only the memory store can use it."""
@@ -113,7 +128,7 @@ class CallableDriver(Driver):
         # A test should fail where production would. But a session with __slots__ cannot be guarded.
         if hasattr(self.session, "__dict__"):
             self._real_commit = self.session.commit
-            self.session.commit = self._guarded_commit
+            vars(self.session)["commit"] = self._guarded_commit  # a frozen dataclass refuses an assignment
 
     async def _guarded_commit(self) -> None:
         if not self._may_commit:
@@ -130,5 +145,5 @@ class CallableDriver(Driver):
         # The source may return the same session for a later turn.
         self._may_commit = True
         if self.session.commit == self._guarded_commit:
-            self.session.commit = self._real_commit
+            vars(self.session)["commit"] = self._real_commit
         await self.session.close()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import functools
 import re
 import socket
@@ -10,7 +11,7 @@ from collections.abc import Sequence
 from typing import Any, cast
 
 import psycopg
-from psycopg.pq import TransactionStatus
+from psycopg.pq import PGconn, TransactionStatus
 from psycopg.rows import tuple_row
 
 from .drivers import Driver, early_commit_error, idle_limit
@@ -43,6 +44,10 @@ class PsycopgLink:
     def has_left_transaction(self) -> bool:
         return not self.is_closed and self._connection.pgconn.transaction_status == TransactionStatus.IDLE
 
+    @property
+    def may_be_waiting(self) -> bool:
+        return not self.is_closed and self._connection.pgconn.transaction_status == TransactionStatus.ACTIVE
+
     def disconnect(self) -> None:
         if self.is_closed:
             return
@@ -56,20 +61,43 @@ class PsycopgLink:
                 borrowed.detach()
 
 
+def _second_handle(connection: Any) -> Any:
+    """Return another object of the connection's class for the same socket."""
+    _ = connection.adapters  # made on first use, and both objects should share them
+    handle = copy.copy(connection)
+
+    async def hang_up() -> None:
+        connection.pgconn.finish()
+
+    handle.close = hang_up  # with ``close_returns``, the usual method would put this object into the pool
+    return handle
+
+
+@functools.cache
+def _closed_pgconn() -> Any:
+    """Return a connection of libpq that is closed. Its address does not parse, so it has never had a socket."""
+    pgconn = PGconn.connect_start(b"closed")
+    pgconn.finish()
+    return pgconn
+
+
 class PsycopgDriver(Driver):
     """A transaction on a connection of psycopg's pool.
 
-    The handler gets the real connection, so that libraries which check its class accept it. For the turn, two
-    attributes of that object hide its methods ``commit`` and ``rollback``.
+    The handler gets a copy of the pool's connection object, so that libraries which check its class accept it. Two
+    attributes of the copy hide its methods ``commit`` and ``rollback``. After the turn it loses its socket, so that
+    code which has kept it cannot write in the transaction of whoever has the connection next.
     """
 
     def __init__(self, pool: Any) -> None:
         self._pool = pool
+        self._pooled: Any = None
         self._real_commit: Any = None
         self._real_rollback: Any = None
 
     async def connect(self) -> None:
-        self.session = await self._pool.getconn()
+        self._pooled = await self._pool.getconn()
+        self.session = _second_handle(self._pooled)
         self.link = PsycopgLink(self.session)
         self._real_commit = self.session.commit
         self._real_rollback = self.session.rollback
@@ -88,6 +116,7 @@ class PsycopgDriver(Driver):
         async def roll_back_and_start_again() -> None:
             await self._real_rollback()
             await start()
+            self.transactions_begun += 1
 
         await start()
         connection.commit = refuse_commit
@@ -106,20 +135,21 @@ class PsycopgDriver(Driver):
         await self._real_commit()
 
     async def close(self) -> None:
-        connection = self.session
-        if connection is None:
+        handle = self.session
+        if handle is None:
             return
-        attributes: dict[str, Any] = connection.__dict__
-        attributes.pop("commit", None)
-        attributes.pop("rollback", None)
         try:
             if self.is_disconnected:
-                await connection.close()
+                await handle.close()
             else:
-                await connection.rollback()  # sends nothing after a commit
+                await self._real_rollback()  # sends nothing after a commit
         except BaseException:
-            await connection.close()
+            await handle.close()
             raise
         finally:
             self.link = None  # from here on it may be somebody else's, and must not be cut
-            await self._pool.putconn(connection)
+            handle.pgconn = _closed_pgconn()
+            attributes: dict[str, Any] = handle.__dict__
+            for name in ("close", "commit", "rollback"):
+                attributes.pop(name, None)
+            await self._pool.putconn(self._pooled)

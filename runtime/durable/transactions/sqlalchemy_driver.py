@@ -63,9 +63,12 @@ class SQLAlchemyDriver(Driver):
 
     async def begin(self, idle_seconds: float) -> None:
         assert self._connection is not None
-        self.session = self._sessions(bind=self._connection, **_SESSION_OPTIONS)
+        # A hook of the engine may have begun the transaction. By default, the session would then never commit it.
+        self.session = self._sessions(bind=self._connection, join_transaction_mode="control_fully", **_SESSION_OPTIONS)
         event.listen(self.session.sync_session, "after_begin", partial(self._after_begin, idle_seconds))
         event.listen(self.session.sync_session, "before_commit", self._before_commit)
+        # Inside a savepoint, commit() would release that before the event above could refuse it.
+        vars(self.session.sync_session)["commit"] = _refuse_commit
         # The handler can also reach the connection. The session itself commits by another method.
         vars(self._connection.sync_connection)["commit"] = _refuse_commit
         await self.session.connection()
@@ -89,6 +92,7 @@ class SQLAlchemyDriver(Driver):
         if not transaction.nested:
             self.link = self._link_to(connection.connection.driver_connection)
             connection.exec_driver_sql(idle_limit(idle_seconds))
+            self.transactions_begun += 1
 
     def _before_commit(self, session: Session) -> None:
         is_savepoint = session.in_nested_transaction()
@@ -122,6 +126,7 @@ class SQLAlchemyDriver(Driver):
 
     async def commit(self) -> None:
         self._may_commit = True
+        del self.session.sync_session.commit
         await self.session.commit()
 
     async def close(self) -> None:

@@ -7,6 +7,7 @@ import contextlib
 import subprocess
 import sys
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
 from typing import Any, cast
 
 import pytest
@@ -187,6 +188,26 @@ async def test_a_source_without_sessions_is_refused(ringcast_node: Node, source:
     sources.append(source)
     with pytest.raises(ConfigError, match="commit and close"):
         await ringcast_node.ref(Ledger, 1).book(1)
+
+
+async def test_a_fake_may_be_a_frozen_dataclass(ringcast_node: Node) -> None:
+    committed: list[int] = []
+
+    @dataclass(frozen=True)
+    class Frozen:
+        rows: list[int] = field(default_factory=list[int])
+
+        def add(self, row: int) -> None:
+            self.rows.append(row)
+
+        async def commit(self) -> None:
+            committed.extend(self.rows)
+
+        async def close(self) -> None: ...
+
+    sources.append(Frozen)
+    await ringcast_node.ref(Ledger, "ann").book(1)
+    assert committed == [1]
 
 
 async def test_a_store_whose_write_would_be_bypassed_is_refused() -> None:
