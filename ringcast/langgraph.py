@@ -432,7 +432,8 @@ class _Invocation:
         """Return what ``ainvoke`` would, and whether the graph waits at an ``interrupt``."""
         graph = self._graph
         config = self._config
-        limit = config.get("recursion_limit") or (graph.config or {}).get("recursion_limit") or _RECURSION_LIMIT
+        of_graph: RunnableConfig = graph.config or {}
+        limit = config.get("recursion_limit") or of_graph.get("recursion_limit") or _RECURSION_LIMIT
         resumes = input is None or (isinstance(input, Command) and cast("Any", input).resume is not None)
         at = _Position(*await self._step("begin", partial(self._begin, resumes=resumes)))
         running = at.next if input is None else []
@@ -514,7 +515,8 @@ class _Invocation:
         if not isinstance(wanted, str):
             values = {name: value for name, value in values.items() if name in wanted}
         if state.interrupts:
-            values = {**(values if isinstance(values, dict) else {}), "__interrupt__": list(state.interrupts)}
+            others = cast("dict[str, Any]", values if isinstance(values, dict) else {})
+            values = {**others, "__interrupt__": list(state.interrupts)}
         return cast("_Typed", self._graph.checkpointer.serde.dumps_typed(values))
 
 

@@ -54,7 +54,9 @@ class Chat(DurableActor[int], name="assistant.Conversation"):
                 result = await self.agent.run(text, message_history=history)  # each model call and tool call is a step
             except RunCancelled:
                 # Its tools may have acted, which the model must know when it gets the next question.
-                stopped = ModelMessagesTypeAdapter.dump_json(with_all_results(messages[len(history) :]))
+                earlier = {None, *(message.run_id for message in history)}
+                new = [message for message in messages if message.run_id not in earlier]
+                stopped = ModelMessagesTypeAdapter.dump_json(with_all_results(new))
                 await self.context.step("remember", self._remember, stopped, 0)
                 raise
         await self.context.step("remember", self._remember, result.new_messages_json(), result.usage.total_tokens)

@@ -114,16 +114,17 @@ async def test_a_stopped_answer_stays_in_the_history(monkeypatch: pytest.MonkeyP
     async def model(messages: Any, _: Any) -> AsyncIterator[Any]:
         sent.append([str(getattr(part, "content", "call")) for message in messages for part in message.parts])
         calls = {0: DeltaToolCall("send_mail", '{"text": "a"}'), 1: DeltaToolCall("refund", '{"cents": 1}')}
-        yield calls if len(messages) == 1 else "fine"
+        yield "fine" if sent[-1][-1] == "next" else calls
 
     monkeypatch.setattr(agent, "chosen_model", lambda: FunctionModel(stream_function=model))
     async with cluster(1, provide={Agent: agent.open_agent}) as c:
         chat = c.ref(chats.Chat, "a")
-        await chat.ask("both")
-        await asyncio.sleep(900)
-        assert await chat.interrupt() == 1
+        for _ in range(2):
+            await chat.ask("both")
+            await asyncio.sleep(30)
+            assert await chat.interrupt() == 1
         assert await chat.answer("next") == "fine"
-    assert sent[-1] == ["both", "call", "call", "The mail was sent.", "The user has stopped this call.", "next"]
+    assert sent[-1] == ["both", "call", "call", "The mail was sent.", "The user has stopped this call."] * 2 + ["next"]
 
 
 @contextlib.contextmanager

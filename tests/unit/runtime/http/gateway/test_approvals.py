@@ -38,7 +38,7 @@ async def test_a_user_confirms_what_is_exposed_under_their_own_name() -> None:
             address = "/Order/a/refund/runs/r"
             [shown] = (await web.get(address, params={"approvals": "true"})).json()
             assert (shown["name"], shown["request"], shown["deadline"]) == (SLY, {"cents": 950}, None)
-            attempts = [
+            attempts: list[tuple[dict[str, str], bytes, int]] = [
                 ({"approve": "boss"}, b"", 409),
                 ({"approve": SLY, "deny": SLY}, b"", 422),
                 ({"approve": SLY}, b"{", 422),
