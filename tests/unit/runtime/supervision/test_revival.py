@@ -136,7 +136,11 @@ async def test_finished_and_removed_children_do_not_start_again_at_any_depth(mon
             await level.remove_child("removed")
         await asyncio.sleep(1)
         constructed: list[Device] = []
-        monkeypatch.setattr(Device, "__init__", lambda self: constructed.append(self))
+
+        def construct(device: Device) -> None:
+            constructed.append(device)
+
+        monkeypatch.setattr(Device, "__init__", construct)
         await split(c)
         await heal(c)
         assert not constructed
@@ -205,7 +209,11 @@ async def test_a_node_that_was_cut_off_does_not_bring_back_what_the_majority_has
         with monkeypatch.context() as patch:
             if hindrance == "older release":
                 features = Parts._features
-                patch.setattr(Parts, "_features", lambda self: {k: v for k, v in features(self).items() if k != STOPS})
+
+                def without_stops(parts: Parts) -> dict[str, str]:
+                    return {name: value for name, value in features(parts).items() if name != STOPS}
+
+                patch.setattr(Parts, "_features", without_stops)
             await c.add()
         monkeypatch.setattr(stop_log, "STOPS_MAX", 1 if hindrance == "too many stops" else 100)
         refs = [await c.node(0).spawn(props(Device), name=str(number)) for number in range(6)]
