@@ -147,10 +147,11 @@ def _messages(events: Iterable[_Event]) -> list[_Event]:
             case {"type": "TEXT_MESSAGE_CONTENT", "messageId": id, "delta": delta} if id in pieces:
                 pieces[id].append(delta)
             case {"type": "TOOL_CALL_START", "toolCallId": call_id, "toolCallName": name}:
-                id = event.get("parentMessageId", call_id)
+                parent = str(event.get("parentMessageId", call_id))
                 functions[call_id] = {"name": name, "arguments": ""}
                 call = {"id": call_id, "type": "function", "function": functions[call_id]}
-                messages.setdefault(id, {"id": id, "role": "assistant"}).setdefault("toolCalls", []).append(call)
+                message = messages.setdefault(parent, {"id": parent, "role": "assistant"})
+                message.setdefault("toolCalls", []).append(call)
             case {"type": "TOOL_CALL_ARGS", "toolCallId": call_id, "delta": delta} if call_id in functions:
                 functions[call_id]["arguments"] += delta
             case {"type": "TOOL_CALL_RESULT", "messageId": id, "toolCallId": call_id, "content": content}:

@@ -432,13 +432,13 @@ class _Invocation:
         """Return what ``ainvoke`` would, and whether the graph waits at an ``interrupt``."""
         graph = self._graph
         config = self._config
-        of_graph: RunnableConfig = graph.config or {}
+        of_graph = cast("RunnableConfig", graph.config or {})
         limit = config.get("recursion_limit") or of_graph.get("recursion_limit") or _RECURSION_LIMIT
         resumes = input is None or (isinstance(input, Command) and cast("Any", input).resume is not None)
         at = _Position(*await self._step("begin", partial(self._begin, resumes=resumes)))
         running = at.next if input is None else []
         if isinstance(input, Command):
-            command = cast("Command[Any]", input)
+            command = cast("Any", input)
             running = [*at.next, *_targets(command)]
             if self._chosen_checkpoint in (None, at.checkpoint):
                 input = _addressed(command, at.interrupts)

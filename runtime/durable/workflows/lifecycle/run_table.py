@@ -218,10 +218,11 @@ class RunTable:
 
     def record(self, run: WorkflowRun, name: str) -> StepRecord | None:
         """Return one of a run's records with the staged changes."""
-        for owner, its_name, record in reversed(self._staged.records):
+        latest = run.records.get(name)
+        for owner, its_name, record in self._staged.records:
             if owner is run and its_name == name:
-                return record
-        return run.records.get(name)
+                latest = record
+        return latest
 
     def staged_runs(self) -> list[WorkflowRun]:
         """Return the runs whose header or metadata the open transaction changes. New runs are among them."""
