@@ -90,7 +90,8 @@ def request_text(request: object) -> str:
 
 
 def approvals_for_caller(runner: WorkflowRunner, found: Found, call: Envelope) -> list[dict[str, Any]]:
-    """Answer `RunHandle.approvals`."""
+    """Answer `RunHandle.approvals`: describe the approvals of a run that the sender of `call` could answer now."""
+    # Only a live run is a `WorkflowRun`. Anything else is what is left of one that has ended.
     if not isinstance(found, WorkflowRun):
         return []
     is_trusted = _is_from_member(runner, call)
@@ -107,6 +108,8 @@ async def answer_of_caller(runner: WorkflowRunner, id: object, answer: Answer, c
     cell = runner.cell
     who = _authenticated_name(call)
     if not _is_from_member(runner, call):
+        # Only a full member may say in whose name it answers. Anybody else answers under the name that they have
+        # proved.
         answer = answer._replace(by=who, is_trusted=False)
     found = await find_run(runner, call.message, id, call)
     try:
@@ -114,7 +117,9 @@ async def answer_of_caller(runner: WorkflowRunner, id: object, answer: Answer, c
     except _Refused as refusal:
         kind, why = refusal.args
         what = f"{cell.name}.{call.message.name}: {_refusal_text(answer, why)}"
+        # A final error is the request's answer, and is not taken for an outage after which to ask again.
         raise mark_final(cell.error(kind, call.message, what, NOT_SENT)) from None
+    # An answer that only repeats the first one has changed nothing, and is not audited again.
     if is_new and isinstance(found, WorkflowRun):
         event = "approval granted" if answer.is_approved else "approval denied"
         audit(event, node=cell.host.node_id, who=who, by=answer.by, actor=cell.name, ids=found.id, step=answer.name)
@@ -133,11 +138,17 @@ def _refusal_text(answer: Answer, why: str) -> str:
 
 
 def _is_from_member(runner: WorkflowRunner, call: Envelope) -> bool:
-    """Return whether a request is known to come from a full member. Raise `Unreachable` if that cannot be told yet."""
+    """Return whether a request is known to come from a full member. Raise `Unreachable` if that cannot be told yet.
+
+    The *sink* of a message is where its reply goes, and so tells who has sent it. A `Remembered` wraps the sinks of
+    calls with an idempotency key. Clients, HTTP users and limited nodes, which may make only some calls, have another
+    key prefix than `MEMBER`.
+    """
     sender = call.sink.first if isinstance(call.sink, Remembered) else call.sink
     # A handle always asks. A tell and a sent message do not show who has made them.
     if sender is None or isinstance(sender, Delivery | Unanswered) or key_prefix_of(call) != MEMBER:
         return False
+    # The request comes from this very node, which may be a limited one itself.
     if sender.peer == runner.actor.node_id:
         return not runner.node.relay.is_limited
     if not getattr(sender, "is_up", False):
@@ -155,8 +166,15 @@ def _authenticated_name(call: Envelope) -> str | None:
 
 
 async def _stage(runner: WorkflowRunner, found: Found | None, answer: Answer) -> bool:
-    """Add an answer to the open transaction, and return True. Return False if it only repeats the first one."""
+    """Add an answer to the open transaction, and return True. Return False if it only repeats the first one.
+
+    The answer is written into the approval's *note*, the record that holds its request and its state. That write wakes
+    the waiting step. `found` is a `WorkflowRun` if the run is live, None if it is unknown, and otherwise what is left
+    of a run that has ended. Raise `_Refused` if the answer cannot be taken.
+    """
     value = _encode_value(runner, answer)
+    # A handle sends its request again if the reply was lost. The run's extras, which outlast `continue_as_new`, keep
+    # the tokens of the latest answers.
     if isinstance(found, WorkflowRun) and answer.token in found.extras.answer_tokens:
         return False  # After `continue_as_new`, the same name may be that of another approval.
     approval = await _find_approval(runner, found, printable(answer.name))
@@ -167,6 +185,7 @@ async def _stage(runner: WorkflowRunner, found: Found | None, answer: Answer) ->
         raise _Refused(ApprovalClosed, f"the run has not asked for an approval of that name{which}")
 
     state = ApprovalState.APPROVED if answer.is_approved else ApprovalState.DENIED
+    # The same decision with the same value succeeds again, even after the run has ended.
     if approval.state == state and _is_same_value(runner, approval.value, value):
         return False
     has_step_ended = not isinstance(found, WorkflowRun) or _has_step_ended(runner, found, approval.name)
@@ -208,7 +227,10 @@ def _is_same_value(runner: WorkflowRunner, first: bytes | None, second: bytes) -
 
 
 async def _find_approval(runner: WorkflowRunner, found: Found | None, name: str) -> Approval | None:
-    """Return an approval of a run. One that has ended is read too, because an answer may be repeated after that."""
+    """Return an approval of a run. One that has ended is read too, because an answer may be repeated after that.
+
+    A live run has its records in memory, and an archived one in the store. Any other has none left, and gives None.
+    """
     if isinstance(found, WorkflowRun):
         return approval_in(runner.table.record(found, note_name(name)))
     if isinstance(found, ArchivedRun):
@@ -218,15 +240,27 @@ async def _find_approval(runner: WorkflowRunner, found: Found | None, name: str)
 
 
 def _has_step_ended(runner: WorkflowRunner, run: WorkflowRun, name: str) -> bool:
-    """Return whether a run no longer waits at an approval's step, or is about to learn of its cancellation there."""
+    """Return whether a live run has stopped waiting at the approval `name`, or is about to, so an answer is too late.
+
+    This covers what the approval's note, the record with its request and answer, does not show yet. It does not look
+    for a saved outcome of the step: the write of one also closes the note, and both callers check the note themselves.
+    """
+    # The step's record is saved when the approval is asked. If it is missing, an operator's retry has removed it, and
+    # has left the note behind.
     record = run.records.get(name)
+    # `table.header` includes the open transaction, and is None if that or an earlier write ends the run. `run.header`
+    # is the saved one. It has an `error` if the run has failed and waits for an operator.
     if record is None or runner.table.header(run) is None or run.header.error is not None:
         return True
+    # The run's end is certain, but not saved yet: its handler has ended, or it was cancelled with `force=True`.
     if runner.finisher.is_ending(run) or run.is_forced:
         return True
+    # If the handler is in the step, that knows best. `HELD` means that the replay has not let it start yet, and `OPEN`
+    # that it waits for the answer. In any later phase it was interrupted by a cancellation, or has its outcome.
     step = None if run.execution is None or run.execution.is_evicted else run.execution.steps.get(name)
     if step is not None and step.phase is not HELD:
         return step.phase is not OPEN
-    # No execution has come back to the step yet. It will be cancelled if it began before the run's first cancellation.
+    # No execution has resumed the wait yet, so go by `order`, a record's place in the history. The step will be
+    # cancelled if it began before the run's first cancellation. One that began later is taken to be waiting still.
     cancellations = [one.order for one in run.records.values() if one.kind == CANCEL] if run.header.is_cancelled else []
     return bool(cancellations) and min(cancellations) > record.order

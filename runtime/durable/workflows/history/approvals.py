@@ -73,7 +73,10 @@ class Approval(NamedTuple):
         return self.is_pending and (self.deadline is None or now < self.deadline)
 
     def closed(self, state: ApprovalState, value: bytes | None = None, by: str | None = None) -> Approval:
-        """Return it in a final state. If it is in one already, it stays as it is, because the first decision wins."""
+        """Return it in a final state. If it is in one already, it stays as it is, because the first decision wins.
+
+        The caller must save the result as the approval's note, since this changes nothing in place.
+        """
         return self._replace(state=state.value, value=value, by=by) if self.is_pending else self
 
 

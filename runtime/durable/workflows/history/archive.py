@@ -189,6 +189,7 @@ async def remove_all(store: NodeStore, index: str, row: str, header: bytes | Non
     entries: list[str] = []
     if header:
         row_items = RowItems(store, row, header)
+        # The row's head has an entry for `RUNS` only while the actor has live runs.
         if RUNS in row_items.committed:
             live = await stored_runs(row_items)
             entries = [run.metadata.entry for run in live if run.metadata.entry]

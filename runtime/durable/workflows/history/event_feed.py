@@ -82,6 +82,8 @@ class EventFeed:
             raise self._refusal(step, f"an item that cannot be stored: {store.codec.explain(item, 'item')}") from None
         size = len(encoded) + OVERHEAD
         most = store.max_state_bytes
+        # `shown` has the bytes that each step has emitted in its present try, and `size` those of the run's present
+        # round.
         bytes_of_try = log.shown.get(step, 0) + size
         bytes_of_run = log.size + size
         if bytes_of_try > most or bytes_of_run > STEPS_IN_A_RUN * most:

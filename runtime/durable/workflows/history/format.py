@@ -251,7 +251,13 @@ def round_of(suffix: str) -> int:
 
 
 def encode_live_record(record: StepRecord) -> bytes:
-    """Encode a record of a run that has not ended. If the run needs newer features, release 0.4 cannot read this."""
+    """Encode a record of a run that has not ended. If the run needs newer features, release 0.4 cannot read this.
+
+    That failure is intended, and is what keeps such a node from executing the run wrongly. The features are listed in
+    the run's extras, the one record of the kind `EXTRAS`. Release 0.4 parses whatever follows an ``@`` in a kind as a
+    hexadecimal number. The words that are put there make that raise, so it blocks the run as damaged, and quotes them
+    to the operator. `decode_record` of this release drops them.
+    """
     needs = extras_in(record).needs if record.kind == EXTRAS else ()
     if needs:
         words = f"NOT DAMAGED: this run uses {' and '.join(needs)}; upgrade this node's ringcast, and do not drop it"
@@ -260,7 +266,11 @@ def encode_live_record(record: StepRecord) -> bytes:
 
 
 def encode_record(record: StepRecord) -> bytes:
-    """Return the stored form of a record: the eight fields of release 0.3, with the newer ones hidden in two."""
+    """Return the stored form of a record: the eight fields of release 0.3, with the newer ones hidden in two.
+
+    The kind also carries the attempt, the task and the times. The last field is a number of seconds, or else one of two
+    special values that stand for a flag. `decode_record` takes them apart again.
+    """
     kind = record.kind
     if record.is_parked:
         kind = f"{_PARKED_KIND} {record.attempt}"
@@ -379,7 +389,12 @@ class RunDecoder:
 
 
 def _add_record(run: StoredRun, record: StepRecord, round: int) -> None:
-    """Add a decoded record to its run, unless it is left over from an earlier round and still being deleted."""
+    """Add a decoded record to its run, unless it is left over from an earlier round and still being deleted.
+
+    `round` is the one in the record's key: how often the run had continued as new when it was written. The metadata and
+    the extras are stored as records too. The extras say which round is the present one, and which features a node needs
+    to execute the run. A run with `damage` is blocked.
+    """
     if record.name == METADATA_RECORD:
         run.metadata = decode_metadata(record.outcome)
         return

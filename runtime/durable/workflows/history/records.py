@@ -240,7 +240,10 @@ class StepRecord(NamedTuple):
 
     @property
     def has_seen_cancel(self) -> bool:
-        """Whether the handler has cancelled this step before, in this try or, for a wait, in an earlier execution."""
+        """Whether the handler has cancelled this step before, in this try or, for a wait, in an earlier execution.
+
+        If such a step has a result or an exception all the same, the handler gets that, and not its `CancelledError`.
+        """
         return self.survived_cancel or self.is_reopened or self.ran_for != 0
 
     @property
@@ -258,7 +261,12 @@ class StepRecord(NamedTuple):
     # Every step calls the next four methods. They build the tuple directly, because `_replace` is several times slower.
 
     def tried(self) -> StepRecord:
-        """Return the record for the next try: one more in `tries`, and no trace of an earlier cancellation."""
+        """Return the record that counts one more try. A step makes it as a try begins, and builds the outcome on it.
+
+        The status becomes ``WAITING`` whatever it was, because the new try has no outcome yet. The marks of an earlier
+        cancellation by the handler are cleared. On an outcome they would say that this try has survived a cancellation,
+        and the step would then return its result to a handler that has cancelled it.
+        """
         name, kind, _, tries, *rest = self
         record = _from_fields((name, kind, _WAITING, tries + 1, *rest))
         if self.has_seen_cancel:
@@ -276,7 +284,11 @@ class StepRecord(NamedTuple):
         return _from_fields((name, kind, status, tries, due, outcome, order, *rest))
 
     def timed(self, now: float, *, is_over: bool) -> StepRecord:
-        """Return the record with the Unix time `now` as the beginning of a try or a wait, or as its end."""
+        """Return the record with the Unix time `now` as the beginning of a try or a wait, or as its end.
+
+        `times` alternates between beginnings and ends, so an odd length means that a try or a wait is under way. An end
+        without any beginning, as of a step that never started, counts as both.
+        """
         name, kind, status, tries, due, outcome, order, times, *rest = self
         moment = int(now * 1000)
         is_under_way = len(times) % 2 == 1

@@ -26,6 +26,7 @@ def for_retry(records: Iterable[StepRecord], acted_until: float, blamed: Collect
     for record in records:
         if record.order <= acted_until:
             continue
+        # A timer of asyncio that has fired, such as the timeout that failed the run, gets its full time again.
         if record.kind == TIMER:
             changes[record.name] = None
         elif record.status == StepStatus.ABANDONED:
@@ -48,8 +49,11 @@ def for_restart(records: Collection[StepRecord], step: str) -> Changes:
     first = min((record.order for record in records if record.name == step), default=math.inf)
     changes: Changes = {}
     for record in records:
+        # `order` is a record's place in the history. The record of the parent workflow says who waits for the run, and
+        # stays.
         if record.order < first or record.kind == PARENT:
             continue
+        # Waits, timers, locks and the like have no idempotency key to remember, so they simply start anew.
         if record.kind != STEP:
             changes[record.name] = None
         elif not record.is_open:  # an open step stays as it is, since its call may still be running

@@ -78,9 +78,13 @@ class ParentWakeups:
             self._has_seen_older_node = True
 
     def must_poll(self) -> bool:
-        """Return whether the next poll must activate parked parents, because an older node may have ended a child.
+        """Prepare a poll of the store, and return whether it must also activate the parents that are parked.
 
-        If so, the parents that are in memory are woken now, so that they ask their children again.
+        It must if a node of release 0.3 is or was a member, since that ends a child without waking its parent. The
+        parents that are in memory are then woken right here, so that they ask their children again.
+
+        This is no pure query, so call it once for each poll. It forgets that an older node was seen, so one that has
+        left again causes only one such poll.
         """
         may_have_missed_wakeups = self._has_seen_older_node or not self.is_agreed
         self._has_seen_older_node = False
@@ -163,6 +167,8 @@ class ParentWakeups:
     async def _is_still_waiting(self, parent: StepAsk) -> bool:
         """Read from the store whether a parent's run still exists, and its step has no outcome yet."""
         steps = await waiting_steps(self._store.item_store(), parent.row, [parent.item])
+        # `item` is the key of the step's record. It is left out if the run has ended or continued as new, and maps to
+        # None if the record is not saved yet, or is damaged.
         if parent.item not in steps:
             return False
         record = steps[parent.item]

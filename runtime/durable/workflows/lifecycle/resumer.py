@@ -2,6 +2,9 @@
 
 Two things make that more than starting each run. A run may be what has crashed the previous process, so each resumption
 of a running run is counted first. And the actor's messages must wait until the runs are back at their conditions.
+
+The *cell* is the actor's activation. To *stage* a change is to add it to the actor's open transaction, and the *writer*
+saves such changes in turns of its own. The *index* lists the runs of a class by their status.
 """
 
 from __future__ import annotations
@@ -90,13 +93,16 @@ class RunResumer:
     def _resume(self, run: WorkflowRun) -> None:
         """Resume one run in the way that its status needs."""
         if run.metadata.is_queued:
+            # It waits behind another run of its handler. When a write clears `is_queued`, the runner sees that the run
+            # is held, and starts it. That is also how the write below takes effect.
             self._runner.hold(run)
             # A deployment may have removed the handler's `overlap`, or release 0.3 has ended the run ahead of it.
             if self._runner.queues.is_next(run):
                 self._writer.save_soon(partial(self._table.stage_metadata, run, is_queued=False), run)
         elif run.status is RunStatus.WAITING:
-            # It was only waiting, so it has crashed nothing, and waking it needs no write.
+            # It was only waiting, so it has crashed nothing, and starts at once, without a crash being counted first.
             self._runner.start_run(run)
+            # This writes only if the index has the run under another status, and the run does not wait for that.
             self._list_if_unlisted(run)
         else:
             self._resume_running(run)
@@ -111,6 +117,7 @@ class RunResumer:
         has_survived = self._survived.pop(run.id, crashes) < crashes
 
         def start_if_saved(saved: asyncio.Future[None]) -> None:
+            # This resumption was one too many, so the write has marked the run as failed. It waits for an operator.
             if run.header.error is not None:
                 self._runner.finisher.log_put_aside(run, None)
             elif not saved.cancelled():
@@ -175,12 +182,14 @@ class RunResumer:
         while runs and cell.life.is_serving and cell.is_sound:
             run = runs[-1]
             cell.current = None  # no turn is running, so a condition is evaluated as soon as it is reached
+            # The place in the history up to which the replay has delivered outcomes. Each advance renews the deadline.
             position = 0.0 if run.execution is None else run.execution.scheduler.order.position
             if position and (run, position) != last_progress:
                 last_progress = (run, position)
                 deadline = monotonic() + REPLAY_TIMEOUT
 
             if cell.requests:  # a write of the history, or a step that is a method
+                # Let a requested turn run, and then evaluate the conditions, as after any turn.
                 await cell.lend()
                 if cell.conditions is not None:
                     cell.conditions.check()

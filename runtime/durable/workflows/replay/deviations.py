@@ -2,6 +2,10 @@
 
 By default the engine infers what a deployment has changed, and carries on. Each inference is logged when it is made.
 A workflow with ``strict=True`` is blocked instead.
+
+A record's ``order`` is its place in the history. A step is *reached* when the handler calls it, and *open* while it has
+no outcome. The *outline* is a summary of the history as it was when this execution began. The run's *extras* are stored
+facts about it that outlast an execution.
 """
 
 from __future__ import annotations
@@ -33,6 +37,9 @@ class Deviations:
         skipped_until: Records up to this order may be unreachable, because the run has passed them by before.
         unreached_open_steps: The records of the steps that were under way in the previous execution, and that the
             handler has not come back to yet. The scheduler removes each one when it is reached.
+        _rewound_until: Where the history ended when an operator last retried the run, or 0. Such a retry removes or
+            resets the records of the steps that are to run again, and keeps the others. So up to this order even
+            unchanged code may reach a step that has no record, or take another path and miss one that has.
     """
 
     def __init__(
@@ -67,6 +74,7 @@ class Deviations:
         for step in new_steps:
             self.log_inserted(step.record.name, before=unreached)
         # The open step may instead be gone for good, and then the run goes on without it.
+        # `last_step` is the order of the last recorded step.
         self._accept_gaps_until(self._outline.last_step)
         self._steps_logged += len(new_steps)
         if self._steps_logged >= STEPS_LOGGED_MAX:
@@ -77,7 +85,10 @@ class Deviations:
         self._log("a new step runs in a run's past", step=step.lstrip(INTERNAL), before=before.name.lstrip(INTERNAL))
 
     def log_skipped(self, record: StepRecord) -> None:
-        """Log that no task has reached a record, unless an earlier execution has passed it by already."""
+        """Log that no task has reached a record, unless an earlier execution has passed it by already.
+
+        The scheduler calls this when it gives up waiting for the record. The skip is also saved with the run.
+        """
         if record.order > self.skipped_until:
             self._log("a run skips a record that its code no longer reaches", step=record.name.lstrip(INTERNAL))
             self._accept_gaps_until(record.order)
@@ -101,6 +112,8 @@ class Deviations:
         If it has a task of its own it stalls no replay, and only this check finds it. Return whether it has.
         """
         record = replayed.record
+        # Only an outcome of an earlier execution proves anything, and only if no operator's retry has removed records
+        # around it.
         is_from_history = self._rewound_until < record.order <= self._outline.last_outcome
         # Release 0.3 recorded neither times nor open steps, and a method's own turn may overtake their records.
         is_method = replayed.call is not None and replayed.call.runs_as_turn
@@ -116,8 +129,11 @@ class Deviations:
 
         `instead` says how the handler has ended, for the error.
         """
+        # That is the order of the last recorded step which the handler has not called, or 0 if it has called them all.
         if self._outline.last_unreached_step(self._reached) <= self._excused_until:
             return False
+        # Name the first one in the error. Internal records, such as timers and cancellations, are no steps of the
+        # handler.
         unreached = (
             record
             for record in self._run.records.values()
@@ -138,5 +154,6 @@ def describe(record: StepRecord) -> str:
     """Return words for a record, such as "the step 'charge'"."""
     if record.kind == TIMER:
         return f"a timer of asyncio that fired after {record.delay:.3g} s"
+    # An internal record is one that the engine has made, as for a lock. Its name begins with the marker `INTERNAL`.
     noun = record.kind if not record.is_internal else STEP
     return f"the {noun} {record.name.lstrip(INTERNAL)!r}"

@@ -5,6 +5,10 @@ This class has the state of that trip, and records the outcomes of its steps. `h
 
 An execution is no call of its actor, so a run that waits keeps the actor neither in memory nor from moving. When the
 activation ends, the execution is *evicted*: its tasks are cancelled, and nothing that they still do is recorded.
+
+A step's *phase* goes from `HELD` (it may not start yet) through `OPEN` (it runs or waits), perhaps `INTERRUPTED` (the
+run was cancelled), and `ENDING` (its outcome is being saved) to `SAVED`. To *stage* a change is to add it to the
+actor's open transaction. A record's ``order`` is its place in the history.
 """
 
 from __future__ import annotations
@@ -138,10 +142,15 @@ class Execution:
 
     @property
     def is_replaying(self) -> bool:
-        """Whether the handler is on its way through the history just now, and needs nothing but time for that."""
+        """Whether the handler is on its way through the history just now, and needs nothing but time for that.
+
+        A request for the run's status and a forced cancellation wait briefly while this is true.
+        """
         scheduler = self.scheduler
         if self.is_evicted:
             return False
+        # The handler's task may not have begun yet. Once it has, it replays while it has callbacks to run, and while
+        # `order`, the queue of recorded outcomes, has some left to deliver.
         has_started = bool(scheduler.tasks.alive)
         return not has_started or (scheduler.ready_queue.is_busy and not scheduler.order.is_empty)
 
@@ -172,14 +181,17 @@ class Execution:
         """Cancel the handler and its steps, and record nothing more. `has_ended` says that the run itself is over."""
         if self.is_evicted:
             return
+        # Remember what the steps wait for, because the actor's next wake-up time is computed from that afterwards.
         self.idle_tracker.freeze(has_ended=has_ended)
         self.is_evicted = True
         self.scheduler.close()
         for name, step in self.steps.items():
+            # The step's function has returned outside any turn, and the write of its result is not through yet.
             has_unsaved_result = step.phase is ENDING and step.is_outside and step.record.status == StepStatus.DONE
             if has_unsaved_result and not has_ended:
                 # Its function has taken effect. The next execution on this node saves the result, and spares the call.
                 self.run.unsaved_steps.keep(self.run.step_id(name), step.record, self.run.emitted_items(name))
+            # A task that somebody has cancelled already only needs waking, to see that the execution is over.
             if not step.was_cancelled:
                 step.task.cancel()
             step.wake()
@@ -234,6 +246,8 @@ class Execution:
         if self.is_shutting_down:
             self.evict()
             raise cancelled
+        # A cancel scope of anyio cancels again in each iteration of the loop. This lets the queue pause instead of
+        # spinning.
         if step.cancellation is not None:
             self.scheduler.ready_queue.is_cancelling_repeatedly = True
         step.cancellation = cancelled
@@ -248,7 +262,11 @@ class Execution:
     # ---- cancellation of the run ----
 
     def interrupt_steps(self) -> None:
-        """Have the steps that run or wait end with `RunCancelled`, except those of a compensation."""
+        """Have the steps that run or wait end with `RunCancelled`, except those of a compensation.
+
+        A step is *spared* if its task reached it while handling an earlier cancellation. One that is `OPEN`, and so
+        under way, is logged. A step is *inserted* if a deployment has added it in front of recorded outcomes.
+        """
         for step in self.steps.values():
             if step.is_spared:
                 if step.phase is OPEN:
@@ -297,6 +315,7 @@ class Execution:
         self.save_outcome(step, self._final_record(step, record))
         if not self.actor.is_serving:
             self.actor.wake()  # an activation that is ending may be waiting for this step
+        # `outcome_saved` sets the phase to `SAVED` and wakes the step. Anything else may wake it sooner.
         await step.next_wakeup()
         if step.phase is not SAVED:
             await self.wait_until(step, lambda: step.phase is SAVED)
@@ -350,10 +369,16 @@ class Execution:
         """Add a step's record to the open transaction, at its place in the history. An outcome gets its end time."""
         if not record.is_open:
             record = record.timed(unix_time(), is_over=True)
+        # `order_for` gives None, which means the end, unless a deployment has added the step in the run's past.
         self.run.stage_record(record, self.scheduler.order_for(step))
 
     def outcome_saved(self, record: StepRecord) -> None:
-        """Take an outcome that the store has just accepted, and queue it for delivery to the handler."""
+        """Take an outcome that the store has just accepted, and queue it for delivery to the handler.
+
+        This is called for each saved record that is not open. That includes *notes*, which only hold a fact and are
+        never delivered, and cancellations and timers, which belong to no step.
+        """
+        # An approval's answer is saved in a note, whose name is that of the waiting step behind a prefix.
         if record.kind == APPROVAL_NOTE:
             waiting = self.steps.get(record.name.removeprefix(note_name("")))
             if waiting is not None and waiting.wait is not None:

@@ -51,6 +51,7 @@ async def _run_handler(execution: Execution) -> None:
     if execution.is_evicted:
         return  # the handler has caught its eviction, so this is not the run's real outcome
     execution.task = None  # or the eviction below would cancel this very task
+    # In a test with `cluster(replay=True)`, the execution may be replaced by a replay, which then ends the run.
     if execution.run.forces_replay and force_replay(execution):
         return
     if execution.deviations.is_strict:
@@ -61,6 +62,7 @@ async def _run_handler(execution: Execution) -> None:
     if error is None:
         _warn_of_unfinished_steps(execution)
     execution.evict(has_ended=True)
+    # These tasks are still passing a cancellation on to child workflows.
     if execution.children.requests:
         # Only this run's history would have these requests sent again after a crash, so it must outlast them.
         await asyncio.wait(execution.children.requests)
@@ -115,7 +117,11 @@ def _warn_of_unfinished_steps(execution: Execution) -> None:
 
 
 def _is_forgotten_call(step: ActiveStep) -> bool:
-    """Return whether a step is a call in its first attempt, which is under way in a task that nobody has cancelled."""
+    """Return whether a step is a call in its first attempt, which is under way in a task that nobody has cancelled.
+
+    `HELD` means that it waits to start, and `OPEN` that it runs. The record has an `attempt` once a call to another
+    actor has failed for good, and is parked while a child workflow has promised to wake the run.
+    """
     record = step.record
     is_first_attempt = record.kind == STEP and not record.attempt and not record.is_parked
     return is_first_attempt and step.phase in (HELD, OPEN) and not step.task.cancelling()

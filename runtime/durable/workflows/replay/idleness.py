@@ -78,6 +78,7 @@ class IdleTracker:
         if self._at_eviction is not None:
             return self._at_eviction[0]
         scheduler = self._scheduler
+        # The scheduler is idle if it has no callback to run, no step to start and no outcome to deliver.
         if monotonic() - self.last_active < QUIET or not scheduler.is_idle:
             return BUSY
         waits = self.waits
@@ -90,6 +91,8 @@ class IdleTracker:
         # A task in `asyncio.sleep` will run code again soon. A timeout that lies around a wait may never fire.
         if not scheduler.tasks.wait_only_for_workflow or any(timer.is_sleep for timer in timers):
             return BUSY
+        # A timer of asyncio and a held cluster lock end with the activation. So does a wait for which nothing would
+        # activate the actor again, such as that for a child which has not yet promised to wake the run.
         needs_memory = timers or self._lock_blocks.holds_lock or not all(wait.outlasts_activation for wait in waits)
         return Idleness(is_waiting=True, may_leave=not needs_memory)
 
@@ -139,6 +142,7 @@ class IdleTracker:
         scheduler = self._scheduler
         # If the handler has come to a halt in other steps, a deployment has removed or moved that condition.
         has_halted = bool(self._steps) and scheduler.is_idle
+        # It may still get there after a step that a deployment has added, or after a wait for a thread or the like.
         return not has_halted or scheduler.has_inserted_steps or scheduler.tasks.has_outside_wait
 
     def reached_wait(self, name: str) -> None:

@@ -44,7 +44,11 @@ class HistoryOutline:
             self.add(record)
 
     def add(self, record: StepRecord) -> None:
-        """Add a record. They may come in any order."""
+        """Add a record. They may come in any order.
+
+        A record's ``order`` is its place in the history. An *internal* record is the engine's own, such as a timer, a
+        lock or a cancellation.
+        """
         order = record.order
         name = record.name
         if not record.is_internal:
@@ -52,12 +56,14 @@ class HistoryOutline:
             self.last_step = max(self.last_step, order)
             if record.is_open:
                 self.open_steps[name] = record
+        # Neither has an outcome to deliver: an open step has not ended, and a note only holds a fact.
         if record.is_open or record.is_note:
             return
 
         place = (order, name)
         heapq.heappush(self.outcomes, place)
         self.last_outcome = max(self.last_outcome, order)
+        # Timers, and steps that a deployment has added in the run's past, lie between the whole numbers.
         if order % 1:
             self._fractions.append(order)
         if record.status == StepStatus.ABANDONED:
@@ -67,6 +73,7 @@ class HistoryOutline:
         elif record.is_internal:
             self._timers_and_locks.append(place)
         if record.kind == TIMER:
+            # The name of a timer's record reads like "timer timeout 2 of task 1f".
             sleep_or_timeout = name.split(" ")[1]
             similar = (sleep_or_timeout, round(record.delay, 1))
             if similar not in self.fired_timers or self.fired_timers[similar].order < order:
@@ -100,7 +107,11 @@ class HistoryOutline:
         return self._abandoned[index][1] if index < len(self._abandoned) else None
 
     def next_number_after(self, number: float) -> float:
-        """Return the lowest order above `number` that a recorded outcome may have: a fraction, or a whole number."""
+        """Return the lowest order above `number` that a recorded outcome may have: a fraction, or a whole number.
+
+        A timer or an added step that is recorded during a replay gets an order below this, so that it overtakes
+        nothing.
+        """
         next_whole = number // 1 + 1
         if number >= self.last_outcome:
             return next_whole

@@ -24,11 +24,13 @@ def force_replay(execution: Execution) -> bool:
     progress = Progress(frozenset(execution.reached), run.last_order)
 
     has_same_history = before is not None and before.last_order == progress.last_order
+    # Nothing was recorded since the last eviction, so a deterministic handler must have reached the same steps.
     if before is not None and has_same_history and before.steps != progress.steps:
         execution.evict(has_ended=True)
         run.finish(None, _nondeterminism_error(execution, before, progress))
         return True
 
+    # Without a new outcome, a further replay would show nothing new, and the run would never get on.
     if not execution.has_saved_outcome or not _can_evict_without_loss(execution):
         return False
     run.progress_before_replay = progress
@@ -51,6 +53,8 @@ def _nondeterminism_error(execution: Execution, first: Progress, replayed: Progr
 def _can_evict_without_loss(execution: Execution) -> bool:
     """Return whether an eviction now would cut off no step, timer or lock, which would change what the test sees."""
     scheduler = execution.scheduler
+    # `holds` counts what the steps are held back for, such as a timer that is not saved yet. `locks_awaited` counts the
+    # cluster locks that the run is taking back after a move.
     if scheduler.timers.all or scheduler.holds or scheduler.locks_awaited or execution.lock_blocks.holds_lock:
         return False
     if not all(_has_nothing_to_lose(execution, step) for step in execution.steps.values()):
@@ -60,7 +64,9 @@ def _can_evict_without_loss(execution: Execution) -> bool:
 
 def _has_nothing_to_lose(execution: Execution, step: ActiveStep) -> bool:
     """Return whether a step has not started its work, or is a sleep whose deadline is saved."""
+    # The handler has cancelled it, or it is past waiting to start (`HELD`) and running (`OPEN`), and so is ending.
     if step.cancellation is not None or step.phase not in (HELD, OPEN):
         return False
+    # A step gets its scope when its work begins.
     has_started = step.scope is not None
     return not has_started or (step.record.kind == SLEEP and step.record.name in execution.run.records)

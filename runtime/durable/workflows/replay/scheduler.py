@@ -6,6 +6,10 @@ execution is no exception: a step's outcome is saved, and is then delivered from
 
 Timers of asyncio and cancellations of the run are outcomes too. If no task reaches the next outcome, the replay has
 stalled, and the rules in `stall` decide what happens.
+
+A step is *inserted* if a deployment has added it in front of recorded outcomes, so that it starts during the replay.
+``order.position`` is the place in the history of the last outcome that was delivered or skipped. To *release* a step is
+to let its task continue, which starts the step or returns its outcome.
 """
 
 from __future__ import annotations
@@ -156,6 +160,8 @@ class ReplayScheduler:
             self.tasks.unwinding.close()
         if self._stall_alarm is not None:
             self._stall_alarm.cancel()
+        # A task that is being cancelled may depend on a timer whose time has come, and nothing else would fire that
+        # now.
         for timer in self.timers.all:
             if timer in self.timers.due or timer.when() <= self._loop.time():
                 timer.fire()
@@ -172,8 +178,10 @@ class ReplayScheduler:
 
         `is_new` says that no earlier execution has recorded the step at this place.
         """
+        # The handler is back at a step that was under way in the previous execution, which is progress for the replay.
         if self._unreached_open_steps and self._unreached_open_steps.pop(step.record.name, None) is not None:
             self._stall_rules.end_stall()
+        # The replay is over, and no other task could act first.
         if self.order.is_empty and not self._unreached_open_steps and self._try_shortcut():
             return True
         waiting = self._steps.new if is_new else self._steps.known
@@ -185,6 +193,7 @@ class ReplayScheduler:
         """Return whether a step may return its saved outcome to the handler at once. If not, it is released later."""
         record = step.record
         self._arriving.discard(record.name)
+        # With `strict=True`, a step without a record that was reached before this recorded one means changed code.
         if self._steps.new and self._deviations.is_strict and self._block_if_step_was_added_before(step):
             return False
         # Without the limit of a slice, the replay of a long history would never let the event loop run.
@@ -331,6 +340,9 @@ class ReplayScheduler:
 
     def _end_replay(self) -> bool:
         """Called when no recorded outcome is left: let the waiting steps start. Return whether tasks can run."""
+        # A step that was under way in the previous execution, and that the handler has not come back to. A strict run
+        # must get there before anything starts. Any other goes on, and logs its new steps unless a task may still get
+        # there.
         unreached = next(iter(self._unreached_open_steps.values()), None)
         if unreached is not None and self._deviations.is_strict:
             return self._handle_stall(unreached)
@@ -354,7 +366,11 @@ class ReplayScheduler:
     # ---- a stalled replay ----
 
     def _handle_stall(self, missing: StepRecord) -> bool:
-        """Carry out what the stall rules decide about an outcome that no task has reached. Return if tasks can run."""
+        """Carry out what the stall rules decide about an outcome that no task has reached. Return if tasks can run.
+
+        `missing` is the next record of the history. The rules may start new steps in front of it, fire another timer in
+        its place, skip it, or block a strict run. Any other decision means waiting, at most until ``decision.until``.
+        """
         now = self._loop.time()
         stalled = StalledReplay(
             missing=missing,
@@ -432,6 +448,7 @@ class ReplayScheduler:
     ) -> WorkflowTimer:
         """Set a timer for workflow code. If the history says that it has fired, it does so at the same place again."""
         timer = WorkflowTimer(self, self._loop, when, callback, args, context, self.tasks.running_identity())
+        # The run was cancelled. A sleep may be part of a compensation, for which the other tasks must wait.
         if self.tasks.unwinding is not None and timer.is_sleep:
             task = self.tasks.by_task.get(asyncio.current_task())
             if task is not None:
@@ -493,6 +510,8 @@ class ReplayScheduler:
         # actor's turn, and nothing can be saved until that step ends.
         self._fire(timer)
         self._has_fired_new_timer = True
+        # A timer has no name if too many have fired in a row, as in a polling loop. And a strict replay must record
+        # nothing until it has matched its history.
         if timer.name and not self.is_verifying:
             self.holds += 1  # no step may act on the timer until `outcome_saved` has seen its record
             order = self.order.deliver_timer(self._history.next_number_after)

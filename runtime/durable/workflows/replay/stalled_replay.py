@@ -111,6 +111,7 @@ class StalledReplay(Situation):
     def own_task_has_moved_on(self) -> bool:
         """Whether the task of the missing step already waits for the outcome of a later step."""
         missing = self.missing
+        # Only the handler's own steps are compared, and not the engine's records of timers and locks.
         if missing.is_internal:
             return False
         later = (self.records.get(name) for name in self.offered if name[0] != INTERNAL)
@@ -118,7 +119,11 @@ class StalledReplay(Situation):
 
     @property
     def seconds_needed(self) -> float:
-        """The longest new sleep, plus twice the time that the missing step's task first took to get to that step."""
+        """The longest new sleep, plus twice the time that the missing step's task first took to get to that step.
+
+        A strict replay waits that much longer before it blocks the run. A record's `times` are the Unix milliseconds at
+        which its tries began and ended. Release 0.3 has recorded none.
+        """
         longest_sleep = max((timer.delay for timer in self.timers.new if timer.is_sleep), default=0.0)
         missing = self.missing
         own_task = next((task.identity for task in self.tasks.alive if task.identity.path == missing.task), None)
@@ -184,6 +189,7 @@ class StalledReplay(Situation):
     def changed_timeout(self) -> WorkflowTimer | None:
         """If the missing outcome is a timeout that has fired, return the timeout that the code now sets instead."""
         record = self.missing
+        # If the name is offered, a timer has claimed the record already, and needs no replacement.
         if not is_timeout(record) or record.name in self.offered:
             return None
         # The handler must be back in the step that the timeout had cut off. Otherwise its whole block may be gone.

@@ -8,6 +8,10 @@ Every kind of step goes the same way:
 
 Nothing else ends a step. Even when the handler cancels it, as a timeout does, that is first saved as the outcome
 ``ABANDONED``, and the `CancelledError` is raised in its turn. So a replay sees everything in the same order.
+
+A step's *phase* goes from `HELD` (it may not start yet) through `OPEN` (it runs or waits), perhaps `INTERRUPTED` (the
+run was cancelled), and `ENDING` (its outcome is being saved) to `SAVED`. A step is *inserted* if a deployment has added
+it in front of recorded outcomes, and *spared* if it is part of a compensation, which no cancellation interrupts.
 """
 
 from __future__ import annotations
@@ -68,6 +72,8 @@ async def run_step(
     workflow_task = scheduler.tasks.of(task)
     identity = workflow_task.identity
 
+    # A task is known by its path in the tree of tasks. A new record stores that path. An old one tells the task which
+    # path it had before, in case a deployment has shifted it.
     record = records.get(name)
     has_record = record is not None
     if record is None:
@@ -83,6 +89,7 @@ async def run_step(
     is_new = not has_record or is_inserted(record.order)
     step = ActiveStep(record, len(execution.reached), task, workflow_task, call)
     execution.steps[name] = step
+    # The handler may have acted on all outcomes so far, so an operator's retry must keep them.
     execution.acted_until = scheduler.order.position
     workflow_task.is_in_step = True
     cancellations_before = scheduler.tasks.cancellations
@@ -93,7 +100,10 @@ async def run_step(
             # 1. Get an outcome into the history.
             if step.phase is HELD:
                 if not has_record:
+                    # It gets an open record if another outcome is saved first, so that a replay does not take it for
+                    # new.
                     execution.unrecorded[step] = None
+                # A strict replay must record nothing while it is verifying that the code matches the history.
                 if (must_run and not scheduler.is_verifying) or scheduler.may_start(step, is_new=is_new):
                     step.phase = OPEN
                 else:
@@ -114,6 +124,8 @@ async def run_step(
         if not is_inserted(record.order):
             identity.last_step = name
         if record.status != _DONE or step.cancellation is not None:
+            # The child workflow may outlive this step, so remember it for `cancel(children=True)`. If the run was
+            # cancelled during the step, pass that on now.
             if call is not None and call.has_child and record.status != _DONE and not step.is_spared:
                 execution.children.leave_behind(step)
                 if scheduler.tasks.cancellations > cancellations_before:
@@ -134,6 +146,7 @@ async def run_step(
 
 async def _work_until_saved(execution: Execution, step: ActiveStep, work: Work, must_run: bool) -> None:
     """Do the work of a step that may start, and return when an outcome is saved, whatever has ended the work."""
+    # No step starts in a run that is being ended by force, nor in an execution that a test replaces by a replay.
     if not must_run and (execution.is_forced or (execution.run.forces_replay and force_replay(execution))):
         await execution.wait_for_eviction()
     began = monotonic()
@@ -162,6 +175,7 @@ async def _work_until_saved(execution: Execution, step: ActiveStep, work: Work, 
             except asyncio.CancelledError as cancelled:
                 execution.defer_cancellation(step, cancelled)
 
+        # Work that ends normally has saved its outcome. Otherwise it was cut off, or has never begun.
         if step.phase is not SAVED:
             await _save_early_end(execution, step, began)
         elif step.cancellation is None and step.was_cancelled and not step.record.has_seen_cancel:
@@ -289,6 +303,7 @@ async def _raise_unless_succeeded(execution: Execution, step: ActiveStep) -> Non
 
     if record.status == StepStatus.CANCELLED:
         unwinding = execution.scheduler.tasks.unwinding
+        # `unwinding` orders the ends of a cancelled run's tasks. Its `hold` returns when no task is compensating.
         if unwinding is not None and step.workflow_task.living_children:
             # The exception would cancel the tasks of an open task group, so those compensate first.
             step.wait = StepWait()

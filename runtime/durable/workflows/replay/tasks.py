@@ -112,6 +112,7 @@ class WorkflowTask(Generator[Any, Any, Any]):
         parent = self._parent
         if has_just_got_it and self._tasks.unwinding is not None:
             self._tasks.unwinding.got_cancellation(self)
+        # This is only for a warning, in case the parent's next step is then skipped because of the cancellation.
         if has_just_got_it and parent is not None and parent._is_cancellation_pending:
             parent.has_cancelled_child = True
         self.has_cancelled_child = False
@@ -192,6 +193,7 @@ class WorkflowTask(Generator[Any, Any, Any]):
         parent = self._parent
         if parent is not None:
             parent.living_children -= 1
+        # If the parent awaits this task and so raises the same exception, that counts as its own `RunCancelled`.
         if parent is not None and parent._is_cancellation_pending and error is not None and _is_run_cancelled(error):
             parent._child_cancellations.append(error)
         self._parent = None

@@ -155,6 +155,7 @@ class PendingTimers:
         `position` is the order of the last outcome that the replay has delivered.
         """
         self.all[timer] = None
+        # The workflow is polling. The timer stays without a name, and so gets no record.
         if self.fired_in_a_row >= TIMERS_RECORDED:
             self.new[timer] = None
             return None
@@ -162,6 +163,7 @@ class PendingTimers:
         record = self._assign_name(timer, position)
         if record is not None and not record.is_open:
             return record
+        # The record is open: an earlier execution had set this timer too, and it did not fire there.
         if record is not None and (timer.is_sleep or timer.has_delay_of(record)):
             self._known[timer] = None
             return None
@@ -198,8 +200,10 @@ class PendingTimers:
         """Return whether a timer's task has the path in a record's name, and nothing says that it has shifted."""
         if not is_set_by(record, timer.task.path):
             return False
+        # A task that has reached a recorded step has taken its path from that record, so the path is certain.
         if timer.task.is_recognised:
             return True
+        # Otherwise its parent must have started as many tasks as it had then. Release 0.4 has not recorded that number.
         origin = timer_origin(record)
         return not self._tasks.have_moved if origin is None else origin.siblings == timer.origin.siblings
 
@@ -218,11 +222,13 @@ class PendingTimers:
         unclaimed = [*self.new, *self._known] if self._tasks.have_moved else list(self.new)
         of_kind = [timer for timer in unclaimed if timer.name and timer.is_sleep != is_timeout(record)]
         of_task = [timer for timer in of_kind if self._is_of_same_task(timer, record)]
+        # A "+" is added to a timer's name when that name was taken already.
         same_name = [timer for timer in of_task if timer.name.replace("+", "") == record.name]
         # With a timer of that name in the right task nothing has shifted, so one of another task is not meant.
         candidates = of_task if same_name else [*of_task, *of_kind]
         # Of timers with the same delay, the one that was set first is the first to fire.
         found = next((timer for timer in candidates if timer.has_delay_of(record)), None)
+        # A sleep may have a random length, so its name is enough. Firing the wrong timeout would cancel a step.
         if found is None and same_name and not is_timeout(record):
             return same_name[0]
         return found

@@ -227,6 +227,7 @@ class Unwinding:
         if isinstance(outcome, asyncio.CancelledError) and state.deadlock_raises > DEADLOCK_RAISES:
             return self._deadlock_error()  # It was cancelled by rule 3, on behalf of the run's cancellation.
         is_abort = isinstance(outcome, asyncio.CancelledError | GeneratorExit | KeyboardInterrupt | SystemExit)
+        # The last task has nobody to wait for. And one that asyncio or the interpreter is stopping must not be delayed.
         if len(self._alive) == 1 or is_abort:
             return None
         # The end of the handler cuts off all other tasks, whatever it ends with. And a compensation that fails raises
@@ -238,6 +239,9 @@ class Unwinding:
         try:
             await self.hold(task, is_in_step=False)
         except asyncio.CancelledError:
+            # The task was cancelled while it was held, as by its task group. If its compensation has failed, it still
+            # ends with that exception, which would otherwise be lost. A `StopIteration` carries the result of a normal
+            # return.
             is_failure = not isinstance(outcome, StopIteration) and not _is_only_run_cancelled(outcome)
             if task.depth == 0 or not is_failure:  # The handler is cancelled only by an eviction.
                 raise
@@ -263,8 +267,10 @@ class Unwinding:
         if task in self._held or task not in self._alive:
             return False
         state = self._state(task)
+        # A cancellation is *pending* in a task until `RunCancelled` has been raised there.
         if task.is_in_step:
             return task.is_cancellation_pending or state.works_for_handler or state.is_step_first_reaction
+        # `_timers` has only the timers that have not fired, so this asks whether the task is still in that sleep.
         return state.works_for_handler and state.sleep in self._timers
 
     def _is_any_compensating(self) -> bool:
@@ -312,7 +318,11 @@ class Unwinding:
         return waiters
 
     def _break_deadlock(self) -> bool:
-        """Raise `RunCancelled` in the waits of a deadlocked run. Return whether there were any."""
+        """Raise `RunCancelled` in the waits of a deadlocked run. Return whether there were any.
+
+        A task that keeps swallowing it gets it `DEADLOCK_RAISES` times, then one `CancelledError`, and then nothing
+        more.
+        """
         waiters = self._deadlocked_waiters()
         # The tasks that have not had the exception get it first. Their cleanup may be what the others wait for.
         chosen = [task for task in waiters if task.is_cancellation_pending] or waiters

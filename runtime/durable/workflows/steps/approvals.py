@@ -18,7 +18,11 @@ if TYPE_CHECKING:
 
 
 async def perform_approval(execution: Execution, request: object, is_exposed: bool, step: ActiveStep) -> None:
-    """Ask, unless an earlier execution has. Then wait for the answer or the deadline, and save the `Decision`."""
+    """Ask, unless an earlier execution has. Then wait for the answer or the deadline, and save the `Decision`.
+
+    The request and the answer are in the approval's *note*, a record beside that of the step. Whoever answers changes
+    only the note, in a turn of the actor, and this turns the note into the step's outcome.
+    """
     name = step.record.name
     if not _was_asked(execution, name):
         try:
@@ -37,6 +41,7 @@ async def perform_approval(execution: Execution, request: object, is_exposed: bo
     try:
         value = None if approval.value is None else execution.decode_result(approval.value)
     except (CodecError, TypeError, ValueError, LookupError) as error:
+        # This does not return. The run stops until code is deployed that can decode the answer.
         await execution.block(f"the answer to its approval {name!r} does not load: {error}")
     decision = Decision(
         approved=approval.state == ApprovalState.APPROVED,
@@ -48,7 +53,11 @@ async def perform_approval(execution: Execution, request: object, is_exposed: bo
 
 
 def _was_asked(execution: Execution, name: str) -> bool:
-    """Return whether an earlier execution has begun this wait. A note may also be left from before a retry."""
+    """Return whether an earlier execution has begun this wait. A note may also be left from before a retry.
+
+    So the step's own record must show it too. That gets its first entry in `times` when the wait begins, and has
+    another kind if a deployment has put the approval in the place of another step.
+    """
     records = execution.run.records
     record = records.get(name)
     has_begun = record is not None and record.kind == APPROVAL and record.is_open and bool(record.times)
@@ -84,6 +93,7 @@ async def _ask(execution: Execution, step: ActiveStep, request: bytes, is_expose
     approval = Approval(name, request, asked, step.record.due, is_exposed, entry.key)
 
     def stage() -> None:
+        # From now on, a node whose release has no approvals blocks the run instead of executing it.
         run.stage_extras(need=NEEDS_APPROVAL)
         run.stage_record(note_of(approval), NOTE_ORDER)
 
@@ -103,6 +113,7 @@ async def _wait_until_decided_or_due(execution: Execution, step: ActiveStep) -> 
 
     # The time is checked after an alarm too, since the clock may have jumped back.
     while _stored(execution, name).is_waiting_at(actor.now()):
+        # This raises if the run was cancelled, or the execution was evicted from memory.
         execution.check_open(step)
         woken = step.next_wakeup()
         if deadline is not None:

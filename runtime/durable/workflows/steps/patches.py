@@ -17,8 +17,13 @@ if TYPE_CHECKING:
 
 
 async def is_patched(execution: Execution, name: str) -> bool:
-    """Return the recorded answer for `name`. A new one is False if the run has passed this place before, else True."""
+    """Return the recorded answer for `name`. A new one is False if the run has passed this place before, else True.
+
+    It has passed the place if its history holds a step, a timer or a lock that this replay has yet to reach. The old
+    code has recorded that, so the run must keep to the old code.
+    """
     if execution.is_evicted:
+        # The execution is over and its tasks are being cancelled, so this raises `CancelledError`.
         await execution.refuse_step()
     run = execution.run
     scheduler = execution.scheduler
@@ -40,6 +45,7 @@ async def is_patched(execution: Execution, name: str) -> bool:
     saved = run.save(stage)
     if answer:
         # No step may start before a True is saved. A replay that found the step without the note would answer False.
+        # While `holds` is above 0, the scheduler starts no step and delivers no step's outcome.
         scheduler.holds += 1
         saved.add_done_callback(release, context=Context())
     return answer
