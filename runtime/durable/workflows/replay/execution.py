@@ -275,6 +275,12 @@ class Execution:
             elif not self.scheduler.is_inserted(step):
                 step.interrupt()
 
+    def interrupt_method_steps(self) -> None:
+        """Stop the steps that call a method of the actor, even in a compensation. Their turns are rolled back."""
+        for step in self.steps.values():
+            if step.call is not None and step.call.runs_as_turn:
+                step.interrupt()
+
     def cancellation_delivered(self) -> None:
         """Act on a cancellation at its place in the history: interrupt the steps, and cancel children if it says so."""
         self.interrupt_steps()

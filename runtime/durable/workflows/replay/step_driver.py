@@ -26,7 +26,7 @@ from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled
 
 from .....actors.turn import running_turn, set_turn
 from ...turn.stored_errors import has_lost_its_class, rebuild_error
-from ..history.records import INTERNAL, SLEEP, UNTIL, StepRecord, StepStatus
+from ..history.records import APPROVAL, INTERNAL, SLEEP, UNTIL, StepRecord, StepStatus
 from .active_step import ENDING, HELD, INTERRUPTED, OPEN, SAVED, ActiveStep, CallWork, StepWait
 from .execution import Execution
 from .interruption import Interrupted, Interruptible
@@ -94,7 +94,7 @@ async def run_step(
     workflow_task.is_in_step = True
     cancellations_before = scheduler.tasks.cancellations
     if scheduler.tasks.unwinding is not None:
-        step.is_spared = scheduler.tasks.unwinding.step_reached(workflow_task, is_wait=kind in (SLEEP, UNTIL))
+        step.is_spared = scheduler.tasks.unwinding.step_reached(workflow_task, is_wait=kind in (SLEEP, UNTIL, APPROVAL))
     try:
         while True:
             # 1. Get an outcome into the history.

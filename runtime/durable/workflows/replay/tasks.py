@@ -308,6 +308,11 @@ class WorkflowTasks:
             workflow_task.set_cancellation_pending(True)
 
     @property
+    def has_unstarted_task(self) -> bool:
+        """Whether a task has been created, and has not run any of its code yet."""
+        return len(self.by_task) < len(self.alive)
+
+    @property
     def has_outside_wait(self) -> bool:
         """Whether a task may be waiting for something other than the workflow's own steps, tasks and timers."""
         return not all(one.is_in_step or one.awaits_own_tasks for one in self.alive)

@@ -178,7 +178,7 @@ class Unwinding:
         """Return whether the step that a task has just reached is spared by further cancellations.
 
         It is if the task is in an ``except`` or a ``finally`` for a cancellation, or was started from one. This must be
-        called from the task's own code, where that can be seen. `is_wait` marks a ``sleep`` or an ``until``.
+        called from the task's own code, where that can be seen. `is_wait` marks a sleep, until or approval.
         """
         state = self._state(task)
         state.is_handling = _is_handling_cancellation()

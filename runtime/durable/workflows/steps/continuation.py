@@ -15,17 +15,26 @@ from ..history.records import INTERNAL
 if TYPE_CHECKING:
     from ..replay.execution import Execution
 
+NESTED_TASKS_MAX = 20
+"""How many generations of new tasks get to begin before a round ends. A task factory may never start one at all."""
+
 
 async def continue_as_new(execution: Execution, args: tuple[Any, ...], kwargs: dict[str, Any]) -> NoReturn:
     """Evict the execution, and have its run start again with new arguments. Raise if that is not possible now."""
+    scheduler = execution.scheduler
+    # A task that has just been created has not come to its first step yet, and that step must not be lost unnoticed.
+    for _ in range(NESTED_TASKS_MAX):
+        if execution.is_evicted or not scheduler.tasks.has_unstarted_task:
+            break
+        await asyncio.sleep(0)
     if execution.is_evicted:
         await execution.refuse_step()
-    scheduler = execution.scheduler
-    if execution.steps:
-        running = [name.lstrip(INTERNAL) for name in execution.steps][:5]
+    # A step that the handler has cancelled, such as the loser of a race, is cut off as at the end of a run.
+    running = [name.lstrip(INTERNAL) for name, step in execution.steps.items() if not step.was_cancelled]
+    if running:
         raise RuntimeError(
-            f"{execution.name} calls continue_as_new() while its steps {running} are still running: await them first, "
-            f"or cancel their tasks and await those"
+            f"{execution.name} calls continue_as_new() while its steps {running[:5]} are still running: await them "
+            f"first, or cancel their tasks"
         )
     call = _encode_call(execution, args, kwargs)
 
@@ -43,7 +52,9 @@ async def continue_as_new(execution: Execution, args: tuple[Any, ...], kwargs: d
 
     task = asyncio.current_task()
     assert task is not None, "a coroutine is awaited in a task"
-    is_cancellation_pending = scheduler.tasks.of(task).is_cancellation_pending
+    # This may be a task that has caught its own `RunCancelled`, while the handler has yet to get one.
+    handler_task = next(iter(scheduler.tasks.alive))
+    is_cancellation_pending = scheduler.tasks.of(task).is_cancellation_pending or handler_task.is_cancellation_pending
     execution.evict(has_ended=True)
     position = scheduler.order.position
     requests = set(execution.children.requests)

@@ -176,3 +176,57 @@ async def test_a_long_history_is_warned_of_once_and_is_replayed_in_slices(monkey
         await c.ref(Trip, 1).note("paid")
         await asyncio.sleep(20)
         assert (len(acts), len(log_entries(c, "a run's history is long"))) == (601, 1)
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+@simulated()
+async def test_it_raises_beside_a_step_whose_task_has_not_begun(is_nested: bool) -> None:
+    async def script(trip: Trip, is_first: bool) -> None:
+        async def send_both() -> None:
+            await asyncio.gather(trip._do("mail", 5), trip._do("text", 5))
+
+        if is_first:
+            sending = asyncio.create_task(send_both() if is_nested else trip._do("mail", 5))
+            await trip.context.continue_as_new(False)
+            await sending
+
+    use(script)
+    async with cluster(1, hosts=[MODULE]) as c:
+        with pytest.raises(RuntimeError, match=r"'mail'.* still running"):
+            await c.ref(Trip, 1).lenient(True)
+
+
+@pytest.mark.parametrize("replay", [False, True])
+@simulated()
+async def test_the_cancelled_losers_of_a_race_do_not_count_as_running(replay: bool) -> None:
+    async def script(trip: Trip, left: int) -> int:
+        steps = [trip._do("fast", 1), trip._do("slow", 50), trip._wait("never")]
+        _, losers = await asyncio.wait(map(asyncio.create_task, steps), return_when=asyncio.FIRST_COMPLETED)
+        for loser in losers:
+            loser.cancel()
+        if left:
+            await trip.context.continue_as_new(left - 1)
+        return left
+
+    use(script)
+    async with cluster(1, hosts=[MODULE], replay=replay) as c:
+        assert (await c.ref(Trip, 1).strict(2), acts) == (0, ["fast", "slow"] * 3)
+
+
+@simulated()
+async def test_a_cancellation_that_only_a_task_has_caught_carries_over() -> None:
+    async def script(trip: Trip, is_first: bool) -> None:
+        async def renew() -> None:
+            with contextlib.suppress(RunCancelled):
+                await trip._wait("never")
+            await trip.context.continue_as_new(False)
+
+        await (asyncio.gather(renew()) if is_first else trip._do("second round"))
+
+    use(script)
+    async with cluster(1, hosts=[MODULE]) as c:
+        run = await start(c.ref(Trip, 1).lenient, True)
+        await asyncio.sleep(5)
+        await run.cancel()
+        await asyncio.sleep(5)
+        assert (await run.status(), acts) == ("cancelled", [])

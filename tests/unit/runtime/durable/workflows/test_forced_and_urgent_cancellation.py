@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from dataclasses import dataclass
 from pathlib import Path
@@ -198,3 +199,41 @@ async def test_a_result_without_patience_tells_whether_the_run_has_ended() -> No
                 await run.result(timeout=0)
         await asyncio.sleep(30)
         assert await run.result(timeout=0) == 42
+
+
+@pytest.mark.parametrize("is_compensating", [False, True])
+@simulated
+async def test_force_cuts_off_a_method_that_hangs_in_its_turn(is_compensating: bool) -> None:
+    async def workflow(order: Order) -> None:
+        try:
+            await order.context.sleep(100 if is_compensating else 0, name="wait")
+        finally:
+            try:
+                await order.context.step("hang", order._hold_turn, 100_000)
+            finally:
+                await order._do("undo")
+
+    async with cluster(1) as c:
+        run = await started(c, workflow)
+        if is_compensating:
+            await run.cancel()
+            await asyncio.sleep(1)
+        async with asyncio.timeout(1):
+            assert await run.cancel(force=True)
+        assert (await status_after(1, run), done) == ("cancelled", [])
+
+
+@simulated
+async def test_a_task_that_swallows_the_cancellation_and_asks_for_approval_holds_up_nothing() -> None:
+    async def workflow(order: Order) -> None:
+        async def ask() -> None:
+            with contextlib.suppress(RunCancelled):
+                await order.context.sleep(100, name="pause")
+            await order.context.approval("go on", None, timeout=3600)
+
+        await asyncio.gather(ask(), order._book("hotel"))
+
+    async with cluster(1) as c:
+        run = await started(c, workflow)
+        await run.cancel()
+        assert (await status_after(5, run), done) == ("cancelled", ["undo hotel", "confirm hotel"])
