@@ -61,6 +61,7 @@ class ActorWorkflows(WorkflowRunner):
 def _describe_live(run: WorkflowRun) -> dict[str, Any]:
     """Describe a run, with what only its activation knows: the tries that are under way, and whether it is blocked."""
     steps = {} if run.execution is None else run.execution.steps
+    # `calling` is the number of the try under way, or 0. A parked step only waits for its child workflow.
     running_tries = {name: step.calling for name, step in steps.items() if step.calling and not step.record.is_parked}
     description = describe(run.id, run.header, run.records.values(), running_tries, run.metadata)
     return description | {"status": run.status.value, "error": run.stop_reason}

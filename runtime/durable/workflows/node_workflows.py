@@ -92,6 +92,7 @@ class NodeWorkflows(Feature):
         """Follow a change of the cluster's membership."""
         self.parents.view_changed()
         # Another node may now own an idle actor, and change its runs. If this one still does, a poll finds them again.
+        # A list has a `due` only once its actor has gone idle. Closing it with None takes it off this node.
         of_idle_actors = [runs for runs in self.failed.values() if runs.due is not None]
         for runs in of_idle_actors:
             runs.close(None)
@@ -128,6 +129,8 @@ class NodeWorkflows(Feature):
             cell = self._activate(kind, key)
 
             async def stage() -> None:
+                # This wakes the step if it is waiting in memory. If its run is only being resumed, it asks its child
+                # anyway.
                 self.parents.ring(record_key)
                 workflows = self.find(cell)
                 if workflows is not None:

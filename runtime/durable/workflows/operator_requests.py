@@ -2,6 +2,9 @@
 
 Requests and answers are plain dicts. A request names a run by the ``row`` and the ``unique_id`` that a listing has
 given. Listing and showing read the store, and only cancelling and retrying activate the run's actor.
+
+A *cell* is an actor's activation, and a *kind* is a class as this node hosts it. ``cell.maintenance.run(stage)`` runs
+`stage` as a transaction of the actor, and returns None if that was saved, or else the reason.
 """
 
 from __future__ import annotations
@@ -172,6 +175,7 @@ class OperatorRequests:
         # An actor may have several rows, as after a renaming of its class. Each is read with the run's summary, if any.
         row_names = await store.rows_of(self._kind.actor, key)
         for row in await store.index_store().read_rows(row_names, archive_item(id)):
+            # The row's head says where its live runs are stored. `row.item` is the summary of the archived run, if any.
             _, head = split_head(row.payload)
             live = [] if head is None else await stored_runs(RowItems(store, row.id, head), id)
             if live:
@@ -193,6 +197,8 @@ class OperatorRequests:
         cancellation = Cancellation(children=bool(request.get("children")), force=bool(request.get("force")))
         # Release 0.4 ignores ``force``, and its answer lacks this. So the command can tell the operator.
         answer = {"is_forced": True} if cancellation.force and not is_retry else {}
+        # A busy actor should not keep a cancellation waiting. If this shortcut saves nothing, the turn below does the
+        # work, or finds the reason.
         if not is_retry and await self._cancel_if_active(cell, id, cancellation):
             return answer
 
@@ -215,6 +221,7 @@ class OperatorRequests:
             raise CallError(f"{cell.name}: {why_not_saved}", certainty=NOT_SENT)
         runner = self._node.find(cell)
         if runner is not None and (run := runner.table.get(id)) is not None:
+            # A forced cancellation is only saved so far. This ends the run, and does nothing after any other request.
             runner.end_if_forced(run)
         return answer
 

@@ -55,6 +55,7 @@ class RunAdmission:
         if not self._table and not cell.store.is_readable(cell.row.name):
             raise cell.error(WrongArguments, handler, f"{name}: its key is too long for runs; use a digest of it")
 
+        # This is the identity of a client or an HTTP user, and None for a call from a node of the cluster.
         client = caller_of(envelope)
         try:
             call = codec.pack([list(args), kwargs, envelope.trace, client and astuple(client)])
@@ -66,6 +67,7 @@ class RunAdmission:
             size = f"its arguments take {len(call)} bytes, and NodeConfig(max_state_bytes={most}) is the most"
             raise cell.error(WrongArguments, handler, f"{name} was not begun: {size}; pass their location instead")
 
+        # The arguments of all the actor's runs together have a limit too. The first run always fits.
         if self._table and self._table.call_bytes + len(call) > max(BYTES_MAX, 8 * most):
             if client is not None:
                 size = f"the arguments of the actor's runs take {self._table.call_bytes:,} bytes"

@@ -56,6 +56,8 @@ class ApprovalListing:
         """Check the arguments of `Node.approvals`, and return its iterator. Wrong ones raise before any iteration."""
         if limit is not None and (not isinstance(limit, int) or limit < 0):
             raise ValueError(f"{self._call}, limit={brief(limit)}): it takes a whole number, at least 0, or None")
+        # A cursor holds a place in the index, followed by the terminator `END`. The empty place is before all entries.
+        # A cursor that is damaged, or is from another listing, gives None.
         key = END if cursor is None else key_of_cursor(cursor, self._salt)
         if key is None:
             raise ValueError(f"{self._call}, after={brief(cursor)}): that is not a cursor of this class's approvals")
@@ -81,7 +83,11 @@ class ApprovalListing:
             raise
 
     async def _read(self, page: list[tuple[ApprovalEntry, str]]) -> list[PendingApproval]:
-        """Return the approvals of some entries that still take an answer. Each entry comes with its actor's row."""
+        """Return the approvals of some entries that still take an answer. Each entry comes with its actor's row.
+
+        An entry holds only keys. So the run's header and the approval's *note*, the record with its request and its
+        state, are read from the row.
+        """
         if not page:
             return []
         item_keys: defaultdict[str, list[str]] = defaultdict(list)
@@ -106,7 +112,10 @@ class ApprovalListing:
                 approval = approval_in(decode_record(note_item))
             except ValueError:
                 continue  # The run is damaged, which `Node.runs` shows.
+            # The note may have changed since the entry was read. It may even be that of a later approval of the same
+            # name.
             is_waiting = approval is not None and approval.entry == entry.key and approval.is_waiting_at(now)
+            # A header has an `error` if its run has failed, and such a run takes no answer.
             if approval is not None and is_waiting and header.error is None and self._has_workflow(header.method):
                 found.append(self._pending(entry, actor_keys[row], header, approval))
         if stale:

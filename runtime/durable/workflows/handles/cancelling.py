@@ -2,6 +2,9 @@
 
 The request of a handle is a message, and normally gets its turn like any other. But a Stop button must not wait behind
 a full mailbox while the run goes on. So at a busy actor it is saved with the runs' own records, which go first.
+
+The *cell* is the actor's activation. To *stage* a change is to add it to the actor's open transaction. The *sink* of a
+message is where its reply goes, and is a `Remembered` if the message has an idempotency key.
 """
 
 from __future__ import annotations
@@ -51,9 +54,11 @@ def may_force(runner: WorkflowRunner, call: Envelope) -> bool:
 
     An ``authorize`` hook sees only the verb ``cancel``. One that allows it must not let a user skip a refund.
     """
+    # Clients, HTTP users and limited nodes, which may make only some calls, have another prefix for their keys.
     if key_prefix_of(call) != MEMBER:
         return False
     sender = call.sink.first if isinstance(call.sink, Remembered) else call.sink
+    # The request is taken to come from this very node, which may be a limited one itself.
     if sender is None or sender.peer == runner.actor.node_id:
         return not runner.node.relay.is_limited
     # A request that another node has passed on may be here before its sender has connected, and shown its credential.
@@ -77,6 +82,7 @@ def stage_cancel(runner: WorkflowRunner, run: WorkflowRun, request: Cancellation
     # A handle sends its request again if the reply was lost. That must not count as a second cancellation.
     if request.token and request in cancellations(table.records(run)):
         return True
+    # Its end is saved or staged, its handler has ended, or it was cancelled by force already.
     if table.header(run) is None or runner.finisher.is_ending(run) or run.is_forced:
         return False
     if run.header.error is not None and not request.force:
@@ -100,6 +106,7 @@ async def cancel_in_turn(runner: WorkflowRunner, run: WorkflowRun, request: Canc
         return stage_cancel(runner, run, request)
 
     is_cancelled: bool = await transact(runner.cell, stage(), call)
+    # An ordinary cancellation reaches the handler through the history. A forced one ends the run here.
     runner.end_if_forced(run)
     return is_cancelled
 
@@ -115,6 +122,7 @@ def cancel_ahead_of_mailbox(runner: WorkflowRunner, run: WorkflowRun, request: C
     # The present turn may be a step of this very run. Its next step must not slip in before the cancellation.
     scheduler = None if run.execution is None else run.execution.scheduler
     if scheduler is not None:
+        # While `holds` is above 0, the scheduler starts no step and delivers no step's outcome.
         scheduler.holds += 1
 
     def stage() -> None:
@@ -154,11 +162,13 @@ class Overtaking:
         """
         runner = self._runner
         cell = runner.cell
+        # A handle's request is named like "place#cancel".
         name, verb = split_verb(envelope.message.name)
         parsed = parse_request(envelope.args) if verb == "cancel" else None
         if parsed is None or runner.is_closed or not cell.life.is_serving or self._waiting >= OVERTAKING_MAX:
             return False
         id, request = parsed
+        # These get an ordinary turn, which deals with the idempotency key, or refuses the forced cancellation.
         if isinstance(envelope.sink, Remembered) or (request.force and not may_force(runner, envelope)):
             return False
         run = find_own_live_run(runner, cell.kind.actor.messages[name], id, envelope)
@@ -187,6 +197,7 @@ class Overtaking:
         else:
             what = f"{name}: a cancellation is not saved yet. It will be, when the actor's present turn has ended"
             error = cell.error(CallTimeout, envelope.message, what, MAYBE_EXECUTED)
+            # No call to the store has failed meanwhile, so tell the handle that only a long turn is in the way.
             if cell.store.failures.count == store_failures:
                 vars(error)[ACTOR_IS_BUSY] = True
             sink.fail(envelope.number, error)

@@ -58,6 +58,7 @@ class ExpirySweep:
 
     def _owns(self, row: str) -> bool:
         """Return whether it is for this node to remove the runs of a row. Any node may for a spawned actor."""
+        # A row's name holds its actor's class and key. If it cannot be parsed, the whole name serves as the key.
         _, key = actor_of_row(row) or ("", row)
         return is_spawned(key) or self._host.kinds.owner_or_none(self._kind, key) == self._host.node_id
 

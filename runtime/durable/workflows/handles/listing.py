@@ -218,6 +218,7 @@ class RunIndex:
             if row not in items:
                 continue
             # The entry says that its run is live, but the run is nowhere.
+            # `extent` is the key prefix of a live run's items, and is empty in the entry of an archived run.
             if entry.extent and items[row].keys().isdisjoint(listed.item_keys):
                 stale.append(listed)
             state = _stored_state(entry, items[row], now)
@@ -293,6 +294,7 @@ def _stored_state(entry: IndexEntry, items: dict[str, bytes], now: float) -> tup
 
     None means that the run is gone, or has expired by the Unix time `now`.
     """
+    # A live run's header is under this key. Once the run has ended, it has a summary in the archive, or nothing.
     live_header = items.get(entry.extent + entry.unique_id)
     if live_header is not None:
         try:

@@ -72,11 +72,14 @@ def key_prefix_of(envelope: Envelope) -> str | None:
 
     That is `MEMBER` for a full member. An HTTP user gets None, because only digests of their keys are stored.
     """
+    # This is the identity of a client or an HTTP user, and None for a message from a node of the cluster.
     client = caller_of(envelope)
     if client is not None:
         return None if client.signed_by == HTTP_SIGNER else f"client {client.name}: "
+    # The sink is where the reply goes. If the message has an idempotency key, a `Remembered` wraps that.
     sink = envelope.sink.first if isinstance(envelope.sink, Remembered) else envelope.sink
     node = getattr(sink, "identity", None)  # Only the link to another node has one.
+    # The certificate of a limited node lists what it may call. That of a full member has no such list.
     is_limited_node = node is not None and node.allow is not None
     return f"node {node.name}: " if node is not None and is_limited_node else MEMBER
 
@@ -97,6 +100,7 @@ def find_own_live_run(runner: WorkflowRunner, handler: Message, id: object, enve
     if not isinstance(id, str):
         return None
     run = _Search(runner, handler, id, key_prefix_of(envelope)).own_live()
+    # A unique id finds a run of any workflow, so check that it is of this one, under its name or an alias.
     return run if run is not None and run.header.method in runner.cell.kind.actor.names_of(handler.name) else None
 
 
@@ -129,7 +133,11 @@ class _Search:
             self._shared_keys = [sharer + id for sharer in sharing_prefixes]
 
     async def find(self) -> Found | None:
-        """Return the run. The unique id and the caller's own key count first, even if their run has ended."""
+        """Return the run. The unique id and the caller's own key count first, even if their run has ended.
+
+        The order is: the caller's own run, live, archived, or as a stored reply, and then somebody else's, live or
+        archived. A run counts only if it is of this workflow, whose name and aliases are in `_names`.
+        """
         live = self.own_live()
         if live is not None:
             return live if live.header.method in self._names else None
@@ -166,6 +174,7 @@ class _Search:
 
     def _live_of_other(self) -> WorkflowRun | None:
         """Return a live run that somebody else has begun with the id as their key, if this caller may find it."""
+        # A full member may find anybody's run. `bare_key` strips the prefix that names a key's owner.
         if self._is_member:
             for run in self._table:
                 if run.header.method in self._names and self._id in map(bare_key, keys_of(run.header, run.metadata)):
@@ -236,7 +245,11 @@ def unknown_run(cell: TransactionalCell, handler: Message, id: object) -> BaseEx
 async def outcome_of(
     cell: TransactionalCell, handler: Message, found: ArchivedRun | StoredReply
 ) -> tuple[Any, BaseException | None]:
-    """Return ``(result, None)`` or ``(None, exception)`` for a run that has ended."""
+    """Return ``(result, None)`` or ``(None, exception)`` for a run that has ended.
+
+    A `StoredReply` holds the outcome itself. That of an archived run is read from the store: bytes for a result, and
+    otherwise an encoded exception. The exception is marked as final, so that the handle does not ask again.
+    """
     codec = cell.store.codec
     if isinstance(found, StoredReply):
         if found.failure is None:

@@ -43,6 +43,7 @@ async def answer(runner: WorkflowRunner, verb: RunVerb, call: Envelope) -> Any:
             if request.force and not may_force(runner, call):
                 raise refusal_of_force(runner, call)
             found = await _require_run(runner, id, call)
+            # Only a live run is a `WorkflowRun`. For one that has ended, the answer is False.
             return isinstance(found, WorkflowRun) and await cancel_in_turn(runner, found, request, call)
         case "approvals", [id]:
             return approvals_for_caller(runner, await _require_run(runner, id, call), call)
@@ -64,8 +65,10 @@ async def _wait_for_replay(run: WorkflowRun) -> None:
 
 def status_for_handle(found: Found) -> str:
     """Return a run's status. That of a live run takes into account what is not saved, but known."""
+    # Only a live run is a `WorkflowRun`. What is left of one that has ended knows its final status.
     if not isinstance(found, WorkflowRun):
         return str(found.status)
+    # A cancellation with `force=True` is saved, and the write of the run's end is about to follow.
     if found.is_forced:
         return "cancelled"
     # A run that was blocked before stays so, until a replay has got through its history with the deployed code.
@@ -73,6 +76,7 @@ def status_for_handle(found: Found) -> str:
     if execution is None:
         is_unproven = found.status is RunStatus.RUNNING  # It is about to be resumed.
     else:
+        # `order` is the queue of the recorded outcomes that the replay has yet to deliver.
         is_unproven = not (execution.is_evicted or execution.has_saved_outcome or execution.scheduler.order.is_empty)
     return "blocked" if found.was_blocked and is_unproven else str(found.status)
 
@@ -90,6 +94,7 @@ async def steps_of(runner: WorkflowRunner, found: Found) -> list[dict[str, Any]]
     if isinstance(found, WorkflowRun):
         # A try that is under way is not in the history. Only the execution knows of it.
         active_steps = () if found.execution is None else found.execution.steps.values()
+        # `calling` is the number of the try under way, or 0. A parked step only waits for its child workflow.
         running = [step.record for step in active_steps if step.calling and not step.record.is_parked]
         has_failed = found.header.error is not None
         return describe_steps(found.records.values(), found.metadata, running, has_ended=has_failed)

@@ -33,6 +33,8 @@ def _rewind_to(step: str | None, records: list[StepRecord], metadata: RunMetadat
 
 def stage_retry_of_failed(runner: WorkflowRunner, run: WorkflowRun, from_step: str | None) -> None:
     """Resume a failed run that is waiting for an operator, at its failed steps or at the earlier step `from_step`."""
+    # Only a failed run has an `error`. A blocked one needs a deployment instead, and one that is ending is about to
+    # give its failure to a caller.
     if run.header.error is None or run.blocked_reason is not None or runner.finisher.is_ending(run):
         raise ValueError(f"the run is {run.status}; only one that has failed or ended can be retried")
     changes = _rewind_to(from_step, list(run.records.values()), run.metadata)
@@ -41,6 +43,7 @@ def stage_retry_of_failed(runner: WorkflowRunner, run: WorkflowRun, from_step: s
             runner.table.stage_record(run, record)
         elif run.records[name].kind != CANCEL:  # A cancellation stands, so that the retried run only compensates.
             runner.table.stage_removal(run, name)
+    # This clears the failure. The run gets a new execution when the write has succeeded, or when its queue lets it.
     runner.stage_retry(run)
 
 
@@ -76,6 +79,7 @@ async def stage_retry_of_archived(runner: WorkflowRunner, archived: ArchivedRun,
     header = RunHeader(old.method, old.began, old.key, old.arguments, is_cancelled=is_cancelled)
     last_order = int(max((record.order for record in unchanged), default=0))
     run = WorkflowRun(id, header, call, last_order=last_order)
+    # The extras are the record that says, among other things, how often the run has continued as new.
     if EXTRAS_RECORD in stored_by_name:  # The keys of its records depend on its round.
         run.extras = extras_in(stored_by_name[EXTRAS_RECORD])
     table.stage_new(run, is_started=True, events=archived.metadata.events, joined=archived.metadata.joined)
@@ -85,4 +89,5 @@ async def stage_retry_of_archived(runner: WorkflowRunner, archived: ArchivedRun,
     for changed in changes.values():
         if changed is not None:
             table.stage_record(run, changed)
+    # Tell the replay that the history up to here has gaps from a retry, and not from changed code.
     table.stage_extras(run, rewound_until=run.last_order)

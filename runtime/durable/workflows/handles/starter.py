@@ -2,6 +2,10 @@
 
 That turn does not run the workflow. It saves the call as a new run, or finds the run that the call's idempotency key
 already has. The run gets its execution once the write has succeeded, and the actor is free for its next message.
+
+The *cell* is the actor's activation. To *stage* a change is to add it to the actor's open transaction, and `transact`
+runs a coroutine as such a transaction and saves it. The *sink* of a message is where its reply goes. A *parent* is a
+workflow that calls this one as a step. It is *parked* once it has been promised a wake-up instead of an answer.
 """
 
 from __future__ import annotations
@@ -72,6 +76,7 @@ class RunStarter:
         If that run has ended, return or raise its outcome. Otherwise return None, and leave an ask waiting for the run.
         """
         sink = envelope.sink
+        # This describes the step of another workflow that has made the call, and is None for any other caller.
         parent_step = StepAsk.of(envelope)
         run = None
         if isinstance(sink, Remembered):
@@ -150,6 +155,7 @@ class RunStarter:
 
         It does not if release 0.3 has begun the run, or if a deployment has changed the step's options.
         """
+        # `row` and `item` locate the record of the parent's step. `may_park` says whether that step can be parked.
         recorded = parent_in(run.records)
         if recorded == StepAsk(step.row, step.item, step.may_park):
             return
@@ -238,6 +244,7 @@ class RunStarter:
                     self._stage_join(other, sink, sent_id)
                     return other
         elif not is_cancelled and queues.overlap(name) == "replace":
+            # The others are cancelled, and the new run waits in the queue until they have ended.
             self._stage_replacement(name)
 
         header = RunHeader(name, table.next_began(self._cell.host.dates.now()))
@@ -262,6 +269,7 @@ class RunStarter:
     def _stage_join(self, run: WorkflowRun, sink: Sink | None, sent_id: str | None) -> None:
         """Let a call's idempotency key, or the id that ``send`` has returned for it, find the run that it joins."""
         joined = dict(self._table.metadata(run).joined)
+        # The call still shares the run, but a retry of it will not find the run by its key.
         if len(joined) >= JOINED_MAX:
             return
         if isinstance(sink, Remembered):

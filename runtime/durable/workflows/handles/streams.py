@@ -8,6 +8,10 @@ that None.
 
 The empty items are heartbeats, by which a handle knows that the node is still there. A stream holds no turn. It does
 not keep its actor from moving either: it is cut off, and the handle opens another at the new node.
+
+The *cell* is the actor's activation, and the *sink* of a request is where its replies go. A run that was found is a
+`WorkflowRun` if it is live, an `ArchivedRun` if it has ended and is kept, and a `StoredReply` if only its outcome is
+left. A live run's *feed* holds the events that its steps emit, and wakes those who wait for any change of the run.
 """
 
 from __future__ import annotations
@@ -89,6 +93,7 @@ class RunStreams:
         A stream stays while a function of its run is still executing here. The move waits for that anyway, and the
         followers should get what it emits meanwhile.
         """
+        # Each stream is one of the calls that run beside the actor's turns. Without any such call there is no stream.
         side_turns = self._cell.side
         if side_turns is None:
             return
@@ -168,6 +173,7 @@ class RunStreams:
         last_heartbeat = -1  # So a heartbeat comes at once, and the follower knows that the run was found.
         last_sent = -math.inf
         while True:
+            # A run that continues as new drops its oldest events, perhaps before this follower has read them.
             follower.skip_to(log.first)
             events = log.part(follower.index, BATCH_BYTES)
             if events:
@@ -178,6 +184,7 @@ class RunStreams:
                 if comes_quickly and follower.index == log.end:
                     await asyncio.sleep(GATHER)
                     last_sent = monotonic()
+            # All events are sent, and the run has ended, or has failed and waits for an operator.
             elif run not in self._runner.table or run.header.error is not None:
                 return
             elif last_heartbeat != self._heartbeats:
@@ -227,6 +234,7 @@ class RunStreams:
         if run.header.failure is not None:
             # The run has failed earlier, and was kept because nobody was there to hear of it. Now somebody is.
             self._runner.finisher.finish(run, None, rebuild_error(run.header.failure, cell.store.codec))
+        # The handle wants a heartbeat at once, unless the run is about to end anyway. No count of heartbeats is -1.
         if starts_with_one and not (run.is_forced or self._runner.finisher.is_ending(run)):
             last_heartbeat = -1
         while waiter.outcome is None:
@@ -245,6 +253,7 @@ def _final_status(found: Found) -> str | None:
     """Return the status of a run whose follower has come to its end."""
     if not isinstance(found, WorkflowRun):
         return found.status
+    # It was live when it was found. `ended_as` is set when it ends, but not when it stays as failed for an operator.
     return found.ended_as or ("failed" if found.header.error is not None else None)
 
 

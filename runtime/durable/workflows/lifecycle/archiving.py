@@ -36,7 +36,12 @@ class RunOutcome(NamedTuple):
 
 
 def stage_archive(table: RunTable, run: WorkflowRun, outcome: RunOutcome, now: float, seconds: float) -> None:
-    """Archive a run for some `seconds` from the Unix time `now`, in the open transaction. `stage_end` must follow."""
+    """Archive a run for some `seconds` from the Unix time `now`, in the open transaction. `stage_end` must follow.
+
+    The archive keeps an ended run for its handles and for operators, as items in the actor's row. A run is archived
+    *whole*, with its arguments and the results of its steps, only if those were read back and are not too large. Only
+    then can an operator retry it. `RunTable.stage_end` is what removes the live run.
+    """
     header = table.header(run)
     assert header is not None, "the run has not been ended yet"
 

@@ -1,4 +1,7 @@
-"""`CellHost`: implements `ActorHost` for the cell of a durable actor. The protocol documents each member."""
+"""`CellHost`: implements `ActorHost` for the cell of a durable actor. The protocol documents each member.
+
+The *cell* is the runtime's object for one activation of an actor, and its *host* is the node.
+"""
 
 from __future__ import annotations
 
@@ -75,7 +78,10 @@ class CellHost(ActorHost):
         return actor_type.options.supervision.backoff
 
     def is_turn_method(self, function: object) -> bool:
-        """Return whether `function` is a method of this actor that must run as a turn."""
+        """Return whether `function` is a method of this actor that must run as a turn.
+
+        A turn has the actor to itself, and its changes to the state are saved in one write with the step's outcome.
+        """
         cell = self._cell
         if getattr(function, "__self__", None) is not cell.actor:
             return False
@@ -114,7 +120,11 @@ class CellHost(ActorHost):
         return cell.life.is_serving and cell.is_sound and self._node.gate.is_open
 
     async def wait_for_lease(self) -> bool:
-        """Wait until the node holds its lease. Return False if this activation must not start a step any more."""
+        """Wait until the node holds its lease. Return False if this activation must not start a step any more.
+
+        The lease is the node's right to run its actors. An activation is *sound* while its state is known to match its
+        row.
+        """
         lease = self._node.gate
         if not lease.is_open:
             try:

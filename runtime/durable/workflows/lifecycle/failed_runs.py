@@ -46,6 +46,7 @@ class FailedRuns:
 
     def update(self, run: WorkflowRun, actor_name: str, *, is_stored: bool) -> None:
         """List a run if it is stored and is failed or blocked, and otherwise take it off the list."""
+        # A run has a `stop_reason` exactly while it is failed or blocked. The fields are those of a stuck message.
         if is_stored and run.stop_reason is not None:
             self.aside[run.id] = {
                 "actor": actor_name,

@@ -5,6 +5,10 @@ moves the run into the archive if its handler has ``keep=``, if it was started f
 
 A failure must not go unnoticed. So if no caller is there to get it, the run is not deleted. It is *put aside*: it stays
 with the status ``failed`` until a call with its key comes, or an operator retries or drops it.
+
+The *cell* is the actor's activation. To *stage* a change is to add it to the actor's open transaction, and the *writer*
+saves such changes in turns of its own. A *parent* is a workflow that has called this run as a step. It is *parked* if
+it was promised a wake-up, so that it may leave memory until this run ends.
 """
 
 from __future__ import annotations
@@ -84,8 +88,10 @@ class RunFinisher:
     def parent_has_asked(self, run: WorkflowRun, *, is_new: bool) -> None:
         """React to a step of another workflow that has begun to wait for a run. `is_new`: it has started the run."""
         if run in self._ending:
+            # The run's end may be waiting for just this ask, so that a failure has a caller to go to.
             self._ending[run].set()
         elif is_new:
+            # Most children end within a moment, and then answer the ask directly.
             self._parking.park_later(run)
         else:
             self._parking.park(run)
@@ -97,6 +103,7 @@ class RunFinisher:
 
         This is also called when a caller comes for a run that was put aside, and then gives that caller its failure.
         """
+        # Its end is under way already, and will answer all callers.
         if run in self._ending:
             return
         self._ending[run] = asyncio.Event()
@@ -132,6 +139,8 @@ class RunFinisher:
         if error is None:
             outcome = RunOutcome(RunStatus.DONE.value, self._encode_result(run, result))
         else:
+            # A run that was put aside has its exception in its header. A forced cancellation replaces that. A *final*
+            # error tells a caller that asking again would only repeat it.
             earlier_failure = None if run.is_forced else run.header.failure
             failure = earlier_failure or self._encode_error(mark_final(error))
             is_cancellation = all(isinstance(leaf, RunCancelled) for leaf in leaves(error))
@@ -145,6 +154,7 @@ class RunFinisher:
             outcome = RunOutcome(status.value, failure, as_text(failure))
 
         run.ended_as = outcome.status
+        # An operator can retry an archived run only if its arguments and results are archived with it.
         may_be_retried = bool(self._options(run).keep) or outcome.status == RunStatus.FAILED
         if may_be_retried and self._archive_seconds(run):
             self._start_task(self._read_back_and_save_end(run, result, error, outcome))
@@ -163,6 +173,7 @@ class RunFinisher:
         """
         store = self._cell.store
         is_archived = bool(self._archive_seconds(run))
+        # Only the archive, or a retried call with one of the run's idempotency keys, could ask for it later.
         if not is_archived and not keys_of(run.header, self._table.metadata(run)):
             return b""
         try:
@@ -192,6 +203,7 @@ class RunFinisher:
         # Somebody may still come with its handle, or to follow its events. They get as long as an idempotency key.
         unsaved_log = None if run.feed is None else run.feed.log
         has_events = run.metadata.events or (unsaved_log is not None and unsaved_log.events)
+        # `needs` lists the features that the run has used. `is_started` says that `start` has returned a handle for it.
         has_approvals = NEEDS_APPROVAL in run.extras.needs  # an approver may repeat the answer that has ended it
         return KEEP if has_events or has_approvals or self._table.metadata(run).is_started else None
 
@@ -226,18 +238,24 @@ class RunFinisher:
                 # A reply expires after a day, but the parent may ask later. The run's own key has the last reply.
                 stage_receipt(cell, parent, header.key, replies[-1].reply)
             if archive_seconds:
+                # Archive the history without the steps that failed, so that a retry runs those again.
                 if error is not None and outcome.status == RunStatus.FAILED:
                     self._stage_rewind(run, error)
                 table.stage_emitted(run)
                 stage_archive(table, run, outcome, cell.host.dates.latest(), archive_seconds)
             table.stage_end(run, is_archived=bool(archive_seconds))
+            # If the handler has an `overlap` option, the same write lets its next queued run begin.
             self._queues.stage_next(header.method)
 
         saved = self._writer.save(stage, run)
         saved.add_done_callback(lambda _: self._answer_callers(run, result, error), context=Context())
 
     def _replies_to_keys(self, run: WorkflowRun, result: Any, outcome: RunOutcome, seconds: float) -> list[Reply]:
-        """Return the replies to store for some `seconds`, one for the idempotency key of each of a run's calls."""
+        """Return the replies to store for some `seconds`, one for the idempotency key of each of a run's calls.
+
+        A retried call gets such a reply instead of a second run. `outcome.value` is bytes if the run has a result, and
+        otherwise an encoded exception, which is stored together with the run's status.
+        """
         has_result = isinstance(outcome.value, bytes)
         parts = (result,) if has_result else (None, outcome.value, outcome.status)
         # The staged metadata, because the open transaction may be joining one more call to the run.
@@ -249,6 +267,7 @@ class RunFinisher:
 
     def _answer_callers(self, run: WorkflowRun, result: Any, error: BaseException | None) -> None:
         """Give the waiting callers a run's outcome. If its end was not saved after all, they wait on."""
+        # The table drops a run only when the write of its end has succeeded.
         if run in self._table:
             return
         self._ending.pop(run, None)
@@ -275,6 +294,8 @@ class RunFinisher:
         if run.header.failure is not None or execution is None:
             return  # this was done when the run was put aside
         records = {record.name: record for record in table.records(run)}
+        # The outcomes up to `acted_until` stay, because the handler has taken further steps after it got them. Of the
+        # later ones, failed and abandoned steps are reset or removed (None), and fired timers are removed.
         changes = for_retry(records.values(), execution.acted_until, execution.steps_behind(error))
         for name, record in changes.items():
             if record is None:
@@ -357,6 +378,7 @@ class RunFinisher:
         cell = self._cell
         node = cell.host
         assert caller.sink is not None
+        # The actor was stopped, and the node is holding its row in order to delete it.
         is_being_deleted = cell.life.reason == "stopped" and cell.row.name in cell.store.held_rows
         has_idempotency_key = isinstance(caller.sink, Remembered)
         if is_being_deleted:
@@ -364,6 +386,7 @@ class RunFinisher:
             text = f"{self._name(run)} was stopped, because its actor is being deleted"
             caller.sink.fail(caller.number, mark_final(cell.error(RunCancelled, caller.message, text, MAYBE_EXECUTED)))
         elif has_idempotency_key and (not node.is_leaving or node.lifecycle.has_successors()):
+            # The next activation, here or on another node, handles the ask again and finds the run by its key.
             cell.put_back(caller)
         else:
             text = (

@@ -40,6 +40,7 @@ class ForcedEnds:
         run.is_forced = True
         if run.execution is not None:
             run.execution.is_forced = True
+        # Children are found through an execution. A run that is failed, blocked or queued gets none if it has none yet.
         has_run_here = run.execution is not None or (run.stop_reason is None and not run.metadata.is_queued)
         if has_run_here and any(request.children for request in cancellations(run.records.values())):
             self._actor.background(self._cancel_children_and_finish(run))
@@ -61,6 +62,8 @@ class ForcedEnds:
         execution = run.execution
         if execution is not None:
             children = execution.children
+            # First the children of steps that have ended without them, as after a timeout. Then those of the steps
+            # under way. `cancel` does nothing for a step that has no child.
             children.cancel_left_behind()
             for step in execution.steps.values():
                 if not step.record.has_result:
@@ -86,6 +89,7 @@ class ForcedEnds:
 
 def _has_reached_its_steps(run: WorkflowRun) -> bool:
     """Return whether a run's replay has come as far as it can, so that its execution knows the steps under way."""
+    # A run with a `stop_reason` is failed or blocked, and will get no execution.
     if run.execution is None:
         return run.stop_reason is not None  # Otherwise it is about to be resumed, or its history is being read.
     return not run.execution.is_replaying

@@ -3,6 +3,9 @@
 A run holds no turn, but only a turn may write the actor's row. So the writer takes turns of its own, which go ahead of
 the mailbox. Each of them saves all changes that are waiting, so many steps and runs share one write. A write that fails
 is tried again for as long as the activation lasts.
+
+The *cell* is the actor's activation. It is *sound* while its state is known to match its row, and otherwise can save
+nothing more. A *change* is a function that *stages* something, which means that it adds it to the open transaction.
 """
 
 from __future__ import annotations
@@ -122,6 +125,8 @@ class HistoryWriter:
         if self._is_stopped:
             return
         self._is_on_fast_path = True
+        # `NOT_NOW` means that it takes an ordinary turn. `SUSPENDED` means that the write is under way, and that
+        # `reply` or `fail` will be called when it ends.
         result = save_items_now(self._cell, self.envelope, self._table, self._stage_waiting)
         if result is NOT_NOW:
             self._is_on_fast_path = False
@@ -134,6 +139,8 @@ class HistoryWriter:
         """Be the handler of a queued turn: add the waiting changes to its transaction."""
         cell = self._cell
         assert cell.transaction is not None
+        # `before` is the state as this turn has found it. If that is not what was last saved, no turn has made the
+        # change.
         has_stray_change = cell.transaction.before not in (None, cell.state.last_saved)
         if has_stray_change and not self._has_warned_of_stray_change:
             self._has_warned_of_stray_change = True

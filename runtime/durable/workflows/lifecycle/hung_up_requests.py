@@ -22,7 +22,11 @@ if TYPE_CHECKING:
 
 
 def keep_without_caller(cell: Cell, sink: Sink, number: int) -> bool:
-    """If a cancelled ask is an HTTP user's, and has yet to start its run, leave it where it waits and return True."""
+    """If a cancelled ask is an HTTP user's, and has yet to start its run, leave it where it waits and return True.
+
+    `cell` is the actor's activation. `sink`, where the reply would go, and `number` identify the ask. It is either in
+    the mailbox, or *parked* in front of it because the mailbox is full.
+    """
     parked = cell.parked.get((sink, number)) if cell.parked else None
     envelope = cell.find((sink, number)) if parked is None else parked[0]
     if envelope is None or not _starts_run_for_http_user(envelope):
@@ -37,13 +41,16 @@ def keep_without_caller(cell: Cell, sink: Sink, number: int) -> bool:
 
 
 def _starts_run_for_http_user(envelope: Envelope) -> bool:
+    """Return whether a message is an HTTP user's call of a workflow, and not a request of a handle."""
     sink = envelope.sink
     if not (isinstance(sink, ClientSink) and sink.caller.signed_by == HTTP_SIGNER):
         return False
+    # A handle's request has a verb behind the workflow's name, as in "place#status".
     verb = split_verb(envelope.message.name)[1]
     return envelope.message.options.resumable and verb is None
 
 
 def _give_up_parked(cell: Cell, envelope: Envelope) -> None:
+    """At its deadline, make a dead letter of a request that is still waiting for room in the mailbox."""
     if cell.parked and cell.parked.pop((envelope.sink, envelope.number), None) is not None:
         cell.host.dead_letter(cell, envelope, "its caller has hung up, and the mailbox stayed full")

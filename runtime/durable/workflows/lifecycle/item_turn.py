@@ -1,6 +1,9 @@
 """A fast path for saving records: a turn that changes only the row's items, and leaves the state as it was saved.
 
 Most steps end with such a write. It runs no handler, so it needs no task, and no copy of the state to roll back to.
+
+The *cell* is the actor's activation. *Items* are the entries that are stored beside the state in the actor's row, such
+as the records of steps. The row's *head* says which ranges of items it has.
 """
 
 from __future__ import annotations
@@ -43,6 +46,7 @@ def save_items_now(cell: TransactionalCell, envelope: Envelope, table: RunTable,
     turn = _ItemTurn(cell, envelope, marks=False)
     try:
         stage()
+        # A stored reply to an idempotency key needs a fully planned write. Without one, the last write may serve again.
         write = None if turn.replies else _write_like_last(cell, table)
         if write is None:
             write = turn.plan(saved_state)[0]
@@ -57,7 +61,9 @@ def save_items_now(cell: TransactionalCell, envelope: Envelope, table: RunTable,
 
 def _may_take_fast_path(cell: TransactionalCell) -> bool:
     """Return whether no turn is running, the actor may write at once, and its state is known to be unchanged."""
+    # `task` runs the actor's ordinary turns, and `side` has the calls that run beside those.
     is_busy = cell.task is not None or (cell.side is not None and cell.side.blocking)
+    # The activation takes messages, its state is known to match its row, and the node holds its lease.
     may_write = cell.life.is_serving and cell.is_sound and cell.host.gate.is_open
     if is_busy or not may_write or cell.must_wait:
         return False
@@ -75,7 +81,9 @@ def _write_like_last(cell: TransactionalCell, table: RunTable) -> Write | None:
     items = cell.items
     if last is None or items is None or not items.changes or items.has_new_head:
         return None
+    # The workflows are one participant in the actor's transactions. Any other, such as an outbox, may add to the write.
     has_other_features = len(cell.participants) > 1
+    # The write also says when the row is next due. That changes when the runs go idle, or the last one ends.
     changes_wakeup = table.staged_wakeup is not None or not table.will_have_runs
     if has_other_features or changes_wakeup:
         return None

@@ -16,6 +16,7 @@ async def has_orphan(runner: WorkflowRunner) -> bool:
     It reads the store and does not ask the parent's actor, because a turn of that actor may be waiting for the answer.
     """
     for run in list(runner.table):
+        # A child's history names the row of its parent's actor, and as `item` the key of the calling step's record.
         parent = parent_in(run.records)
         if parent is None:
             continue

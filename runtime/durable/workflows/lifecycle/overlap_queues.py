@@ -2,6 +2,9 @@
 
 A run that must wait is saved as *queued*. The write that ends a run, or marks it as failed, also starts the next one.
 So at most one run of a queue has begun, wherever a crash comes.
+
+To *stage* a change is to add it to the actor's open transaction. When a write has cleared a run's ``is_queued``, the
+runner gives that run an execution. ``overlap="allow"``, the default, lets runs execute side by side.
 """
 
 from __future__ import annotations
@@ -48,6 +51,7 @@ class OverlapQueues:
         if self.overlap(method) == "allow":
             return
         queue = self._queues.setdefault(self._queue_id(method), {})
+        # The table has the runs that have not ended. A header has an `error` while its run is failed.
         if run in self._table and run.header.error is None:
             queue[run] = None
         else:
@@ -65,6 +69,7 @@ class OverlapQueues:
         ]
         for runs in (saved, joining):
             for run in runs:
+                # This is None if the open transaction ends the run, and has an `error` if it marks the run as failed.
                 header = table.header(run)
                 if header is not None and header.error is None:
                     yield run
@@ -78,7 +83,10 @@ class OverlapQueues:
         return next(self.of(run.header.method), run) is run
 
     def stage_return(self, run: WorkflowRun) -> None:
-        """Put a run that an operator retries at the back of its queue, in the open transaction."""
+        """Put a run that an operator retries at the back of its queue, in the open transaction.
+
+        If no other run is in the queue, it may begin at once.
+        """
         table = self._table
         if any(other is not run for other in self.of(run.header.method)):
             # Without a new time, its old start time would move it to the front when the runs are next loaded.

@@ -36,6 +36,7 @@ class ParentParking:
 
     def run_loaded(self, run: WorkflowRun) -> None:
         """Take a run from an earlier activation. Whether that has parked its parent is not stored, so assume it."""
+        # The history names the workflow step that has started the run, if any, and whether that step can be parked.
         parent = parent_in(run.records)
         if parent is not None and parent.may_park:
             self._may_have_parked.add(run)
@@ -65,12 +66,16 @@ class ParentParking:
         if parent is None or cell.spawn_state is not None or not self._wakeups.is_agreed:
             return
         for caller in self._callers.waiting(run):
+            # This is None unless the ask comes from a workflow's step. `row` and `item` locate that step's record. It
+            # may not be parked if it has a time limit, which is kept in memory, or if no other node could activate its
+            # actor.
             step = StepAsk.of(caller)
             # Another step may have joined the run, but only the recorded parent will be woken.
             is_parent = step is not None and (step.row, step.item) == (parent.row, parent.item)
             if step is not None and is_parent and step.may_park and caller.sink is not None:
                 self._may_have_parked.add(run)
                 self._callers.remove(run, caller)
+                # The promise is sent as a special error, which the parent's step recognises.
                 caller.sink.fail(caller.number, parking(cell, caller))
 
     def parent_to_wake(self, run: WorkflowRun) -> StepAsk | None:

@@ -38,6 +38,7 @@ class WorkflowRun:
         progress_before_replay: For ``cluster(replay=True)``: how far its previous execution had come.
         ended_as: The status with which it is ending, once that is decided.
         unstored: If its result cannot be stored, the error that is stored in its place.
+        extras: Further stored facts, such as its round and the features that a node needs to execute it.
     """
 
     id: str
@@ -75,11 +76,14 @@ class WorkflowRun:
         """Whether it was cancelled before it took any step, so that it ends without being executed."""
         is_cancelled = self.metadata.is_queued and self.header.is_cancelled and self.header.error is None
         # A failed run that a retry has queued again has taken steps, and must get the chance to compensate.
+        # The records whose names begin with `INTERNAL` are the engine's own, such as that of the cancellation.
         return is_cancelled and all(name[0] == INTERNAL for name in self.records)
 
     @property
     def idleness(self) -> Idleness:
         """Whether it only waits, and whether it lets its actor leave memory."""
+        # `BUSY` says no to both. A failed or blocked run is never saved as waiting, so its row stays due, and each new
+        # owner of the actor learns of it.
         if self.stop_reason is not None:
             return BUSY
         if self.metadata.is_queued:  # the write that ends the run ahead of it will start it

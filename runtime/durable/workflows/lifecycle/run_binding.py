@@ -1,4 +1,8 @@
-"""`RunBinding`: implements `RunHost`, by binding the parts of an activation to one run."""
+"""`RunBinding`: implements `RunHost`, by binding the parts of an activation to one run.
+
+The *cell* is the actor's activation. To *stage* a change is to add it to the actor's open transaction. A run's *extras*
+are stored facts that outlast a *round*, which is the part of a run between two calls of ``continue_as_new``.
+"""
 
 from __future__ import annotations
 
@@ -171,7 +175,11 @@ class RunBinding:
         self._runner.block(self._run, reason)
 
     def continue_as_new(self, call: bytes, delivered_until: float, *, is_cancellation_pending: bool) -> None:
-        """Replace the run's call and empty its history in one write, and then give it a new execution."""
+        """Replace the run's call and empty its history in one write, and then give it a new execution.
+
+        `call` is the new call, encoded. A cancellation carries over if it lies behind the place `delivered_until` in
+        the old history, or if `is_cancellation_pending` says that the handler had yet to get its `RunCancelled`.
+        """
         runner = self._runner
         run = self._run
         kept_from = run.extras.kept_from_event
@@ -191,6 +199,7 @@ class RunBinding:
             save()
 
         # Only the log of events tells whether old ones are to be dropped now.
+        # The *events* are the items that steps emit for followers. The log is None until the stored ones are read.
         has_emitted = run.metadata.events > run.extras.round_first_event
         if has_emitted and self.feed().log is None:
             runner.actor.background(load_events_and_save())

@@ -2,6 +2,11 @@
 
 Runs are written with the actor's row, in the same transaction as its state. A method whose name begins with ``stage``
 adds a change to that transaction. The `WorkflowRun` objects change only in `commit`, when the write has succeeded.
+
+A run is stored as *items* of that row: its header, its call, and its records. A record's ``order`` is its place in the
+history. The *metadata* and the *extras* are two special records with further facts, and outlast a *round*, which is the
+part of a run between two calls of ``continue_as_new``. The row's head has an *extent* for the runs, which holds their
+key prefix, their number, and the size of their largest item. The *index* lists a class's runs by their status.
 """
 
 from __future__ import annotations
@@ -250,6 +255,7 @@ class RunTable:
             self._staged.entries[entry] = True
             new = new._replace(entry=entry)
         if new != old:
+            # The header is unchanged, but `commit` reports only the runs that are listed here.
             self._staged.headers[run] = header
             self._staged.metadata[run] = new
             self._set_record_item(run, METADATA_RECORD, encode_record(metadata_record(new)))
@@ -278,10 +284,12 @@ class RunTable:
         old = self.header(run)
         if old is None:
             return
+        # `after` is the state machine of a run's status. Many events leave the header as it is, and need no write.
         new = after(old, event, error, failure)
         if new != old:
             self._set_item(run.id, encode_header(new))
             self._staged.headers[run] = new
+            # A new status moves the run's entry in the index.
             self.stage_metadata(run)
 
     def stage_record(self, run: WorkflowRun, record: StepRecord, order: float | None = None) -> None:
@@ -298,15 +306,22 @@ class RunTable:
         self._set_record_item(run, record.name, encode_live_record(record))
         self._staged.records.append((run, record.name, record))
         self.staged_wakeup = None  # the run is active, so after a crash it must be resumed at once
+        # Whatever the run's steps have emitted for followers is saved with each record.
         if run.feed is not None:
             self.stage_emitted(run)
+        # A record ends the status "waiting", and an outcome also shows that the run does not keep crashing its process.
         if header.is_suspended or header.crashes:  # otherwise neither event would change the header
             self.stage_event(run, RunEvent.STEP_OPENED if record.is_open else RunEvent.STEP_ENDED)
 
     def _follow_approval(self, run: WorkflowRun, record: StepRecord) -> None:
-        """Keep an approval's note and its index entry true, before its step's record or a new note is staged."""
+        """Keep an approval's note and its index entry true, before its step's record or a new note is staged.
+
+        An approval has two records. That of its step is of the kind `APPROVAL`. Its *note* holds the request and the
+        answer, and is listed in the index for as long as it is pending.
+        """
         if record.kind == APPROVAL:
             approval = approval_in(self.record(run, note_name(record.name)))
+            # The step ends without a decision, as when the run is cancelled, so nobody may answer any more.
             if not record.is_open and approval is not None and approval.is_pending:
                 withdrawn = note_of(approval.closed(ApprovalState.WITHDRAWN))
                 self.stage_record(run, withdrawn, withdrawn.order)
@@ -333,6 +348,7 @@ class RunTable:
         """Add the events that a run's steps have emitted since its last write."""
         log = None if run.feed is None else run.feed.log
         saved_count = self.metadata(run).events
+        # Without a log in memory, nothing was emitted in this activation. `end` counts all events, saved or not.
         if log is None or log.end <= saved_count or self.header(run) is None:
             return
         for first, page in log.pages(saved_count):
@@ -368,6 +384,7 @@ class RunTable:
 
         self._set_item(f"{run.id}:", call)
         self._staged.calls[run] = call
+        # A node whose release has no rounds must block the run. The two marks were places in the old history.
         self.stage_extras(run, need=NEEDS_ROUNDS, round=round + 1, skipped_until=0.0, rewound_until=0.0)
         self.stage_event(run, RunEvent.CONTINUED)
         self.staged_wakeup = None  # the run is active, so after a crash it must be resumed at once
@@ -380,6 +397,7 @@ class RunTable:
         metadata = self.metadata(run)
         self._staged.headers[run] = None
         self._staged.entries[metadata.entry] = False
+        # Each approval that is still pending has an entry of its own in the index.
         if self._is_listed and NEEDS_APPROVAL in self.extras(run).needs:
             self._staged.entries |= {approval.entry: False for approval in pending_in(self.records(run))}
         if metadata.events and not is_archived:
@@ -427,9 +445,11 @@ class RunTable:
             Each run whose header or metadata has changed, with its previous header. That is None for a new run.
         """
         staged = self._staged
+        # This only empties the staged changes for the next transaction. `staged` keeps those that were saved.
         self.roll_back()
 
         for run, metadata in staged.metadata.items():
+            # `joined` has the idempotency keys of further calls that share the run.
             has_new_keys = metadata.joined is not run.metadata.joined
             run.metadata = metadata
             if has_new_keys and run in self:

@@ -4,6 +4,10 @@ A message to a workflow is a turn that only saves the call. When that write has 
 Each activation loads all runs of its actor and gives each one an execution, and evicts them when it ends.
 
 The runner takes part in each transaction of the actor, so changes to runs are saved or undone together with its state.
+
+The *cell* is the activation. To *stage* a change is to add it to the actor's open transaction. A run's *extras* are
+stored facts beside its header, and an *outline* is the summary of its history that a replay needs. A row is *due* from
+the time at which a node's poll of the store is to activate its actor, and `AT_ONCE` makes it due now.
 """
 
 from __future__ import annotations
@@ -112,8 +116,11 @@ class WorkflowRunner(Participant):
         for run in self.table:
             self._update_failed_runs(run)
             self.finisher.run_loaded(run)
+            # Being blocked is not in the header. Only the run's entry in the index shows what the last activation
+            # found.
             entry = IndexEntry.read(run.metadata.entry)
             run.was_blocked = entry is not None and entry.status == RunStatus.BLOCKED
+            # This early, it means that the stored run is damaged, or needs a newer release.
             if run.blocked_reason is not None:
                 self._log_blocked(run)
         self.queues.load()
@@ -145,13 +152,18 @@ class WorkflowRunner(Participant):
             self.block(run, f"its arguments do not fit its handler: {error}")
             return
         self._mark_if_strict(run, handler)
+        # A long history is prepared in the background, so that it does not stall the event loop.
         if len(run.records) <= OUTLINE_SLICE:
             self._execute(run, call, HistoryOutline(run.records.values()))
         else:
             self.actor.background(self._outline_and_execute(run, call))
 
     def _mark_if_strict(self, run: WorkflowRun, handler: Message) -> None:
-        """Store whether a run's handler has ``strict=True``, so that a node which would ignore that blocks the run."""
+        """Store whether a run's handler has ``strict=True``, so that a node which would ignore that blocks the run.
+
+        The run's ``needs`` list the features without which no node may execute it. The mark is also removed again when
+        a deployment drops the option.
+        """
         is_strict = run_options(handler).strict
         if is_strict == (NEEDS_STRICT in run.extras.needs):
             return
@@ -202,6 +214,8 @@ class WorkflowRunner(Participant):
             raise TypeError(mismatch)
         if not isinstance(trace, str | None):
             raise TypeError("its stored call is damaged")
+        # The handler's return sends no reply, since the finisher answers the callers. This sink only carries the ids
+        # and the caller's identity, which the handler can read from its context.
         sink = Unanswered(
             peer=self.actor.node_id,
             message_id=run.id,
@@ -232,12 +246,16 @@ class WorkflowRunner(Participant):
                 loaded_until = run.last_order
                 await self.table.reload(run)
         except StoreError:
+            # This ends the activation. The next one loads all runs anew.
             self.cell.retire("moved")
         else:
             self.start_run(run)
 
     def hold(self, run: WorkflowRun) -> None:
-        """Let a queued run wait for its turn. If it was cancelled before its first step, end it now instead."""
+        """Let a queued run wait for its turn. If it was cancelled before its first step, end it now instead.
+
+        `_follow_saved_change` starts a held run, once a write has cleared its ``is_queued``.
+        """
         run.is_held = True
         handler = self._handler_of(run)
         if run.is_cancelled_in_queue and handler is not None:
@@ -287,6 +305,7 @@ class WorkflowRunner(Participant):
             its_handler = self._handler_of(run)
             is_of_handler = its_handler is not None and its_handler.function is handler.function  # or of an alias
             is_calling = run.execution is not None and run.execution.has_step(calling_step)
+            # The table gives no header for a run that the open transaction ends.
             if not is_of_handler or is_calling or self.table.header(run) is None:
                 continue
             self.table.stage_cancellation(run, Cancellation(children=True) if children else None)
@@ -306,7 +325,11 @@ class WorkflowRunner(Participant):
             self._forced_ends.end(run)
 
     def stage_retry(self, run: WorkflowRun) -> None:
-        """Resume a failed run in the open transaction. If its handler has a queue, it goes to the back of that."""
+        """Resume a failed run in the open transaction. If its handler has a queue, it goes to the back of that.
+
+        Its failed steps were taken out of its history when it failed. ``rewound_until`` tells the replay that the
+        history up to here has such gaps, so that it does not take them for changed code.
+        """
         self.queues.stage_return(run)
         self.table.stage_metadata(run, failed=())
         self.table.stage_extras(run, rewound_until=run.last_order)
@@ -347,7 +370,9 @@ class WorkflowRunner(Participant):
     def _follow_saved_change(self, run: WorkflowRun, previous: RunHeader | None) -> None:
         """Start or evict a run's execution as its newly saved header demands. `previous` is None for a new run."""
         is_new = previous is None
+        # A header has an `error` while its run is failed, so if the new one has none, an operator has retried the run.
         is_retried = previous is not None and previous.error is not None
+        # The write has ended the run.
         if run not in self.table:
             if run.execution is not None:
                 run.execution.evict(has_ended=True)
@@ -360,6 +385,7 @@ class WorkflowRunner(Participant):
             elif run.call and not is_retried:  # no execution has dropped anything from memory yet
                 self.start_run(run)
             else:
+                # An earlier execution has dropped the arguments and results from memory, so they are read again first.
                 self.restart(run)
         self.queues.update(run)
         self._update_failed_runs(run)
@@ -404,11 +430,14 @@ class WorkflowRunner(Participant):
         Those have effects outside the actor. If they are cut off, they must run again.
         """
         seconds = 0.0
+        # The seconds that `on_stop` may take by default serve as the limit here too. A handler's `timeout` may be
+        # longer.
         usual_seconds = self.cell.host.lifecycle.patience
         for run in self.table:
             execution = run.execution
             if execution is None or execution.is_evicted:
                 continue
+            # The step is still running (`OPEN`), and its function runs outside any turn, so nothing would roll it back.
             if any(step.is_outside and step.phase is OPEN for step in execution.steps.values()):
                 seconds = max(seconds, usual_seconds, execution.message.options.timeout or 0.0)
         return seconds
@@ -451,6 +480,8 @@ class WorkflowRunner(Participant):
         cell = self.cell
         wakeups = self.wakeups
         went_idle = cell.life.reason == "idle" and cell.life.fault is None and not cell.row.is_stale
+        # `aside` has the failed and the blocked runs. All others must only be waiting, for nothing that is true
+        # already.
         if self._failed_runs.aside and went_idle and self._all_may_leave and not wakeups.has_true_condition():
             # The row is due only because of those runs, and this node need not activate the actor for them again.
             due = min(other_work_due, *wakeups.deadlines(), math.inf)

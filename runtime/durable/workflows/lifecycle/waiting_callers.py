@@ -48,6 +48,7 @@ class WaitingCallers:
             if not self._is_waiting(oldest):
                 self.remove(run, oldest)
         run.callers[envelope] = None
+        # One envelope stands for several calls if they have the same idempotency key.
         for call in callers_of(envelope):
             self._by_call[call] = run, envelope
 
@@ -93,6 +94,7 @@ class WaitingCallers:
         """Return whether an answer would reach somebody now: a caller waits for the run, and its connection is up."""
         for envelope in self.waiting(run):
             for sink, _ in callers_of(envelope):
+                # A sink is where a reply goes. That of a client wraps the connection over which its call has come.
                 link = sink.inner if isinstance(sink, ClientSink) else sink
                 if getattr(link, "is_up", True):  # A caller on this node has no connection that could be down.
                     return True
@@ -133,10 +135,13 @@ def withdraw_early(cell: TransactionalCell, sink: Sink, number: int) -> None:
 
     That is so for the message that the actor is handling, and for a queued one with an idempotency key. Such an ask
     must not count as a waiting caller later, or a failure of its run would be sent to nobody, and then deleted.
+
+    `cell` is the actor's activation. `sink`, where the reply would go, and `number` identify the cancelled call.
     """
     for envelope in (cell.current, *islice(cell.queue or (), SEARCHED)):
         if envelope is None or not envelope.message.options.resumable or (sink, number) not in callers_of(envelope):
             continue
+        # It has an idempotency key, and other calls with that key may share the envelope. So only this call is removed.
         if isinstance(envelope.sink, Remembered):
             envelope.sink.dismiss(sink, number)
         elif envelope is cell.current:

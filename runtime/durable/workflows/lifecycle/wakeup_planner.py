@@ -7,6 +7,9 @@ Nodes poll the store for rows that are due. Nothing else resumes a run whose act
 * If they wait for child workflows and for nothing else, the time is `PARKED`. No poll finds that, and the child wakes
   its parent.
 * A row with a failed or blocked run stays due, so that each new owner of the actor learns of that run.
+
+To *stage* a change is to add it to the actor's open transaction. A run *is waiting* if none of its code runs, and is
+then saved as *suspended*. It *may leave* memory if it also needs nothing there, such as a timer of asyncio or a lock.
 """
 
 from __future__ import annotations
@@ -88,6 +91,8 @@ class WakeupPlanner:
         """Return the ``due`` for the next write, given that of the row's other work. None means never."""
         due = min(self._staged_wakeup, math.inf if other_due is None else other_due)
         awaits_child = due != AT_ONCE and self._table.will_have_runs and any(wait.is_child for wait in self._waits())
+        # The child will wake the actor. `PARKED` is a time that no ordinary poll finds. If the row needs a real time
+        # too, that is capped, in case the wake-up never comes.
         if awaits_child:
             return PARKED if due == math.inf else min(due, now() + PARKED_MAX)
         return None if due == math.inf else due
@@ -142,6 +147,7 @@ class WakeupPlanner:
             all_may_leave &= idleness.may_leave
             if idleness.is_waiting and not run.header.is_suspended:
                 table.stage_event(run, RunEvent.SUSPENDED)
+        # A run whose condition is true is about to continue, so its row must stay due at once.
         if all_may_leave and self.saved_wakeup == AT_ONCE and not self.has_true_condition():
             table.staged_wakeup = min(self.deadlines(), default=math.inf)
 

@@ -32,6 +32,7 @@ class AdapterAccess:
     def record(self, name: str) -> StepRecord | None:
         """Return the record of a step that has begun. An operator's retry leaves blank ones, which do not count."""
         record = self._execution.run.records.get(printable(name))
+        # A blank record has no outcome, and no time at which a try began.
         is_blank = record is not None and record.is_open and not record.times
         return None if is_blank else record
 

@@ -8,6 +8,10 @@ How a try is made depends on what the step calls:
 
 With ``once=True``, the beginning of a try is saved first: here, or by the durable actor that is asked. A try that is
 cut short by an outage is repeated, and does not count; see `outages`.
+
+A record is *open* while its step has no outcome. A step is *abandoned* if the handler has cancelled its task, as a
+timeout does. `Execution.finish` saves an outcome and waits for the write. `Execution.check_open` raises if the run was
+cancelled or its execution was evicted.
 """
 
 from __future__ import annotations
@@ -93,6 +97,8 @@ class StepCall:
         """Return a coroutine that cancels the step's child, if it has one and a new cancellation is meant for that."""
         if not self._target.is_child:
             return None
+        # The number of the run's cancellations with `children=True`. Each is passed on once, and with none this is 0
+        # too.
         count = self._execution.children.count
         if count == self._cancellations_passed_on:
             return None
@@ -110,6 +116,7 @@ class StepCall:
 
     def _may_have_begun_once(self, record: StepRecord) -> bool:
         """Return whether a step with ``once=True`` was cut off in an earlier execution, and must not run again."""
+        # Only a step with `once=True` saves this status, just before it calls its function.
         if record.status == StepStatus.BEGUN:
             return True
         was_abandoned_in_try = record.status == StepStatus.ABANDONED and record.tries > 0
@@ -130,6 +137,7 @@ class StepCall:
         """Make one try. Return True if the step's outcome is saved, and False if the time of another try is."""
         execution = self._execution
         target = self._target
+        # The node lacks its lease, or the activation is ending. This waits for the lease, or raises `ActivationEnding`.
         if not self._actor.is_ready:
             await wait_until_may_call(execution)
         if execution.run.has_events:
@@ -145,6 +153,7 @@ class StepCall:
             if self._policy.once and not target.is_durable_ask:
                 await execution.save_open_step(step, counted._replace(status=StepStatus.BEGUN))
                 execution.check_open(step)
+            # A plain function has effects that nothing rolls back, so an activation that fails waits for its result.
             step.is_outside = not (target.is_own_method or target.is_durable_ask)
             try:
                 if target.is_own_method:
@@ -159,6 +168,7 @@ class StepCall:
                 outcome = execution.failed_record(counted, unstorable.args[0])
             except Exception as error:
                 if self._is_outage(error, scope, store_failures):
+                    # With `once=True`, the try may be repeated only if it certainly had no effect.
                     if not self._policy.once or self._has_done_nothing(error):
                         await self._repeat_after_outage(step, uncounted, error)
                         return False
@@ -304,6 +314,7 @@ class StepCall:
         """Log a try that has failed, and schedule the next one for `pause` seconds from now."""
         log = self._actor.log
         names = {"actor": self._actor.name, "method": self._execution.message.name, "step": failed.name}
+        # A new attempt has a new idempotency key, under which the other actor finds no earlier child.
         if self._target.is_child and failed.attempt != step.record.attempt:
             # Release 0.3 gave each further try the same failure, so a program from then may not expect this.
             log.warning(

@@ -28,6 +28,7 @@ async def continue_as_new(execution: Execution, args: tuple[Any, ...], kwargs: d
             break
         await asyncio.sleep(0)
     if execution.is_evicted:
+        # The execution is over and its tasks are being cancelled, so this raises `CancelledError`.
         await execution.refuse_step()
     # A step that the handler has cancelled, such as the loser of a race, is cut off as at the end of a run.
     running = [name.lstrip(INTERNAL) for name, step in execution.steps.items() if not step.was_cancelled]
@@ -47,6 +48,7 @@ async def continue_as_new(execution: Execution, args: tuple[Any, ...], kwargs: d
             "it calls continue_as_new() at a place that it had passed before, and would repeat the steps since then. "
             "Deploy the former code again, or put the call behind context.patched()"
         )
+    # With `strict=True`, any recorded step that the handler has left out blocks the run.
     if execution.deviations.is_strict and execution.deviations.block_if_steps_are_unreached("continued as new instead"):
         await execution.wait_for_eviction()
 
@@ -56,7 +58,10 @@ async def continue_as_new(execution: Execution, args: tuple[Any, ...], kwargs: d
     handler_task = next(iter(scheduler.tasks.alive))
     is_cancellation_pending = scheduler.tasks.of(task).is_cancellation_pending or handler_task.is_cancellation_pending
     execution.evict(has_ended=True)
+    # The place in the history up to which outcomes were delivered. A cancellation behind it carries over to the next
+    # round, and so does one whose `RunCancelled` is still pending.
     position = scheduler.order.position
+    # These tasks are still passing a cancellation on to child workflows.
     requests = set(execution.children.requests)
 
     def save() -> None:

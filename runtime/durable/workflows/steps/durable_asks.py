@@ -75,6 +75,7 @@ async def ask_until_answered(execution: Execution, step: ActiveStep, target: Ste
                 with execution.idle_tracker.waiting(step, StepWait(is_child=True, outlasts_activation=False)):
                     return await ask()
             except UNAVAILABLE as error:
+                # The child's promise to wake this run arrives as a special error.
                 if is_parking(error):
                     await _wait_while_parked(execution, step, woken)
                     continue
@@ -111,9 +112,11 @@ def _is_worth_asking_again(error: Exception, target_name: str, *, is_limited: bo
 
 async def _wait_while_parked(execution: Execution, step: ActiveStep, woken: asyncio.Future[None]) -> None:
     """Record that a child workflow has promised to wake this run, and wait for that. The run may be evicted here."""
+    # This raises if the run was cancelled, or the execution was evicted.
     execution.check_open(step)
     if not step.record.is_parked:
         await execution.save_open_step(step, step.record.parked()._replace(due=None))
     with execution.idle_tracker.waiting(step, StepWait(is_child=True), woken):
         await woken
+    # The wait may have been long, so make sure that the node still holds its lease before the step asks again.
     await wait_until_may_call(execution)

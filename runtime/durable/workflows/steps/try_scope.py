@@ -86,5 +86,6 @@ class TryScope(AsTurn):
             execution.run.release_streams()  # They were left open only so that followers got this try's items.
         if step.record.is_open:
             step.is_outside = False  # The function has left no result that would be worth saving.
+        # The ask of a durable actor has another class of turn, and was never counted as a call for which a move waits.
         if type(self._turn) is Turn:
             self._actor.end_background_call(self._turn)

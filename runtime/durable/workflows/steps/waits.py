@@ -31,6 +31,7 @@ async def perform_wait(execution: Execution, condition: Condition | None, step: 
     try:
         encoded = await until_due(execution, step, None if condition is None else encoded_value)
         result = encoded or execution.encode_result(record, None)
+    # The condition has raised, or its value cannot be stored. The handler gets that as the step's exception.
     except Exception as error:
         await execution.finish(step, execution.failed_record(record, error))
     else:
@@ -41,6 +42,9 @@ async def until_due(execution: Execution, step: ActiveStep, condition: Condition
     """Return a condition's first true value, or None when the wall clock reaches the `due` of the step's record.
 
     If the step really has to wait, its record is saved first, so that the deadline outlives this execution.
+
+    The actor evaluates its `conditions` after each turn, and completes `waiter` with the first true value. A plain
+    sleep, or the pause before a step's next try, has no condition, and only the alarm completes `waiter`.
     """
     actor = execution.actor
     record = step.record
@@ -57,6 +61,7 @@ async def until_due(execution: Execution, step: ActiveStep, condition: Condition
             waiter.set_result(None)
 
     try:
+        # A new activation holds its messages back until its runs have come back to their conditions.
         execution.idle_tracker.reached_wait(record.name)
         if due is not None:
             end_if_due()

@@ -82,6 +82,7 @@ class WorkflowApi:
     def continue_as_new(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Coroutine[Any, Any, NoReturn]:
         """Return the coroutine that starts the handler again with new arguments and an empty history."""
         execution = self._execution
+        # The handler has called an earlier step, and has dropped its coroutine without awaiting it.
         if execution.awaited_calls.has_dropped_call:
             raise execution.unawaited_step_error()
         continuing = continue_as_new(execution, args, kwargs)
@@ -115,6 +116,7 @@ class WorkflowApi:
                 f"{execution.name} uses the name {name!r} twice, and a step is found by its name: in a loop, add the "
                 f'item or the round, as in f"{name} {{n}}"'
             )
+        # The handler has called an earlier step, and has dropped its coroutine without awaiting it.
         if execution.awaited_calls.has_dropped_call:
             raise execution.unawaited_step_error()
         execution.reached.add(name)
