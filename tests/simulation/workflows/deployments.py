@@ -207,7 +207,7 @@ class DeploymentTrial:
         return [*self.violations, *actors.log.violations, *self._decisions()]
 
     async def _deploy_harmless_changes(self) -> None:
-        # A step that a crash cuts off leaves no record, so `patched` cannot know that it had started.
+        # A method step that a crash cuts off leaves no record, so `patched` cannot know that it had started.
         is_crash = self.is_strict and self.rng.random() < 0.4
         await (self.c.kill if is_crash else self.c.leave)(0)
         for name, workflow in workflows.items():

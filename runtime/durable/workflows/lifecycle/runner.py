@@ -460,17 +460,26 @@ class WorkflowRunner(Participant):
         """End the streams of handles that would only keep the activation from ending. `ActorWorkflows` has those."""
 
     async def save_before_deactivation(self) -> None:
-        """Store the next wake-up time, and take back the crashes that this activation has counted in advance."""
+        """Store the next wake-up time and the steps that were cut off. Take back the crashes counted in advance."""
 
         async def stage() -> None:
             for run in self.table:
                 self.table.stage_event(run, RunEvent.SURVIVED)
+                self._stage_cut_off_steps(run)
             self.wakeups.stage_idle_runs()
 
         if self.table and self.cell.is_sound:
             # If this fails, the row stays due, and a poll activates the actor again.
             with contextlib.suppress(StoreError, CodecError, TypeError):
                 await self.cell.run_own_turn(stage)
+
+    def _stage_cut_off_steps(self, run: WorkflowRun) -> None:
+        """Record the steps that a run has begun and not ended, so that ``patched`` knows of them after a deployment."""
+        if run.execution is None or run.stop_reason is not None:
+            return
+        for record in run.execution.cut_off:
+            if self.table.record(run, record.name) is None:
+                self.table.stage_record(run, record)
 
     def next_activation(self, other_work_due: float) -> float:
         """After `close`, return the Unix time at which the actor must be activated again, given that for other work.

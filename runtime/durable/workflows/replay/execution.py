@@ -93,6 +93,7 @@ class Execution:
         has_saved_outcome: Whether this execution has added any outcome to the history.
         step_failures: The latest exceptions that steps have raised in the handler, by the step's name.
         unrecorded: The steps that have been reached, and have no record in the history yet. It is an ordered set.
+        cut_off: The records of those among them whose calls were under way at the eviction.
     """
 
     def __init__(self, actor: ActorHost, run: RunHost, envelope: Envelope, outline: HistoryOutline) -> None:
@@ -121,6 +122,7 @@ class Execution:
         self.has_saved_outcome = False
         self.step_failures: dict[str, BaseException] = {}
         self.unrecorded: dict[ActiveStep, None] = {}
+        self.cut_off: list[StepRecord] = []
         self._has_checked_length = False
         self._cached_result: tuple[bytes, object] = (b"", None)
         """The encoding and the value of the latest immutable result, which need not be decoded again."""
@@ -185,6 +187,8 @@ class Execution:
         self.idle_tracker.freeze(has_ended=has_ended)
         self.is_evicted = True
         self.scheduler.close()
+        if not has_ended:
+            self.cut_off = [step.record for step in self.unrecorded if self._is_calling_at_end_of_history(step)]
         for name, step in self.steps.items():
             # The step's function has returned outside any turn, and the write of its result is not through yet.
             has_unsaved_result = step.phase is ENDING and step.is_outside and step.record.status == StepStatus.DONE
@@ -197,6 +201,11 @@ class Execution:
             step.wake()
         if self.task is not None and not self.task.cancelling():
             self.task.cancel()
+
+    def _is_calling_at_end_of_history(self, step: ActiveStep) -> bool:
+        """Return whether a step has begun to call a function or another actor, and is not inserted into the past."""
+        is_calling = step.call is not None and not step.call.runs_as_turn and bool(step.record.times)
+        return is_calling and step.phase is OPEN and not self.scheduler.is_inserted(step)
 
     async def refuse_step(self) -> NoReturn:
         """Raise `CancelledError` for a step after the eviction. Stop a task that keeps swallowing that."""

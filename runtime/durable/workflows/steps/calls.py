@@ -153,6 +153,11 @@ class StepCall:
             if self._policy.once and not target.is_durable_ask:
                 await execution.save_open_step(step, counted._replace(status=StepStatus.BEGUN))
                 execution.check_open(step)
+            elif execution.deviations.is_strict and not target.is_own_method and step in execution.unrecorded:
+                # After a crash, only this record tells other code that the step may have taken effect. A method needs
+                # none, because its turn is saved whole or not at all.
+                await execution.save_open_step(step, uncounted)
+                execution.check_open(step)
             # A plain function has effects that nothing rolls back, so an activation that fails waits for its result.
             step.is_outside = not (target.is_own_method or target.is_durable_ask)
             try:

@@ -74,3 +74,28 @@ async def test_a_name_is_used_once_and_the_answer_must_be_awaited() -> None:
             with pytest.raises(RuntimeError, match=error):
                 await c.ref(Trip, 1).lenient()
             assert acts == []
+
+
+@pytest.mark.parametrize("is_child", [False, True])
+@pytest.mark.parametrize(("method", "ending"), [("lenient", "leave"), ("strict", "leave"), ("strict", "kill")])
+@simulated()
+async def test_a_step_that_was_cut_off_counts_as_started(method: str, ending: str, is_child: bool) -> None:
+    async def script(trip: Trip, *child_of: int, has_patch: bool = False) -> None:
+        if child_of:
+            await trip._do("charge", 1000)
+        elif has_patch and await trip.context.patched("provider"):
+            await trip._do("charge elsewhere")
+        elif is_child:
+            await trip.context.step("pay", trip.context.ref(Trip, 2).lenient, 1)
+        else:
+            await trip._do("charge", 1000)
+
+    use(script)
+    async with cluster(1, hosts=[MODULE]) as c:
+        await start(getattr(c.ref(Trip, 1), method))
+        await asyncio.sleep(0.5)
+        await getattr(c, ending)(0)
+        Trip.script = partial(script, has_patch=True)
+        await c.start(0)
+        await asyncio.sleep(100)
+        assert acts == ["charge", "charge"]
