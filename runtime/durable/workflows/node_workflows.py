@@ -57,7 +57,7 @@ class NodeWorkflows(Feature):
 
     def approvals(self, cls: type[Any], ref: Callable[[Any, Any], Any]) -> ApprovalListing:
         """Return the listing of a class's approvals, whose handles get their refs from `ref`."""
-        return ApprovalListing(self._host, self._store, cls, ref)
+        return ApprovalListing(self._host, self._store, cls, ref, only_exposed=self.relay.is_limited)
 
     # ---- the workflows of one activation ----
 

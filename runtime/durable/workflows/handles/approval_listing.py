@@ -39,12 +39,15 @@ _UNIQUE_ID_LENGTH = 32
 class ApprovalListing:
     """The approvals of one class."""
 
-    def __init__(self, host: Host, store: NodeStore, cls: type[Any], ref: Callable[[Any, Any], Any]) -> None:
+    def __init__(
+        self, host: Host, store: NodeStore, cls: type[Any], ref: Callable[[Any, Any], Any], *, only_exposed: bool
+    ) -> None:
         """`ref` makes a ref from a class and a key. Raise `TypeError` if the class is not durable."""
         self._host = host
         self._store = store
         self._actor: ActorType = actor_type(unsubscripted(cls))
         self._ref = ref
+        self._only_exposed = only_exposed
         self._call = f"approvals({self._actor.cls.__qualname__}"
         if not self._actor.cls.__is_durable__:
             raise TypeError(f"{self._call}): only a DurableActor has approvals")
@@ -112,11 +115,13 @@ class ApprovalListing:
                 approval = approval_in(decode_record(note_item))
             except ValueError:
                 continue  # The run is damaged, which `Node.runs` shows.
+            if approval is None or (self._only_exposed and not approval.is_exposed):
+                continue
             # The note may have changed since the entry was read. It may even be that of a later approval of the same
             # name.
-            is_waiting = approval is not None and approval.entry == entry.key and approval.is_waiting_at(now)
+            is_waiting = approval.entry == entry.key and approval.is_waiting_at(now)
             # A header has an `error` if its run has failed, and such a run takes no answer.
-            if approval is not None and is_waiting and header.error is None and self._has_workflow(header.method):
+            if is_waiting and header.error is None and self._has_workflow(header.method):
                 found.append(self._pending(entry, actor_keys[row], header, approval))
         if stale:
             with contextlib.suppress(ConfigError, StoreError):  # The listing is right without this.

@@ -549,6 +549,14 @@ async def test_a_limited_node_cannot_answer_what_is_not_exposed_by_any_kind_of_m
         assert [one.name for one in await run.approvals()] == ["closed"]
 
 
+async def test_a_limited_node_with_the_store_lists_only_exposed_approvals(tmp_path: Path) -> None:
+    async with a_site(tmp_path) as site:
+        limited = await site.joined(secret=site.credential("node", "edge", "Vault.*"), store=site.store)
+        await asking(site.owner.ref(Vault, "k"))
+        assert [one.name async for one in limited.approvals(Vault)] == ["open"]
+        assert {one.name async for one in site.owner.approvals(Vault)} == {"open", "closed"}
+
+
 async def test_no_verb_is_missing_from_the_table(tmp_path: Path) -> None:
     methods = {
         name
