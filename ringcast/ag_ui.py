@@ -8,10 +8,10 @@ what the protocol has for those, so that its clients accept the stream as it is.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Any, TypeAlias, cast
 
-from . import NodeStopped, RunCancelled, RunHandle
+from . import CallError, NodeStopped, NotAllowed, RunCancelled, RunHandle
 
 __all__ = ["follow"]
 
@@ -42,6 +42,10 @@ async def follow(
         async for one in emitted:
             for event in stream.restart(one.step) if one.is_restart else stream.add(one.step, one.item):
                 yield event
+            if stream.may_pause:
+                waiting = await _waiting_names(run) if stream.has_announced else set[str]()
+                for event in stream.pause(waiting):
+                    yield event
 
     last: _Event = {"type": "RUN_FINISHED", **stream.ids}
     try:
@@ -54,6 +58,13 @@ async def follow(
         last = {"type": "RUN_ERROR", "message": "The run has failed.", "code": "failed"}
     for event in stream.end(last):
         yield event
+
+
+async def _waiting_names(run: RunHandle[Any]) -> set[str]:
+    """Return the names of a run's approvals that wait just now, as far as the caller may see them."""
+    with suppress(CallError, NotAllowed):  # the run is not kept any more, or the caller may not ask
+        return {pending.name for pending in await run.approvals()}
+    return set()
 
 
 class _Stream:
@@ -73,6 +84,8 @@ class _Stream:
         """The step of each open message and tool call, by the type of its last event and its id."""
         self._interrupts: list[_Event] = []
         """The approvals that began to wait while a message was open, and are yet to be announced."""
+        self._announced: list[_Event] = []
+        """The approvals of the last pause. Some may still wait, while a tool that runs beside them goes on."""
 
     def start(self) -> Iterator[_Event]:
         if not self._is_running:
@@ -90,7 +103,6 @@ class _Stream:
                 self._track(step, event)
                 yield from self.start()
                 yield event
-        yield from self._announce_interrupts()
 
     def _track(self, step: str, event: _Event) -> None:
         self._events.append((step, event))
@@ -104,11 +116,24 @@ class _Stream:
             case _:
                 pass
 
-    def _announce_interrupts(self) -> Iterator[_Event]:
-        if self._interrupts and not self._open:
+    @property
+    def has_announced(self) -> bool:
+        """Whether an approval of an earlier pause may still wait."""
+        return bool(self._announced)
+
+    @property
+    def may_pause(self) -> bool:
+        """Whether no message is open, and an approval may wait that the last event does not name."""
+        return not self._open and bool(self._interrupts or (self._announced and self._is_running))
+
+    def pause(self, waiting: set[str]) -> Iterator[_Event]:
+        """Announce the new approvals, together with those of the last pause whose names are still `waiting`."""
+        interrupts = [one for one in self._announced if one["id"] in waiting] + self._interrupts
+        self._announced = interrupts
+        self._interrupts = []
+        if interrupts:
             yield from self.start()
-            yield {"type": "RUN_FINISHED", **self.ids, "outcome": {"type": "interrupt", "interrupts": self._interrupts}}
-            self._interrupts = []
+            yield {"type": "RUN_FINISHED", **self.ids, "outcome": {"type": "interrupt", "interrupts": interrupts}}
             self._is_running = False
 
     def restart(self, step: str) -> Iterator[_Event]:
@@ -119,7 +144,6 @@ class _Stream:
         yield from self.start()
         yield from self._close(step)
         yield {"type": "MESSAGES_SNAPSHOT", "messages": [*self._earlier, *_messages(event for _, event in kept)]}
-        yield from self._announce_interrupts()
 
     def end(self, last: _Event) -> Iterator[_Event]:
         yield from self.start()

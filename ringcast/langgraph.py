@@ -17,7 +17,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, Literal, NamedTuple, TypeAlias, cast
 
-from . import Decision, DurableActor, Retry, current_run, handler, named, stored_dict
+from . import DurableActor, Retry, current_run, handler, named, stored_dict
 from .agent_approvals import Approver, Question
 from .agent_events import check_events
 from .agent_steps import MODEL_STEPS, between_steps, erase_actor, history, next_name, refs_of, take_step
@@ -33,6 +33,7 @@ try:
     from langgraph.pregel import Pregel
     from langgraph.types import Command, Send
 
+    from .langgraph_approvals import resume_value, with_tool_calls_in_order
     from .langgraph_output import run_superstep
     from .langgraph_threads import lost_node, lost_node_reason, with_open_calls_closed
 except ImportError as error:
@@ -356,6 +357,7 @@ async def invoke(
             their tokens in a stream only if they are told to, such as ``ChatOpenAI(base_url=…, stream_usage=True)``.
         approvals: Makes each ``interrupt`` an approval of the run, which waits for at most this long. If approved,
             ``interrupt`` returns the answer's value, or True without one. If denied or timed out, it returns False.
+            A ``ToolNode`` then makes its calls one after another, so that none takes the answer of another.
         expose_approvals: Lets clients and the gateway's users see and answer those, also the one who started the run.
         events: What followers get: pieces of ``"text"``, or the events of the ``"ag-ui"`` protocol.
 
@@ -380,6 +382,8 @@ async def invoke(
                 "compile it without, and keep its memory in the outer graph's state"
             )
 
+    if approver.is_on:
+        graph = with_tool_calls_in_order(graph)
     superstep = partial(run_superstep, graph, context=context, stream=stream, events=events)
     while True:
         invocation = _Invocation(run, graph, config, nodes or {}, superstep)
@@ -389,15 +393,9 @@ async def invoke(
         interrupts = {one.id: one.value for one in result["__interrupt__"]}
         questions = [Question(f"{invocation.name}: interrupt", request) for request in interrupts.values()]
         decisions = await approver.ask(run, questions)
-        input = Command(resume=dict(zip(interrupts, map(_resume_value, decisions), strict=True)))
+        answers = map(resume_value, interrupts.values(), decisions)
+        input = Command(resume=dict(zip(interrupts, answers, strict=True)))
         config = invocation.newest
-
-
-def _resume_value(decision: Decision) -> object:
-    """Return what ``interrupt`` returns for a decision. Only an approval can give something true."""
-    if not decision.approved:
-        return False
-    return True if decision.value is None else decision.value
 
 
 class _Invocation:

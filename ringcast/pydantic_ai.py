@@ -254,6 +254,10 @@ class RingcastDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
         for question, decision in zip(questions, decisions, strict=True):
             assert question.call_id is not None
             results.approvals[question.call_id] = decision.approved or ToolDenied(denial_text(decision))
+        agent_run = _agent_run.get()
+        if agent_run is not None:
+            # A provider may have used the same ids in the round before, and a denial has no step to emit it.
+            agent_run.reported -= {part.tool_call_id for part in requests.approvals}
         return results
 
     # ---- streams and waits ----
