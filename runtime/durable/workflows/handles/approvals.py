@@ -10,12 +10,11 @@ import json
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ringcast.errors import NOT_SENT, ApprovalClosed, CodecError, Unreachable, WrongArguments
+from ringcast.errors import NOT_SENT, ApprovalClosed, CodecError, WrongArguments
 
 from .....actors.approvals import APPROVAL_BYTES_MAX, BY_MAX
 from .....security.audit import audit
 from ....activation.context import caller_of
-from ....activation.delivery import Delivery, Unanswered
 from ....activation.idempotency import Remembered
 from ...rows.printable import printable
 from ...turn.stored_errors import mark_final
@@ -26,7 +25,8 @@ from ..history.format import NOTE_ORDER
 from ..history.records import CANCEL, StepRecord
 from ..lifecycle.run import WorkflowRun
 from ..replay.active_step import HELD, OPEN
-from .lookup import MEMBER, Found, find_run, key_prefix_of
+from .lookup import Found, find_run
+from .senders import is_from_member
 
 if TYPE_CHECKING:
     from ....activation.envelope import Envelope
@@ -94,7 +94,7 @@ def approvals_for_caller(runner: WorkflowRunner, found: Found, call: Envelope) -
     # Only a live run is a `WorkflowRun`. Anything else is what is left of one that has ended.
     if not isinstance(found, WorkflowRun):
         return []
-    is_trusted = _is_from_member(runner, call)
+    is_trusted = is_from_member(runner, call)
     waiting = waiting_approvals(found.records.values(), runner.actor.now(), runner.cell.store.codec)
     visible = [one for one in waiting if is_trusted or one["is_exposed"]]
     return [one for one in visible if not _has_step_ended(runner, found, one["name"])]
@@ -107,7 +107,7 @@ async def answer_of_caller(runner: WorkflowRunner, id: object, answer: Answer, c
     """Answer `RunHandle.approve` or `RunHandle.deny`, in a turn of the actor. Return once the answer is saved."""
     cell = runner.cell
     who = _authenticated_name(call)
-    if not _is_from_member(runner, call):
+    if not is_from_member(runner, call):
         # Only a full member may say in whose name it answers. Anybody else answers under the name that they have
         # proved.
         answer = answer._replace(by=who, is_trusted=False)
@@ -135,27 +135,6 @@ async def stage_answer_of_operator(runner: WorkflowRunner, found: Found, answer:
 
 def _refusal_text(answer: Answer, why: str) -> str:
     return f"the approval {answer.name!r:.200} cannot be {'approved' if answer.is_approved else 'denied'}: {why}"
-
-
-def _is_from_member(runner: WorkflowRunner, call: Envelope) -> bool:
-    """Return whether a request is known to come from a full member. Raise `Unreachable` if that cannot be told yet.
-
-    The *sink* of a message is where its reply goes, and so tells who has sent it. A `Remembered` wraps the sinks of
-    calls with an idempotency key. Clients, HTTP users and limited nodes, which may make only some calls, have another
-    key prefix than `MEMBER`.
-    """
-    sender = call.sink.first if isinstance(call.sink, Remembered) else call.sink
-    # A handle always asks. A tell and a sent message do not show who has made them.
-    if sender is None or isinstance(sender, Delivery | Unanswered) or key_prefix_of(call) != MEMBER:
-        return False
-    # The request comes from this very node, which may be a limited one itself.
-    if sender.peer == runner.actor.node_id:
-        return not runner.node.relay.is_limited
-    if not getattr(sender, "is_up", False):
-        # Another node has passed it on, and its sender has yet to connect and show its credential. It will ask again.
-        what = f"{runner.cell.name}: node {sender.peer} is not connected yet; try again"
-        raise runner.cell.error(Unreachable, call.message, what, NOT_SENT)
-    return True
 
 
 def _authenticated_name(call: Envelope) -> str | None:

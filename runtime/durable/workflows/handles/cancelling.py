@@ -25,7 +25,8 @@ from ...turn.transaction import transact
 from ..history.format import cancellations
 from ..history.records import Cancellation
 from ..lifecycle.run import WorkflowRun
-from .lookup import MEMBER, find_own_live_run, key_prefix_of
+from .lookup import find_own_live_run
+from .senders import is_from_member
 
 if TYPE_CHECKING:
     from ..lifecycle.runner import WorkflowRunner
@@ -47,22 +48,6 @@ def parse_request(arguments: Any) -> tuple[object, Cancellation] | None:
             return id, Cancellation(children, token, force=True)
         case _:
             return None
-
-
-def may_force(runner: WorkflowRunner, call: Envelope) -> bool:
-    """Return whether the sender of a request is known to be a full member of the cluster.
-
-    An ``authorize`` hook sees only the verb ``cancel``. One that allows it must not let a user skip a refund.
-    """
-    # Clients, HTTP users and limited nodes, which may make only some calls, have another prefix for their keys.
-    if key_prefix_of(call) != MEMBER:
-        return False
-    sender = call.sink.first if isinstance(call.sink, Remembered) else call.sink
-    # The request is taken to come from this very node, which may be a limited one itself.
-    if sender is None or sender.peer == runner.actor.node_id:
-        return not runner.node.relay.is_limited
-    # A request that another node has passed on may be here before its sender has connected, and shown its credential.
-    return getattr(sender, "is_up", False)
 
 
 def refusal_of_force(runner: WorkflowRunner, call: Envelope) -> NotAllowed:
@@ -168,8 +153,13 @@ class Overtaking:
         if parsed is None or runner.is_closed or not cell.life.is_serving or self._waiting >= OVERTAKING_MAX:
             return False
         id, request = parsed
-        # These get an ordinary turn, which deals with the idempotency key, or refuses the forced cancellation.
-        if isinstance(envelope.sink, Remembered) or (request.force and not may_force(runner, envelope)):
+        # The following get an ordinary turn, which deals with the idempotency key, or refuses the forced cancellation.
+        if isinstance(envelope.sink, Remembered):
+            return False
+        try:
+            if request.force and not is_from_member(runner, envelope):
+                return False
+        except Unreachable:
             return False
         run = find_own_live_run(runner, cell.kind.actor.messages[name], id, envelope)
         if run is None:

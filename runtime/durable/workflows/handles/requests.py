@@ -14,9 +14,10 @@ from ..history.archive import ArchivedRun, stored_records
 from ..history.status import RunStatus
 from ..lifecycle.run import WorkflowRun
 from .approvals import Answer, answer_of_caller, approvals_for_caller
-from .cancelling import TOKEN_MAX, cancel_in_turn, may_force, parse_request, refusal_of_force
+from .cancelling import TOKEN_MAX, cancel_in_turn, parse_request, refusal_of_force
 from .description import describe_steps
 from .lookup import Found, find_run, unknown_run
+from .senders import is_from_member
 
 if TYPE_CHECKING:
     from ..lifecycle.runner import WorkflowRunner
@@ -40,7 +41,7 @@ async def answer(runner: WorkflowRunner, verb: RunVerb, call: Envelope) -> Any:
             return await steps_of(runner, await _require_run(runner, id, call))
         case "cancel", arguments if parsed := parse_request(arguments):
             id, request = parsed
-            if request.force and not may_force(runner, call):
+            if request.force and not is_from_member(runner, call):
                 raise refusal_of_force(runner, call)
             found = await _require_run(runner, id, call)
             # Only a live run is a `WorkflowRun`. For one that has ended, the answer is False.

@@ -127,6 +127,9 @@ async def test_a_client_and_a_limited_node_may_cancel_but_not_by_force(is_busy: 
             await tell(c.ref(Order, "a").be_busy, is_busy)
             with pytest.raises(NotAllowed, match="full member or an operator"):
                 await handle.cancel(force=True)
+        # A tell does not show who has made it, and must not pass for one of the actor's own node.
+        await tell(getattr(edge.ref(Order, "a"), "run#cancel"), run.id, False, "token", "force")
+        await handles[1].status()  # it comes behind the tell
         assert await handles[0].cancel()
         assert (await status_after(5, run), done) == ("cancelled", ["undo hotel", "confirm hotel"])
 
