@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from typing import Any, cast
 
+from langchain_core.callbacks import BaseCallbackHandler
 from langchain_core.messages import AIMessage, AIMessageChunk, BaseMessage, ToolMessage
 from langchain_core.runnables import RunnableConfig
 
@@ -18,6 +20,7 @@ async def run_superstep(
     options: dict[str, Any] = {"context": context, "interrupt_before": "*", "durability": "sync"}
     messages = _Messages(output_for(events))
     if stream:
+        graph = graph.with_config(callbacks=[_RepeatsCancellation()])
         async for _, (message, _) in graph.astream(input, config, stream_mode="messages", subgraphs=True, **options):
             messages.add(message)
     elif events == "ag-ui":
@@ -31,6 +34,28 @@ async def run_superstep(
     else:
         await graph.ainvoke(input, config, **options)
     messages.close()
+
+
+class _RepeatsCancellation(BaseCallbackHandler):
+    """Ends a model's stream at its next token, if the task that has made this handler was cancelled meanwhile.
+
+    The HTTP client may swallow a cancellation that comes as it connects. LangGraph then waits for the whole answer.
+    """
+
+    run_inline = True
+
+    def __init__(self) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        self._task = task
+        self._cancellations = task.cancelling()
+
+    def on_chat_model_start(self, *args: Any, **kwargs: Any) -> None:
+        """Do nothing. Without this method, LangChain would write all messages as one text for ``on_llm_start``."""
+
+    def on_llm_new_token(self, *args: Any, **kwargs: Any) -> None:
+        if self._task.cancelling() > self._cancellations:
+            raise asyncio.CancelledError
 
 
 def _messages_in(value: object) -> Iterator[BaseMessage]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import operator
 import sys
 import time
@@ -18,6 +19,7 @@ import pydantic_ai
 import pytest
 from agents.mcp import MCPServerStdio
 from fastmcp.client.transports import StdioTransport
+from langchain_core.language_models import FakeListChatModel
 from langchain_core.messages import AIMessage
 from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.errors import GraphRecursionError
@@ -32,7 +34,7 @@ from pydantic_ai.models.function import FunctionModel
 from pydantic_ai.models.openai import OpenAIChatModel
 from pydantic_ai.providers.openai import OpenAIProvider
 
-from ringcast import DurableActor, Node, RunHandle, handler, provided, start
+from ringcast import DurableActor, Node, RunCancelled, RunHandle, handler, provided, start
 from ringcast.langgraph import RingcastSaver, idempotency_key, invoke
 from ringcast.openai_agents import RingcastSession, durable
 from ringcast.pydantic_ai import RingcastDurability, fail_external_event, resolve_external_event
@@ -675,3 +677,25 @@ async def test_a_subgraph_that_would_be_skipped_is_refused() -> None:
     async with cluster(1) as c:
         with pytest.raises(ValueError, match="'inner' has checkpointer=True"):
             await told(c, lambda: dialogue(graph, "t"))
+
+
+@simulated
+async def test_a_stop_that_a_model_swallows_ends_its_stream() -> None:
+    class Deaf(FakeListChatModel):
+        async def _astream(self, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
+            with contextlib.suppress(asyncio.CancelledError):  # as an HTTP client may while it connects
+                await asyncio.sleep(60)
+            async for chunk in super()._astream(*args, **kwargs):
+                yield chunk
+
+    async def think(state: MessagesState) -> Any:
+        return {"messages": [await Deaf(responses=["x" * 100], sleep=1).ainvoke(state["messages"])]}
+
+    builder: Any = StateGraph(MessagesState)
+    graph = builder.add_node(think).add_edge(START, "think").compile(RingcastSaver())
+    async with cluster(1) as c:
+        run = await begin(c, lambda: invoke(graph, {"messages": ["go"]}, {"configurable": {"thread_id": "t"}}))
+        await asyncio.sleep(10)
+        await run.cancel()
+        with pytest.raises(RunCancelled):
+            await run.result(5)
