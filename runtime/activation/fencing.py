@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from ..flow.slices import SHORT, TASK, UPDATE, Job
 from .ending import finish
 from .life import FENCED
+from .timers import CellTimer
 
 if TYPE_CHECKING:
     from .cell import Cell
@@ -61,6 +62,12 @@ def _fence(cell: Cell) -> int:
         host.cut_short(cell, envelope, why)
     cell.life.cut(FENCED)
     host.lifecycle.abandon_children(cell)
+    if cell.is_kept:
+        # An always-on actor comes back by itself, unless the other nodes have stopped it meanwhile. A periodic tick
+        # that waits in its mailbox would be redelivered, and start it again even then.
+        for timer in cell.timers or ():
+            if isinstance(timer, CellTimer):
+                timer.withdraw_tick()
     cell.cancel_timers()
     host.remove(cell, FENCED)
     if cell.spawn_state is not None:

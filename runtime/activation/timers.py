@@ -154,6 +154,11 @@ class CellTimer(Timer):
             names = [name for name, value in getattr(cell.actor, "__dict__", {}).items() if self._is_handle(value)]
             transaction.keep(lambda: None, partial(self._resume, transaction, when, names))
 
+    def withdraw_tick(self) -> None:
+        """Take the last tick out of the mailbox of an activation that is ending, if it still waits there."""
+        if self._sent is not None:
+            self._cell.withdraw(key_of(self._sent))
+
     def _is_handle(self, value: object) -> bool:
         return value is self or (type(value) is CellTimer and value._twin is self)
 

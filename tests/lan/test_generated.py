@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.smoke
-@pytest.mark.parametrize("seed", [*range(6), 6127])
+@pytest.mark.parametrize("seed", [*range(6), 6127, 30147])
 def test_all_that_should_run_does_so_once_after_each_healing(seed: int) -> None:
     check(seed)
 
