@@ -30,7 +30,7 @@ from .ready_queue import SLICE, ReadyQueue
 from .stall import StallRules, StallState, StrictStallRules
 from .stalled_replay import PendingSteps, StalledReplay
 from .tasks import WorkflowTasks
-from .timers import TIMER_PREFIX, PendingTimers, WorkflowTimer, fired_record, task_path_in
+from .timers import TIMER_PREFIX, PendingTimers, WorkflowTimer, fired_record, is_set_by, is_timeout, task_path_in
 from .unwinding import Unwinding
 
 
@@ -332,9 +332,15 @@ class ReplayScheduler:
         timer = self._recorded_timers.get(name)
         if timer is None:
             return not self.holds
-        # If the timer's task is in a step that a deployment has added, that step comes first. The timer may be a new
-        # timeout around it, which only looks like the recorded one. This counts as a stall, until that is skipped.
-        is_skipped = self._records[name].order <= self.order.position
+        record = self._records[name]
+        # A timeout that has cut off a step of its task fires again, also if that step was since renamed or removed. If
+        # the step that now stands there ran instead, it could finish in time, and the run would take the other branch.
+        cut_off = self._history.abandoned_step_after(record) if is_timeout(record) else None
+        if cut_off is not None and is_set_by(record, self._records[cut_off].task):
+            return True
+        # Otherwise, if the timer's task is in a step that a deployment has added, that step comes first. The timer may
+        # be a new timeout around it, which only looks like the recorded one. This is a stall, until that is skipped.
+        is_skipped = record.order <= self.order.position
         added = [*self._steps.new, *self._steps.inserted]
         return is_skipped or not any(step.workflow_task.identity is timer.task for step in added)
 

@@ -172,3 +172,22 @@ def test_a_task_without_a_record_shifts_with_its_sibling() -> None:
     stepping.recognise(1)
     assert (recorded_paths([sleeping, stepping]), root.has_moved_tasks) == ([2, 1], True)
     assert (sleeping.name_next("sleep"), sleeping.sibling_count, root.sibling_count) == ("sleep 1 of task 4", 4, 0)
+
+
+@simulated
+async def test_a_timeout_fires_again_although_the_step_that_it_cut_off_was_renamed() -> None:
+    step = ("ask the hotel", 5)
+
+    def deploy() -> None:
+        nonlocal step
+        step = ("ask the hotel's agent", 1)  # this one would end in time
+
+    async def decide(trip: Trip) -> object:
+        try:
+            async with asyncio.timeout(3):
+                await trip._do(*step)
+        except TimeoutError:
+            return "hostel"
+        return "hotel"
+
+    assert set(await decisions_around("lenient", nothing, nothing, decide, deploy)) == {"hostel"}
