@@ -111,6 +111,7 @@ NO_DATA = "it reaches no actor's data"
 SHARED = "a shared object: see test_client_topics.py, test_client_queues.py and test_limited_nodes.py"
 MEMBERS = "for members only: see test_limited_nodes.py"
 TASKS = "a task: see tasks/test_exposed.py"
+DATABASE_ROLE = "the database's role decides: see tests/integration/enqueue/"
 OPERATORS = "for operators, like erase: see test_an_operators_action_is_audited_before_it_acts"
 
 
@@ -126,10 +127,12 @@ METHODS = {
     **each("lock semaphore limiter topic queue dict cache pool", SHARED),
     **each("spawn supervise stop", MEMBERS),
     **each("submit map put executor tasks", TASKS),
+    "send": DATABASE_ROLE,
 }
 HANDLER_OPTIONS = {"background": "background", "resumable": "run"} | each(
-    "timeout read_only reentrant cancellable expose shares_commit overlap keep", "ask"
+    "timeout read_only reentrant cancellable expose shares_commit overlap keep strict", "ask"
 )
+HANDLER_OPTIONS["from_sql"] = DATABASE_ROLE
 COMMANDS = {"show": "read", "find": "find", "export": "keys", "erase": "erase"} | each(
     "delete unsent retry drop", OPERATORS
 )
@@ -140,6 +143,7 @@ NODE_VERBS = {
     "erase": "erase",
     "deliver": "a sent message: see durable/test_send.py",
     "date": NO_DATA,
+    "expect_enqueued": NO_DATA,
     "senders": NO_DATA,
     "indexes": NO_DATA,
     "wake_parent": NO_DATA,
