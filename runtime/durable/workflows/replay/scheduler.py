@@ -335,9 +335,11 @@ class ReplayScheduler:
         record = self._records[name]
         # A timeout that has cut off a step of its task fires again, also if that step was since renamed or removed. If
         # the step that now stands there ran instead, it could finish in time, and the run would take the other branch.
-        cut_off = self._history.abandoned_step_after(record) if is_timeout(record) else None
-        if cut_off is not None and is_set_by(record, self._records[cut_off].task):
-            return True
+        # A strict run infers nothing of the kind, and is blocked by the stall below.
+        if is_timeout(record) and not self._deviations.is_strict:
+            cut_off = self._history.abandoned_step_after(record)
+            if cut_off is not None and is_set_by(record, self._records[cut_off].task):
+                return True
         # Otherwise, if the timer's task is in a step that a deployment has added, that step comes first. The timer may
         # be a new timeout around it, which only looks like the recorded one. This is a stall, until that is skipped.
         is_skipped = record.order <= self.order.position
