@@ -53,7 +53,7 @@ def test_a_few_strict_workflows_survive_deployments() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(1, 9))
+@pytest.mark.parametrize("seed", [*range(1, 9), 6134])  # in the last, a task yields just after taking a lock back
 def test_strict_workflows_survive_deployments(seed: int) -> None:
     assert not deployments.violations(seed)
 

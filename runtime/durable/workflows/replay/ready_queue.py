@@ -74,6 +74,17 @@ class ReadyQueue:
             self.check_soon()
         return handle
 
+    async def enter(self) -> None:
+        """Suspend a task that something outside the workflow has woken, and let it continue from this queue."""
+        entered: asyncio.Future[None] = self._loop.create_future()
+
+        def wake() -> None:
+            if not entered.cancelled():
+                entered.set_result(None)
+
+        self.add(asyncio.Handle(wake, (), self._loop, Context()))
+        await entered
+
     def check_soon(self) -> None:
         """Have the event loop run the ready callbacks soon, and then call `on_idle`."""
         if not self._is_drain_scheduled:

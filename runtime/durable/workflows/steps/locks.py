@@ -88,10 +88,15 @@ class RunLocks:
             with AsTurn(execution.engine_turn):  # Workflow code may not call actors, and its sleeps are recorded.
                 while True:
                     try:
-                        return await acquire()
+                        fence = await acquire()
+                        break
                     except TimeoutError:
                         # The workflow has already acted on having got the lock, so it must not see a timeout now.
                         await asyncio.sleep(RETRY)
+            # The real lock has woken this task from the event loop. If it went on from there, its next
+            # `asyncio.sleep(0)` would bypass the ready queue, and recorded outcomes could overtake it.
+            await scheduler.ready_queue.enter()
+            return fence
         finally:
             scheduler.locks_awaited -= 1
             scheduler.check_soon()
