@@ -254,7 +254,12 @@ class PendingTimers:
     def replacement_for(self, record: StepRecord) -> WorkflowTimer | None:
         """Return the new timeout that the code has probably set in place of a recorded one, if any.
 
-        It belongs to the same task, and has the same delay or else the same name. Of several, the innermost wins.
+        A stalled replay fires it in the record's place, as the last resort after `match_for` has found nothing. It asks
+        only when the handler is back in the very step that the recorded timeout had cut off. Cancelling that step is
+        then right in any case, so a looser match is safe here.
+
+        It belongs to the same task, and has the same delay or else the same name. Of several, the innermost wins, which
+        is the one that was set last.
         """
         task = _task_in(record.name)
         candidates = [timer for timer in self.new if not timer.is_sleep and _task_in(timer.name) == task]

@@ -34,7 +34,8 @@ class TryScope(AsTurn):
     waits for the block, unless the step is an ask of a durable actor, which the next activation can simply make again.
 
     Attributes:
-        limited_calls: The calls with their own ``timeout=`` that the block has made.
+        limited_calls: The calls with their own ``timeout=`` that the block has made. Refs report them through the
+            context variable of the same name. A step waits out an outage, but not beyond such a call's own limit.
     """
 
     __slots__ = ("_actor", "_execution", "_step", "limited_calls")
@@ -43,7 +44,9 @@ class TryScope(AsTurn):
         actor = execution.actor
         run_call = execution.envelope
         assert isinstance(run_call.sink, Unanswered)
-        # `context` and `current_run()` read what they tell from the sink of the running turn.
+        # A *turn* is the scope in which an actor's code runs, and its *sink* is where the reply would go. Nobody waits
+        # for a reply here, so the sink is an `Unanswered`, which only describes the call. `context` and `current_run()`
+        # read the caller, the step's id and the number of the try from it.
         sink = Unanswered(
             run_call.sink.peer,
             execution.run.step_id(step.record.name),
