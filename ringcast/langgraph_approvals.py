@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import copy
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, cast
 
 from langgraph.prebuilt import ToolNode
 from langgraph.pregel import Pregel
@@ -19,7 +20,8 @@ def resume_value(request: object, decision: Decision) -> object:
     LangChain's ``HumanInTheLoopMiddleware`` has two forms of request, and fails unless it is answered in its own terms.
     For any other request, only an approval can give something true.
     """
-    match request:
+    fields = cast("Mapping[str, Any]", request) if isinstance(request, Mapping) else dict[str, Any]()
+    match fields:
         case {"action_requests": [*actions], "review_configs": _}:
             if _has_key(decision.value, "decisions") and decision.approved:
                 return decision.value
