@@ -68,7 +68,8 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     """Do not import a wholly slow file in a quick run: its imports may be heavy, or not installed."""
     if config.getoption("markexpr") != "not slow" or not collection_path.match("test_*.py"):
         return None
-    return b"\npytestmark = pytest.mark.slow" in collection_path.read_bytes() or None
+    source = collection_path.read_bytes()
+    return b"\npytestmark = pytest.mark.slow" in source or b"\npytestmark = [pytest.mark.slow" in source or None
 
 
 @pytest.hookimpl(wrapper=True)
