@@ -66,7 +66,14 @@ class FailedRuns:
                 self.close(None)
 
     def close(self, due: float | None) -> None:
-        """Take this list off the node, or keep it there for an idle actor whose other work is `due` at a Unix time."""
+        """Called when the activation ends: take this list off the node, or keep it there for the idle actor.
+
+        A kept list lets operators see the runs, and spares the node from activating the actor only for them.
+
+        Args:
+            due: If the actor has merely gone idle, the Unix time of its other work, or infinity if it has none. None if
+                it has ended for another reason, or if a new view may have given it to another node.
+        """
         self.due = due
         lists = self._node.failed
         if due is not None and self.aside:
