@@ -34,7 +34,7 @@ from ..codec.decoded_size import PART, weigh_slowly
 from ..codec.explain import without_data
 from ..flow.in_flight import GRANT_EVERY, LIGHT
 from ..links.authorization import is_query
-from ..links.calls import Parcel
+from ..links.calls import OutboundMessage
 from ..links.link import Link
 from ..links.route import Route
 from ..links.sealed_calls import PASSING, check_exposed, named_message, packed_caller
@@ -496,8 +496,8 @@ class ClientLink(Link):
                 self._arriving = None
             return
         frame, buffers = self.gateway.host.codec.pack_parts(head)
-        call.parcel = parcel = Parcel(PASSING, call.number, frame, buffers, call.receipt)
-        self._router.routes.send(route, parcel)
+        call.outbound = outbound = OutboundMessage(PASSING, call.number, frame, buffers, call.receipt)
+        self._router.routes.send(route, outbound)
 
     def start_inline(self, call: RelayedCall, cell: Cell, envelope: Envelope) -> bool:
         """Start the turn of the call that is being read, as `Link.deliver` does for a member; return whether so."""

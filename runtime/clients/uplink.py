@@ -33,7 +33,7 @@ from ...security.channels import ALPN, CLIENTS
 from ...security.identity import NODE, Identity, identity_of
 from ..activation.carry import MARK
 from ..codec.buffers import OUT_OF_BAND
-from ..links.calls import Call, Parcel, cannot_travel, unencodable
+from ..links.calls import Call, OutboundMessage, cannot_travel, unencodable
 from ..links.hello import check_protocol
 from ..links.link import Link
 from ..routing.deadlines import GATEWAY
@@ -136,12 +136,17 @@ class GatewayLink(Link):
         super().send(message, frame if self.takes_carried else without_carried(frame))
 
     def send_bulk(
-        self, parcel: Parcel, route: Route | None, *, may_be_held: bool = False, then: Callable[[], None] | None = None
+        self,
+        outbound: OutboundMessage,
+        route: Route | None,
+        *,
+        may_be_held: bool = False,
+        then: Callable[[], None] | None = None,
     ) -> None:
         """Send a large call; see `send`."""
         if not self.takes_carried:
-            parcel.frame = without_carried(parcel.frame)
-        super().send_bulk(parcel, route, may_be_held=may_be_held, then=then)
+            outbound.frame = without_carried(outbound.frame)
+        super().send_bulk(outbound, route, may_be_held=may_be_held, then=then)
 
     def say_bye(self) -> None:
         """Tell the node that no more calls follow. It confirms the last tells before it closes the connection."""

@@ -1,7 +1,7 @@
 """Pending calls and packed outgoing messages.
 
 A `Call` is an ask or a stream made by this node. Its number is unique on this node, so the reply may come from any
-peer, for example after forwarding. A `Parcel` is a packed message that is queued or may have to be resent.
+peer, for example after forwarding. An `OutboundMessage` is packed, and is queued or may have to be resent.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Reader(Protocol):
         ...
 
 
-class Parcel:
+class OutboundMessage:
     """A packed message that is being sent or is queued in a route."""
 
     __slots__ = ("buffers", "frame", "is_nested", "is_sent", "limit", "message", "number", "repeats", "taken", "view")
@@ -90,7 +90,7 @@ class Parcel:
         return len(self.frame) >= PIECE_BYTES or bool(self.buffers)
 
 
-class Forwarded(Parcel):
+class Forwarded(OutboundMessage):
     """A message that this node passes on to its actor's node."""
 
     __slots__ = ("key", "kind")
@@ -107,7 +107,7 @@ class Forwarded(Parcel):
 class Call(asyncio.Future[Any]):
     """The future that the caller of an ask awaits. Also tracks an open stream."""
 
-    __slots__ = ("deadline", "is_forwarded", "link", "message", "number", "parcel", "route", "source")
+    __slots__ = ("deadline", "is_forwarded", "link", "message", "number", "outbound", "route", "source")
 
     number: int
     deadline: float
@@ -120,19 +120,21 @@ class Call(asyncio.Future[Any]):
     """The link of a stream's latest item; unset before the first. Items can outrun the news that a call has moved."""
     is_forwarded: bool
     """Set once a node has passed the call on, and unset before."""
-    parcel: Parcel | bytes | None
+    outbound: OutboundMessage | bytes | None
     """The packed message, or its frame, for a call to a peer."""
 
     @property
     def is_waiting(self) -> bool:
         """Whether the message is still queued. Unless it is a resend, the handler has not run."""
-        return type(self.parcel) is Parcel and not self.parcel.is_sent
+        return type(self.outbound) is OutboundMessage and not self.outbound.is_sent
 
     @property
     def may_be_unsent(self) -> bool:
         """Whether the message is still queued, or is a large one whose transfer may not have ended."""
-        parcel = self.parcel
-        return type(parcel) is Parcel and (not parcel.is_sent or (parcel.is_large and self.route.held > 0))
+        outbound = self.outbound
+        return type(outbound) is OutboundMessage and (
+            not outbound.is_sent or (outbound.is_large and self.route.held > 0)
+        )
 
     @property
     def is_answered(self) -> bool:
@@ -156,7 +158,7 @@ class Call(asyncio.Future[Any]):
     @property
     def repeats(self) -> int:
         """The number of attempts before the present one."""
-        return self.parcel.repeats if isinstance(self.parcel, Parcel) else 0
+        return self.outbound.repeats if isinstance(self.outbound, OutboundMessage) else 0
 
     def _for_all_attempts(self, error: BaseException) -> BaseException:
         """Return the error of the whole call, given that of its last attempt."""

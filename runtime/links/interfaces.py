@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from ..activation.lease import LeaseWatch
     from ..flow.in_flight import InFlight
     from .authorization import Guard
-    from .calls import Call, Parcel
+    from .calls import Call, OutboundMessage
     from .link import Link
     from .route import Route
     from .sealed_calls import Seals
@@ -111,10 +111,10 @@ class Incoming(Protocol):
         """Drop expired records of cancels. Most belong to calls that had already been answered."""
         ...
 
-    def place_again(self, parcel: Parcel) -> None:
+    def place_again(self, outbound: OutboundMessage) -> None:
         """Reroute a message that was waiting to be forwarded to a node that is no longer a member."""
         ...
 
-    def undeliverable(self, parcel: Parcel, reason: str, certainty: Certainty = ...) -> None:
+    def undeliverable(self, outbound: OutboundMessage, reason: str, certainty: Certainty = ...) -> None:
         """Fail a message that cannot be forwarded."""
         ...

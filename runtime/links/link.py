@@ -263,33 +263,33 @@ class Link(Outbound):
         self.is_answering = True
         try:
             backlog, self.backlog = self.backlog, []
-            for parcel in backlog:
-                self.forward(parcel)
+            for outbound in backlog:
+                self.forward(outbound)
             self.router.routes.release(self)
         finally:
             self.is_answering = False
 
-    def forward(self, parcel: Forwarded) -> None:
+    def forward(self, outbound: Forwarded) -> None:
         """Pass a message on to the peer, after the earlier ones for the same actor."""
-        actor = parcel.kind, parcel.key
+        actor = outbound.kind, outbound.key
         if not self.is_up or self.is_silent:
-            self.backlog.append(parcel)
+            self.backlog.append(outbound)
             self.connect_soon()
         elif actor in self._forwarding:
-            self._forwarding[actor].append(parcel)
+            self._forwarding[actor].append(outbound)
         else:
-            waiting = self._forwarding[actor] = deque([parcel])
+            waiting = self._forwarding[actor] = deque([outbound])
             self._send_forwarded(actor, waiting)
 
     def _send_forwarded(self, actor: tuple[Kind, Any], waiting: deque[Forwarded]) -> None:
         while waiting and self._forwarding.get(actor) is waiting:  # false once the connection has ended
-            parcel = waiting.popleft()
-            if parcel.is_large:
-                self.send_bulk(parcel, None, then=partial(self._send_forwarded, actor, waiting))
+            outbound = waiting.popleft()
+            if outbound.is_large:
+                self.send_bulk(outbound, None, then=partial(self._send_forwarded, actor, waiting))
                 return
-            self.send(parcel.message, parcel.frame)
-            if parcel.is_relayed_tell and self.receipts is not None:
-                self.receipts.add(parcel)
+            self.send(outbound.message, outbound.frame)
+            if outbound.is_relayed_tell and self.receipts is not None:
+                self.receipts.add(outbound)
         if self._forwarding.get(actor) is waiting:
             del self._forwarding[actor]
 

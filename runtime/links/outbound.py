@@ -30,7 +30,7 @@ from ..flow.in_flight import Account
 from ..transport import frames as wire
 from ..transport.frames import REPLY, REQUEST  # a module global is faster to look up, and each call needs them
 from ..transport.turn_effects import Answer, Effect, Request, Told, effect_in, outline
-from .calls import PLAIN, Forwarded, Parcel, cannot_travel, is_applications, size_of, unencodable
+from .calls import PLAIN, Forwarded, OutboundMessage, cannot_travel, is_applications, size_of, unencodable
 from .receipts import Receipts, may_be_tell
 
 if TYPE_CHECKING:
@@ -386,21 +386,26 @@ class Outbound:
             f"({self.max_message} bytes): send less at once, or raise NodeConfig(max_message_bytes=…) on both"
         )
 
-    def refusal(self, parcel: Parcel, class_name: str) -> CodecError | None:
+    def refusal(self, outbound: OutboundMessage, class_name: str) -> CodecError | None:
         """Return an error if a message to an actor of this class is too large for the connection."""
-        return self.too_large(parcel.size) if parcel.is_large or is_applications(class_name) else None
+        return self.too_large(outbound.size) if outbound.is_large or is_applications(class_name) else None
 
     def send_bulk(
-        self, parcel: Parcel, route: Route | None, *, may_be_held: bool = False, then: Callable[[], None] | None = None
+        self,
+        outbound: OutboundMessage,
+        route: Route | None,
+        *,
+        may_be_held: bool = False,
+        then: Callable[[], None] | None = None,
     ) -> None:
         """Send a large message in pieces, and `then` call back. If it `may_be_held`, backpressure delays its start."""
-        if parcel.message.number not in self._defined:
-            self._define(parcel.message)
+        if outbound.message.number not in self._defined:
+            self._define(outbound.message)
         effect: Effect | None = None
-        if parcel.is_nested:
-            effect = Request(parcel.number) if parcel.number else Told(parcel.frame)
-        tell = parcel if isinstance(parcel, Forwarded) and parcel.is_relayed_tell else None
-        self._send_parts(parcel.frame, parcel.buffers or [], route, then, may_be_held, effect=effect, relayed=tell)
+        if outbound.is_nested:
+            effect = Request(outbound.number) if outbound.number else Told(outbound.frame)
+        tell = outbound if isinstance(outbound, Forwarded) and outbound.is_relayed_tell else None
+        self._send_parts(outbound.frame, outbound.buffers or [], route, then, may_be_held, effect=effect, relayed=tell)
 
     def _send_parts(
         self,

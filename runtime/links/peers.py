@@ -277,8 +277,8 @@ class Peers:
         link = self.links.pop(node_id, None)
         if link is None:
             return
-        for parcel in link.take_backlog():  # never sent: the next owner gets them
-            self.incoming.place_again(parcel)
+        for outbound in link.take_backlog():  # never sent: the next owner gets them
+            self.incoming.place_again(outbound)
         if has_left and link.is_up:
             # The peer keeps forwarding messages until it receives BYE, and then closes the connection.
             link.send_frame([BYE])
@@ -302,9 +302,9 @@ class Peers:
         """Handle a lost lease: fail the messages waiting to be forwarded to unconnected nodes."""
         for link in list(self.links.values()):
             if not link.is_up:
-                for parcel in link.take_backlog():
+                for outbound in link.take_backlog():
                     why = "is cut off from the majority of its cluster, or from its store"
-                    self.incoming.undeliverable(parcel, f"node {self.node_id}, to which it was sent, {why}")
+                    self.incoming.undeliverable(outbound, f"node {self.node_id}, to which it was sent, {why}")
 
     # ---- dialling ------------------------------------------------------------------------------
 
@@ -514,8 +514,8 @@ class Peers:
         """Send BYE and close all connections."""
         await self.wait_until_sent()
         for link in self.links.values():
-            for parcel in link.take_backlog():
-                self.incoming.undeliverable(parcel, f"node {self.node_id} left before it could forward the message")
+            for outbound in link.take_backlog():
+                self.incoming.undeliverable(outbound, f"node {self.node_id} left before it could forward the message")
         self._stopped = True
         for dialling in list(self._dials.values()):
             dialling.cancel()

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ...actors.ref import display
 from ..flow.remote_load import RemoteLoad
-from .calls import Parcel
+from .calls import OutboundMessage
 
 if TYPE_CHECKING:
     from ..activation.kinds import Kind
     from .link import Link
 
 
-NOTHING: Final[deque[Parcel]] = deque(maxlen=0)
+NOTHING: Final[deque[OutboundMessage]] = deque(maxlen=0)
 """The shared empty queue of routes that have not queued anything. A deque is larger than the rest of a route."""
 
 
@@ -50,7 +50,7 @@ class Route:
         """Credit hidden from the fast path since the link was down or held back, or the actor is overloaded."""
         self.held = 0
         """The number of large messages in transfer, plus 1 while a former node drains. Later messages wait for them."""
-        self.waiting: deque[Parcel] = NOTHING
+        self.waiting: deque[OutboundMessage] = NOTHING
         """Queued messages. Add to it only with `wait`."""
         self.has_nested = False
         """Whether the queue may hold messages of running turns."""
@@ -60,23 +60,23 @@ class Route:
         self.tell_load: RemoteLoad | None = None
         """The load estimate for tells while they wait long for mailbox space, otherwise None."""
 
-    def send_now(self, parcel: Parcel) -> bool:
+    def send_now(self, outbound: OutboundMessage) -> bool:
         """Send a small message if there is credit and nothing is ahead of it; return whether it was sent."""
         link = self.link
-        if self.credit <= 0 or self.held or self.waiting or parcel.buffers or link is None or not link.is_up:
+        if self.credit <= 0 or self.held or self.waiting or outbound.buffers or link is None or not link.is_up:
             return False
-        if len(parcel.frame) >= link.small_bytes:
+        if len(outbound.frame) >= link.small_bytes:
             return False
         self.credit -= 1
-        parcel.is_sent = True
-        link.send(parcel.message, parcel.frame)
+        outbound.is_sent = True
+        link.send(outbound.message, outbound.frame)
         return True
 
-    def wait(self, parcel: Parcel) -> None:
+    def wait(self, outbound: OutboundMessage) -> None:
         """Append a message to the queue."""
         if self.waiting is NOTHING:
             self.waiting = deque()
-        self.waiting.append(parcel)
+        self.waiting.append(outbound)
 
     def put_nested_first(self) -> None:
         """Move the messages of running turns to the front, in order, so that one search finds them all."""

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from ..codec.codec import Codec
 
 PASSING = Message("ringcast", "call of a client", None, False, HandlerOptions())
-"""The placeholder message of a parcel that holds a client's call. The frame has the real class and method."""
+"""The placeholder in an `OutboundMessage` that holds a client's call. The frame has the real class and method."""
 
 _NAMES = frozenset({str})
 

@@ -18,7 +18,7 @@ from ...actors.messages import Message
 from ..flow.overload import EARLY, PART
 from ..flow.refusals import mailbox_full
 from ..flow.slices import CHECK, SHORT, UPDATE, Job, consume, run_slice
-from ..links.calls import Call, Parcel
+from ..links.calls import Call, OutboundMessage
 
 NO_NODE = "nowhere"
 """The peer name of the placeholder link for actors whose node is unknown."""
@@ -184,8 +184,8 @@ class Deadlines:
         """Return whether a remote call has used at least the fraction `EARLY` of its timeout."""
         if call.route.link is None:
             return False
-        parcel = call.parcel
-        limit = parcel.limit if isinstance(parcel, Parcel) else None
+        outbound = call.outbound
+        limit = outbound.limit if isinstance(outbound, OutboundMessage) else None
         limit = limit or call.message.options.timeout or self._ask_timeout
         return call.deadline - now <= (1.0 - EARLY) * limit
 

@@ -1,4 +1,4 @@
-"""`ForwardedParcel`: a message that this node forwards to the actor's new owner.
+"""`ForwardedMessage`: a message that this node forwards to the actor's new owner.
 
 The message is packed only when it is sent, because pickle support and the maximum size are negotiated per connection. A
 message that cannot be forwarded fails alone: later messages follow, and the actor's handover is not blocked.
@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from ..links.link import Link
 
 
-class ForwardedParcel(Forwarded):
-    """A parcel to forward, whose `frame` and `buffers` are created on first access."""
+class ForwardedMessage(Forwarded):
+    """A message to forward, whose `frame` and `buffers` are created on first access."""
 
     __slots__ = ("_host", "_link", "envelope", "hops", "once")
 
@@ -43,7 +43,7 @@ class ForwardedParcel(Forwarded):
             hops: How often the message has been forwarded, including this time.
             once: The idempotency key, if any.
         """
-        # `Parcel.__init__` is skipped, because it would set `frame`.
+        # `OutboundMessage.__init__` is skipped, because it would set `frame`.
         self.message = PASSING if isinstance(envelope.sink, SealedReplies) else envelope.message
         self.number = self.repeats = 0
         self.taken = None
@@ -62,7 +62,7 @@ class ForwardedParcel(Forwarded):
         if name not in ("frame", "buffers"):
             raise AttributeError(name)
         if not self.pack():
-            # The link sends every parcel in its backlog, so substitute a no-op: a grant of zero credit.
+            # The link sends every message in its backlog, so substitute a no-op: a grant of zero credit.
             self.frame, self.buffers = self._link.pack([wire.GRANT, self.message.number, self.key, 0]), None
         return getattr(self, name)
 

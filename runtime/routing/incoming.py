@@ -27,14 +27,14 @@ from ..links.link import CANCELLED_KEPT, CANCELLED_MAX
 from ..links.sealed_calls import SealedReplies, Seals, check_exposed, named_message
 from ..transport import frames as wire
 from .early_messages import EarlyMessage, EarlyMessages
-from .forwarding import ForwardedParcel
+from .forwarding import ForwardedMessage
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.host import Host
     from ..activation.kinds import Kind
     from ..links.authorization import Guard
-    from ..links.calls import Parcel
+    from ..links.calls import OutboundMessage
     from ..links.link import Link
     from ..links.peers import Peers
     from .router import Router
@@ -299,17 +299,17 @@ class Incoming:
             node=self.node_id,
         )
 
-    def place_again(self, parcel: Parcel) -> None:
+    def place_again(self, outbound: OutboundMessage) -> None:
         """Reroute a message that was waiting to be forwarded to a node that is no longer a member."""
-        assert isinstance(parcel, ForwardedParcel), "a link's backlog holds only forwarded messages"
-        self._place(None, parcel.kind, parcel.key, parcel.envelope, 0, parcel.hops, parcel.once)
+        assert isinstance(outbound, ForwardedMessage), "a link's backlog holds only forwarded messages"
+        self._place(None, outbound.kind, outbound.key, outbound.envelope, 0, outbound.hops, outbound.once)
 
-    def undeliverable(self, parcel: Parcel, reason: str, certainty: Certainty = NOT_SENT) -> None:
+    def undeliverable(self, outbound: OutboundMessage, reason: str, certainty: Certainty = NOT_SENT) -> None:
         """Fail a message that cannot be forwarded."""
-        assert isinstance(parcel, ForwardedParcel), "a link's backlog holds only forwarded messages"
-        message = parcel.envelope.message
-        name = display(parcel.kind.name, parcel.key)
-        parcel.fail(Unreachable(f"{name}: {reason}", certainty=certainty, actor=name, method=message.name))
+        assert isinstance(outbound, ForwardedMessage), "a link's backlog holds only forwarded messages"
+        message = outbound.envelope.message
+        name = display(outbound.kind.name, outbound.key)
+        outbound.fail(Unreachable(f"{name}: {reason}", certainty=certainty, actor=name, method=message.name))
 
     # ---- cancels -------------------------------------------------------------------------------------
 

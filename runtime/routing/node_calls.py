@@ -21,7 +21,7 @@ from ringcast.delays import delays
 from ringcast.errors import NOT_SENT, CallError, NodeStopped, Unreachable
 
 from ...actors.messages import HandlerOptions, Message
-from ..links.calls import Call, Parcel
+from ..links.calls import Call, OutboundMessage
 from ..transport import frames as wire
 from ..transport.verbs import Request, Verb
 
@@ -107,8 +107,8 @@ class NodeCalls:
         assert link is not None
         frame, buffers = link.pack_parts([wire.SYSTEM, number, request.verb, *request.args])
         call = router.new_call(Call, route, _MESSAGE, number, monotonic() + (seconds or self.timeout))
-        call.parcel = parcel = Parcel(_MESSAGE, number, frame, buffers, None)
-        router.routes.send(route, parcel)
+        call.outbound = outbound = OutboundMessage(_MESSAGE, number, frame, buffers, None)
+        router.routes.send(route, outbound)
         try:
             return cast("R", await call)
         except CallError as error:

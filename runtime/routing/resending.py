@@ -7,7 +7,7 @@ from typing import Any, cast
 import msgpack
 
 from ...actors.messages import TIMEOUT_MAX
-from ..links.calls import Call, Parcel
+from ..links.calls import Call, OutboundMessage
 from ..transport.frames import CALL, FOR_CLIENT, REQUEST, REQUEST_X, TELL, TELL_X
 from ..transport.turn_effects import outline
 
@@ -23,12 +23,12 @@ _HEAD_BYTES = 1 << 16
 
 def may_run_again(call: Call) -> bool:
     """Return whether a call is safe to resend: read-only, or durable with an idempotency key."""
-    message, sent = call.message, call.parcel
+    message, sent = call.message, call.outbound
     if sent is None or message.streams or call.is_told:
         return False
     if message.options.read_only:
         return True
-    if not message.is_transaction or not isinstance(sent, Parcel):
+    if not message.is_transaction or not isinstance(sent, OutboundMessage):
         return False
     code, *_, meta = outline(sent.frame)
     if code != REQUEST_X:
@@ -39,17 +39,17 @@ def may_run_again(call: Call) -> bool:
 
 def queue_again(call: Call, *, is_ahead: bool) -> None:
     """Put a call that was sent back into its route's queue, at the front or at the end."""
-    sent, route = call.parcel, call.route
-    if isinstance(sent, Parcel):
-        parcel = Parcel(call.message, call.number, sent.frame, sent.buffers, None)
-        parcel.is_nested, parcel.limit = sent.is_nested, sent.limit
+    sent, route = call.outbound, call.route
+    if isinstance(sent, OutboundMessage):
+        outbound = OutboundMessage(call.message, call.number, sent.frame, sent.buffers, None)
+        outbound.is_nested, outbound.limit = sent.is_nested, sent.limit
     else:
         assert sent is not None, "only a call to a peer is resent"
-        parcel = Parcel(call.message, call.number, sent, None, None)
-    parcel.repeats = call.repeats + 1
-    call.parcel = parcel
-    route.has_nested |= parcel.is_nested
-    route.wait(parcel)
+        outbound = OutboundMessage(call.message, call.number, sent, None, None)
+    outbound.repeats = call.repeats + 1
+    call.outbound = outbound
+    route.has_nested |= outbound.is_nested
+    route.wait(outbound)
     if is_ahead:
         route.waiting.rotate()
 

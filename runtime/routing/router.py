@@ -40,7 +40,17 @@ from ..activation.envelope import Envelope
 from ..activation.ownership import check_not_fenced
 from ..codec.exceptions import error_from_wire, error_to_wire, is_control_flow
 from ..flow.in_flight import InFlight
-from ..links.calls import PLAIN, SCALARS, Answered, Call, HeldCall, Parcel, StreamCall, cannot_travel, unencodable
+from ..links.calls import (
+    PLAIN,
+    SCALARS,
+    Answered,
+    Call,
+    HeldCall,
+    OutboundMessage,
+    StreamCall,
+    cannot_travel,
+    unencodable,
+)
 from ..links.outbound import FLUSH_AT
 from ..links.route import Route
 from ..transport import frames as wire
@@ -227,13 +237,13 @@ class Router:
         is_open = route.credit > 0 and now - link.read_at < self.routes.ping_after
         if is_open and not (route.held or buffers or is_nested or once) and len(frame) < link.small_bytes:
             route.credit -= 1
-            call.parcel = frame
+            call.outbound = frame
             link.send(call.message, frame)
             return
-        call.parcel = parcel = Parcel(call.message, call.number, frame, buffers, None)
-        parcel.is_nested, parcel.limit = is_nested, limit
-        if not (is_open and route.send_now(parcel)):
-            self.routes.send(route, parcel)
+        call.outbound = outbound = OutboundMessage(call.message, call.number, frame, buffers, None)
+        outbound.is_nested, outbound.limit = is_nested, limit
+        if not (is_open and route.send_now(outbound)):
+            self.routes.send(route, outbound)
 
     def new_call(
         self, kind: type[C], route: Route, message: Message, number: int, deadline: float, stream: Any = None
@@ -245,7 +255,7 @@ class Router:
         call.route = route
         call.message = message
         call.link = route.link
-        call.parcel = None
+        call.outbound = None
         if stream is not None:
             assert isinstance(call, StreamCall)
             call.stream, call.deadline = weakref.ref(stream), math.inf
@@ -303,8 +313,8 @@ class Router:
                 link.send(message, frame)
             connection = link.connection
             return link.drained() if connection is not None and connection.is_paused else None  # `Link.is_full`
-        parcel = Parcel(message, 0, frame, None, self.loop.create_future())
-        return self._sent(route, parcel, self.ask_timeout)
+        outbound = OutboundMessage(message, 0, frame, None, self.loop.create_future())
+        return self._sent(route, outbound, self.ask_timeout)
 
     def _tell(
         self,
@@ -366,12 +376,12 @@ class Router:
             accepted = self.local.admit(cell, envelope)
             return None if accepted is None else self.deadlines.accepted(accepted, route, message, limit)
         frame, buffers = link.pack_call(route, message, 0, own, args, kwargs, (), envelope.trace, None)
-        parcel = Parcel(message, 0, frame, buffers, None)
-        if route.tell_load is None and route.send_now(parcel):
+        outbound = OutboundMessage(message, 0, frame, buffers, None)
+        if route.tell_load is None and route.send_now(outbound):
             return None
-        parcel.taken = self.loop.create_future()
-        parcel.is_nested = turn is not None
-        return self._sent(route, parcel, limit)
+        outbound.taken = self.loop.create_future()
+        outbound.is_nested = turn is not None
+        return self._sent(route, outbound, limit)
 
     def _defer(self, transaction: Transaction, send: Callable[[], None]) -> None:
         """Send a tell once its turn has been saved, with the carried variables and the span that are current now."""
@@ -399,15 +409,15 @@ class Router:
         if waiting is not None:
             self.host.background(taken(waiting))
 
-    def _sent(self, route: Route, parcel: Parcel, limit: float) -> Awaitable[None] | None:
+    def _sent(self, route: Route, outbound: OutboundMessage, limit: float) -> Awaitable[None] | None:
         """Send or queue a packed tell. Return an awaitable if the sender has to wait for credit."""
-        taken = parcel.taken
+        taken = outbound.taken
         assert taken is not None
         if route.tell_load is not None:
-            self.routes.admit_teller(route, parcel, limit)
-        self.routes.send(route, parcel)
+            self.routes.admit_teller(route, outbound, limit)
+        self.routes.send(route, outbound)
         if not taken.done():
-            return self.deadlines.accepted(taken, route, parcel.message, limit)
+            return self.deadlines.accepted(taken, route, outbound.message, limit)
         taken.result()  # raises if the tell was refused
         return None
 

@@ -28,12 +28,12 @@ from ..activation.idempotency import Remembered
 from ..flow.refusals import early
 from ..flow.remote_load import TELLS, RemoteLoad
 from ..flow.slices import BUDGET, CHECK, TASK, TASKS_PER_SLICE, Job, consume
-from ..links.calls import Call, Parcel
+from ..links.calls import Call, OutboundMessage
 from ..links.route import NOTHING, Route
 from ..transport import frames as wire
 from ..transport.turn_effects import outline
 from .deadlines import no_room_in_time, not_in_time
-from .forwarding import ForwardedParcel
+from .forwarding import ForwardedMessage
 from .node_calls import SYSTEM
 from .resending import may_run_again, queue_again, with_time_left, with_view
 
@@ -87,8 +87,8 @@ def _is_counted(call: Call) -> bool:
     return call.deadline < math.inf and not call.message.is_side
 
 
-def _has_idempotency_key(parcel: Parcel) -> bool:
-    match outline(parcel.frame):
+def _has_idempotency_key(outbound: OutboundMessage) -> bool:
+    match outline(outbound.frame):
         case [wire.REQUEST_X | wire.FOR_CLIENT, *_, [*_, str()]] | [wire.CALL, _, _, _, _, _, _, _, str(), *_]:
             return True
         case _:
@@ -259,12 +259,12 @@ class Routes:
         """Fail the messages queued for a spawned actor. Tells to a stopped actor become dead letters."""
         waiting, route.waiting = route.waiting, NOTHING
         route.version = -1
-        for parcel in waiting:
-            if parcel.taken is not None and not parcel.taken.done() and isinstance(error, ActorStopped):
-                parcel.taken.set_result(None)
-                call = self._calls.get(parcel.number)  # a client's tell has one, which knows its message
-                self.host.dead.record((call or parcel).message, route.key, error)
-            self._refuse(parcel, error)
+        for outbound in waiting:
+            if outbound.taken is not None and not outbound.taken.done() and isinstance(error, ActorStopped):
+                outbound.taken.set_result(None)
+                call = self._calls.get(outbound.number)  # a client's tell has one, which knows its message
+                self.host.dead.record((call or outbound).message, route.key, error)
+            self._refuse(outbound, error)
 
     def invalidate(self) -> None:
         """Make all routes stale."""
@@ -288,14 +288,14 @@ class Routes:
             self._resolve(route)
         except CallError as error:
             waiting, route.waiting = route.waiting, NOTHING
-            for parcel in waiting:
-                self._refuse(parcel, error)
+            for outbound in waiting:
+                self._refuse(outbound, error)
 
     def _refuse_all(self, route: Route) -> None:
         """Fail a route's queued messages, because its peer is not connected and the lease is lost."""
         waiting, route.waiting = route.waiting, NOTHING
-        for parcel in waiting:
-            self._refuse(parcel, self._lease_watch.refusal(route.name, parcel.message.name))
+        for outbound in waiting:
+            self._refuse(outbound, self._lease_watch.refusal(route.name, outbound.message.name))
 
     def resume(self) -> None:
         """Do nothing when the lease is regained: routes resume when their links reconnect."""
@@ -321,16 +321,16 @@ class Routes:
             if not route.waiting:
                 continue
             is_system = route.kind.name == SYSTEM
-            outdated = [parcel for parcel in route.waiting if parcel.is_nested or is_system]
-            route.waiting = deque(parcel for parcel in route.waiting if not (parcel.is_nested or is_system))
-            for parcel in outdated:
-                self._refuse(parcel, self._lease_watch.suppressed(NOT_SENT))
+            outdated = [outbound for outbound in route.waiting if outbound.is_nested or is_system]
+            route.waiting = deque(outbound for outbound in route.waiting if not (outbound.is_nested or is_system))
+            for outbound in outdated:
+                self._refuse(outbound, self._lease_watch.suppressed(NOT_SENT))
 
-    def _refuse(self, parcel: Parcel, error: BaseException) -> None:
-        if parcel.taken is not None and not parcel.taken.done():
-            parcel.taken.set_exception(error)
-            self.host.kinds.named(parcel.message.class_name).count_error(error)
-        if parcel.number and (call := self._calls.pop(parcel.number, None)) is not None:
+    def _refuse(self, outbound: OutboundMessage, error: BaseException) -> None:
+        if outbound.taken is not None and not outbound.taken.done():
+            outbound.taken.set_exception(error)
+            self.host.kinds.named(outbound.message.class_name).count_error(error)
+        if outbound.number and (call := self._calls.pop(outbound.number, None)) is not None:
             call.fail(error)
 
     def forget(self, route: Route) -> bool:
@@ -372,19 +372,19 @@ class Routes:
 
     # ---- sending -----------------------------------------------------------------------------
 
-    def send(self, route: Route, parcel: Parcel) -> None:
+    def send(self, route: Route, outbound: OutboundMessage) -> None:
         """Send or queue a message. An ask to an overloaded actor may be refused instead."""
-        if route.ask_load is not None and not self._admits(route, route.ask_load, parcel):
+        if route.ask_load is not None and not self._admits(route, route.ask_load, outbound):
             return
-        parcel.view = self.view_number
-        route.wait(parcel)
-        self._flush(route, parcel)
+        outbound.view = self.view_number
+        route.wait(outbound)
+        self._flush(route, outbound)
         if route.waiting:
             self._queueing[route] = None
-            if parcel.is_nested and route.waiting[-1] is parcel:
+            if outbound.is_nested and route.waiting[-1] is outbound:
                 route.has_nested = True
 
-    def _flush(self, route: Route, latest: Parcel | None = None) -> None:
+    def _flush(self, route: Route, latest: OutboundMessage | None = None) -> None:
         """Send a route's queued messages as credit allows, skipping abandoned ones.
 
         Pass `latest` if that message is the only change since the last flush.
@@ -439,20 +439,20 @@ class Routes:
         ask_load = route.ask_load
         refused = 0
         while waiting and (link is None or (route.credit > 0 and not route.held)):
-            parcel = waiting.popleft()
-            call = calls.get(parcel.number)
+            outbound = waiting.popleft()
+            call = calls.get(outbound.number)
             if (
                 ask_load is not None  # the call may have used up its time in the queue since admission
                 and call is not None
-                and not parcel.repeats
+                and not outbound.repeats
                 and _is_counted(call)
-                and not self._in_time(route, ask_load, parcel, call, len(waiting) + refused + 1)
+                and not self._in_time(route, ask_load, outbound, call, len(waiting) + refused + 1)
             ):
                 refused += 1
                 continue
-            self._send_on_credit(route, parcel)
+            self._send_on_credit(route, outbound)
 
-    def _flush_nested(self, route: Route, latest: Parcel | None) -> None:
+    def _flush_nested(self, route: Route, latest: OutboundMessage | None) -> None:
         """Send the queued messages of running turns, which are exempt from link backpressure."""
         if latest is not None and latest.is_nested and not route.has_nested and not route.held:
             self._send_on_credit(route, route.waiting.pop())  # the only one: no search of a long queue
@@ -466,22 +466,22 @@ class Routes:
         """Send the trickle of messages that an actor may receive under link backpressure. Large messages wait."""
         waiting = route.waiting
         while waiting and route.kept > 0 and not route.held:
-            parcel = waiting[0]
-            size = parcel.size
-            if self._is_awaited(parcel) and (parcel.is_large or not link.trickle.admits(route, size)):
+            outbound = waiting[0]
+            size = outbound.size
+            if self._is_awaited(outbound) and (outbound.is_large or not link.trickle.admits(route, size)):
                 return
             del waiting[0]
-            if self._send_on_credit(route, parcel):
+            if self._send_on_credit(route, outbound):
                 link.trickle.lend(route, size)
 
-    def _is_awaited(self, parcel: Parcel) -> bool:
+    def _is_awaited(self, outbound: OutboundMessage) -> bool:
         """Return whether a queued message's sender is still waiting."""
-        is_taken = parcel.taken is not None and parcel.taken.done()
-        return not is_taken and (parcel.number == 0 or parcel.number in self._calls)
+        is_taken = outbound.taken is not None and outbound.taken.done()
+        return not is_taken and (outbound.number == 0 or outbound.number in self._calls)
 
-    def _send_on_credit(self, route: Route, parcel: Parcel) -> bool:
+    def _send_on_credit(self, route: Route, outbound: OutboundMessage) -> bool:
         """Send a dequeued message; return whether it used credit. Sending can start a hold, which hides the credit."""
-        if not self._send_one(route, parcel):
+        if not self._send_one(route, outbound):
             return False
         if route.kept:
             route.kept -= 1
@@ -489,44 +489,46 @@ class Routes:
             route.credit -= 1
         return True
 
-    def _send_one(self, route: Route, parcel: Parcel) -> bool:
+    def _send_one(self, route: Route, outbound: OutboundMessage) -> bool:
         """Send a dequeued message; return whether it went to a peer."""
         link = route.link
-        if not self._is_awaited(parcel):
+        if not self._is_awaited(outbound):
             return False
-        if parcel.repeats:
-            parcel.frame = with_time_left(parcel.frame, self._calls[parcel.number].deadline - monotonic())
+        if outbound.repeats:
+            outbound.frame = with_time_left(outbound.frame, self._calls[outbound.number].deadline - monotonic())
         if link is None:  # this node became the owner while the message was queued
             try:
-                frame = self.host.codec.unpack_parts(parcel.frame, parcel.buffers or ())
-                self._mark_sent(parcel, None)
-                self.incoming.message(None, route.kind, parcel.message, frame)
+                frame = self.host.codec.unpack_parts(outbound.frame, outbound.buffers or ())
+                self._mark_sent(outbound, None)
+                self.incoming.message(None, route.kind, outbound.message, frame)
             except CodecError as error:
-                what = f"{route.name}.{parcel.message.name}: the arguments could not be decoded on node {self._node_id}"
-                self._refuse(parcel, CodecError(f"{what}: {error}"))
+                what = (
+                    f"{route.name}.{outbound.message.name}: the arguments could not be decoded on node {self._node_id}"
+                )
+                self._refuse(outbound, CodecError(f"{what}: {error}"))
             return False
-        if parcel.view != self.view_number:  # a peer that is behind would forward it to the former owner
-            parcel.frame = with_view(parcel.frame, self.view_number)
+        if outbound.view != self.view_number:  # a peer that is behind would forward it to the former owner
+            outbound.frame = with_view(outbound.frame, self.view_number)
         if not link.reads_columns:
-            parcel.frame = link.readable(parcel.frame)
-        if (refused := link.refusal(parcel, route.kind.name)) is not None:
-            self._refuse(parcel, refused)
+            outbound.frame = link.readable(outbound.frame)
+        if (refused := link.refusal(outbound, route.kind.name)) is not None:
+            self._refuse(outbound, refused)
             return False
-        self._mark_sent(parcel, link)
-        if parcel.is_large:
+        self._mark_sent(outbound, link)
+        if outbound.is_large:
             route.held += 1
-            link.send_bulk(parcel, route, may_be_held=not parcel.is_nested and route.kind.name != SYSTEM)
+            link.send_bulk(outbound, route, may_be_held=not outbound.is_nested and route.kind.name != SYSTEM)
         else:
-            link.send(parcel.message, parcel.frame)
+            link.send(outbound.message, outbound.frame)
         return True
 
-    def _mark_sent(self, parcel: Parcel, link: Link | None) -> None:
-        parcel.is_sent = True
-        if (call := self._calls.get(parcel.number)) is not None:
+    def _mark_sent(self, outbound: OutboundMessage, link: Link | None) -> None:
+        outbound.is_sent = True
+        if (call := self._calls.get(outbound.number)) is not None:
             call.link = link
-            call.parcel = parcel
-        if parcel.taken is not None:
-            parcel.taken.set_result(None)
+            call.outbound = outbound
+        if outbound.taken is not None:
+            outbound.taken.set_result(None)
 
     def _credit(self, route: Route, credit: int) -> None:
         """Set a route's credit, hiding it from the fast path under backpressure or overload, or without a connection.
@@ -582,7 +584,7 @@ class Routes:
         """Start a route's load estimate for tells, because one with this deadline has waited long."""
         route.tell_load = RemoteLoad(route.name, deadline)
 
-    def admit_teller(self, route: Route, parcel: Parcel, limit: float) -> None:
+    def admit_teller(self, route: Route, outbound: OutboundMessage, limit: float) -> None:
         """Admit and count a tell that has to wait for mailbox space.
 
         Raises:
@@ -590,22 +592,22 @@ class Routes:
         """
         tell_load, now = route.tell_load, monotonic()
         assert tell_load is not None, "only called for a route with a load estimate"
-        assert parcel.taken is not None, "a tell has a future"
+        assert outbound.taken is not None, "a tell has a future"
         ahead = tell_load.ahead(TELLS)
         if tell_load.is_over(now):
             route.tell_load = None
         elif (wait := tell_load.too_long(TELLS, ahead, limit, now)) is not None:
             tell_load.refused(TELLS, now)
             self.refused += 1
-            error = no_room_in_time(route, parcel.message, ahead, wait, limit, self._node_id)
+            error = no_room_in_time(route, outbound.message, ahead, wait, limit, self._node_id)
             route.kind.count_error(error)
             raise error
         else:
-            tell_load.count_teller(parcel.taken, limit, now)
+            tell_load.count_teller(outbound.taken, limit, now)
 
-    def _admits(self, route: Route, ask_load: RemoteLoad, parcel: Parcel) -> bool:
+    def _admits(self, route: Route, ask_load: RemoteLoad, outbound: OutboundMessage) -> bool:
         """Return whether to send a message to an overloaded actor. If not, fail the message."""
-        call = self._calls.get(parcel.number)
+        call = self._calls.get(outbound.number)
         now = monotonic()
         if ask_load.is_over(now):
             route.ask_load = None
@@ -613,12 +615,12 @@ class Routes:
             return True
         if call is None or not _is_counted(call):
             return True
-        if not self._in_time(route, ask_load, parcel, call, 0):
+        if not self._in_time(route, ask_load, outbound, call, 0):
             return False
         ask_load.count(call, call.message.name, call.deadline, now)
         return True
 
-    def _in_time(self, route: Route, ask_load: RemoteLoad, parcel: Parcel, call: Call, behind: int) -> bool:
+    def _in_time(self, route: Route, ask_load: RemoteLoad, outbound: OutboundMessage, call: Call, behind: int) -> bool:
         """Return whether a call can meet its deadline, and fail it if not.
 
         `behind` counted calls are not ahead of it.
@@ -628,11 +630,11 @@ class Routes:
         if call.message.function is None and ahead < wire.WINDOW:
             return True  # only the owner knows whether such calls wait in line, or run side by side
         wait = ask_load.too_long(handler, ahead, left, now)
-        if wait is None or _has_idempotency_key(parcel):  # only the owner knows whether it has the reply already
+        if wait is None or _has_idempotency_key(outbound):  # only the owner knows whether it has the reply already
             return True
         ask_load.refused(handler, now)
         self.refused += 1
-        self._refuse(parcel, early(not_in_time(route, call.message, ahead, wait, left, self._node_id), left))
+        self._refuse(outbound, early(not_in_time(route, call.message, ahead, wait, left, self._node_id), left))
         return False
 
     def bulk_sent(self, route: Route, link: Link) -> None:
@@ -754,7 +756,7 @@ class Routes:
         """Forward a queued or received message to the actor's owner. `to` is the node of a spawned actor.
 
         The owner replies directly to the caller, whose node is sent a MOVED frame. If the message cannot be encoded for
-        the owner, the caller gets an error; see `ForwardedParcel`.
+        the owner, the caller gets an error; see `ForwardedMessage`.
 
         Raises:
             Unreachable: If the actor has no owner, or the message has been forwarded too often.
@@ -775,8 +777,8 @@ class Routes:
                 place="in a route that was changing",
             )
         link = self.peers.link(owner)
-        parcel = ForwardedParcel(self.host, link, kind, key, envelope, hops + 1, once)
-        if link.is_up and not parcel.pack():
+        outbound = ForwardedMessage(self.host, link, kind, key, envelope, hops + 1, once)
+        if link.is_up and not outbound.pack():
             return
         if sink is not None:
             self.forwarded_calls.hold(envelope)
@@ -786,7 +788,7 @@ class Routes:
                     self.forwarded_calls.watch(call)
             else:  # even if the caller's node is the new owner: its call must survive losing the link to this node
                 self.peers.link(sink.peer).send_frame([wire.MOVED, number, owner, self.view_number])
-        link.forward(parcel)
+        link.forward(outbound)
 
     def moved(self, number: int, node: str, view: int) -> None:
         """Record that a peer forwarded a pending call to `node` under view number `view`."""
@@ -824,5 +826,7 @@ class Routes:
             self._idle_timer.cancel()
         for route in list(self._queueing):
             waiting, route.waiting = route.waiting, NOTHING
-            for parcel in waiting:
-                self._refuse(parcel, NodeStopped(why, certainty=NOT_SENT, actor=route.name, method=parcel.message.name))
+            for outbound in waiting:
+                self._refuse(
+                    outbound, NodeStopped(why, certainty=NOT_SENT, actor=route.name, method=outbound.message.name)
+                )

@@ -10,7 +10,7 @@ from unittest import mock
 
 from ringcast import Actor, Node
 from ringcast.actors.actor import actor_type
-from ringcast.runtime.links.calls import Call, Parcel
+from ringcast.runtime.links.calls import Call, OutboundMessage
 from ringcast.runtime.links.link import Link
 from ringcast.runtime.routing import routes
 from ringcast.runtime.stores import MemoryStore
@@ -25,11 +25,11 @@ from .workload.ballast import is_ballast
 _REPEATED = ("work", "work_until_cancelled", "read")
 
 
-def _first_argument(sent: Parcel | bytes) -> Any:
-    parts = outline(sent.frame if isinstance(sent, Parcel) else sent)
+def _first_argument(sent: OutboundMessage | bytes) -> Any:
+    parts = outline(sent.frame if isinstance(sent, OutboundMessage) else sent)
     if parts[0] in (frames.FOR_CLIENT, frames.CALL):
         sealed = parts[7][0] if parts[0] == frames.FOR_CLIENT else parts[7]
-        if isinstance(sent, Parcel) and sent.buffers:  # large arguments travel beside the frame
+        if isinstance(sent, OutboundMessage) and sent.buffers:  # large arguments travel beside the frame
             sealed = bytes(sent.buffers[0])
         return outline(sealed)[0][0]
     return parts[6] if parts[0] == frames.REQUEST else parts[6][0][0]
@@ -40,7 +40,7 @@ def probes() -> Generator[None]:
     queue_again, refuse, read_rows = vars(routes)["queue_again"], Link.refuse, MemoryStore.read_rows
 
     def note_repetition(call: Call, *, is_ahead: bool) -> None:
-        if call.message.name in _REPEATED and (sent := call.parcel) is not None:
+        if call.message.name in _REPEATED and (sent := call.outbound) is not None:
             party = record.cluster.here()
             recorded = record.calls.get(_first_argument(sent))
             if recorded is not None:

@@ -23,7 +23,7 @@ from ....security.identity import CLIENT, HTTP_SIGNER, Identity
 from ...clients.gateway import Gateway
 from ...codec.decoded_size import PART, weigh_slowly
 from ...config import NodeConfig
-from ...links.calls import SCALARS, Call, Parcel
+from ...links.calls import SCALARS, Call, OutboundMessage
 from ...links.sealed_calls import PASSING, packed_caller
 from ...routing.router import Router
 from ...routing.streams import StreamReader
@@ -135,10 +135,10 @@ class NodeBackend:
         if route.link is None:
             parts.incoming.for_client(None, head)
         else:
-            number, taken = (0, call.receipt) if is_told else (call.number, None)  # routes confirm unnumbered parcels
-            call.parcel = parcel = Parcel(PASSING, number, *parts.codec.pack_parts(head), taken)
-            parcel.limit = limit
-            router.routes.send(route, parcel)
+            number, taken = (0, call.receipt) if is_told else (call.number, None)  # routes confirm unnumbered messages
+            call.outbound = outbound = OutboundMessage(PASSING, number, *parts.codec.pack_parts(head), taken)
+            outbound.limit = limit
+            router.routes.send(route, outbound)
         router.deadlines.watch()
         return call, limit
 

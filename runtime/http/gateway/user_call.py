@@ -26,7 +26,7 @@ class UserCall(Call):
         self.receipt = _Receipt(loop=router.loop)
         self.receipt.router, self.receipt.number = router, self.number
         self.stream: Reader | None = None
-        self.parcel = None
+        self.outbound = None
 
     @property
     def is_told(self) -> bool:

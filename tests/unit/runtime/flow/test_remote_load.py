@@ -301,8 +301,8 @@ async def test_a_call_that_waited_too_long_for_credit_is_refused() -> None:
         held = [submit(busy.note, name) for name in ("hasty", "patient", "sent before")]
         await eventually(lambda: len(route.waiting) == 3)
         pending = place.node._router.calls  # pyright: ignore[reportPrivateUsage]
-        for parcel in (route.waiting[0], route.waiting[2]):
-            pending[parcel.number].deadline = time.monotonic() + 1.0  # the others have taken the rest of it
+        for outbound in (route.waiting[0], route.waiting[2]):
+            pending[outbound.number].deadline = time.monotonic() + 1.0  # the others have taken the rest of it
         route.waiting[2].repeats = 1
         route.link.hold_back("this test", False)
         error = await raised(held[0])

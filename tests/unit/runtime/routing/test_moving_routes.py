@@ -17,7 +17,7 @@ from ringcast.runtime.activation.envelope import Envelope
 from ringcast.runtime.activation.kinds import Kind
 from ringcast.runtime.links.calls import Call
 from ringcast.runtime.routing import early_messages, routes
-from ringcast.runtime.routing.forwarding import ForwardedParcel
+from ringcast.runtime.routing.forwarding import ForwardedMessage
 from ringcast.runtime.transport import frames as wire
 from tests.unit.runtime.places import eventually, gates, new_cluster
 
@@ -117,7 +117,7 @@ async def test_a_reply_waits_for_the_first_connection_to_the_caller(size: int) -
         if link.connection is not None:
             link.down(link.connection, "it is to come anew")
         asked = Call(loop=asyncio.get_running_loop())
-        asked.number, asked.message, asked.link, asked.parcel, asked.deadline = 999, message, None, b"", math.inf
+        asked.number, asked.message, asked.link, asked.outbound, asked.deadline = 999, message, None, b"", math.inf
         two._router.calls[999] = asked
         meta: list[Any] = [["x" * size], {}, [], None, two.id, 1, None]
         note = kind.actor.messages["repeat"]
@@ -137,14 +137,14 @@ async def test_a_leaving_node_reports_a_failed_forward_to_the_caller() -> None:
         (number,) = [number for number, call in one._router.calls.items() if call.message.name == "hold"]
         link = two._parts.peers.link("a node that is no member")
         request = Envelope(message, ["second"], sink=two._parts.peers.link(one.id), number=number)
-        two._parts.incoming.undeliverable(ForwardedParcel(two._host, link, kind, key, request, 1, None), "it is gone")
+        two._parts.incoming.undeliverable(ForwardedMessage(two._host, link, kind, key, request, 1, None), "it is gone")
         with pytest.raises(Unreachable, match="it is gone") as refused:
             await asked
         assert refused.value.certainty is NOT_SENT
         gates.let_go("for ever")
 
         told = Envelope(message, ["told"])
-        two._parts.incoming.undeliverable(ForwardedParcel(two._host, link, kind, key, told, 1, None), "it is gone")
+        two._parts.incoming.undeliverable(ForwardedMessage(two._host, link, kind, key, told, 1, None), "it is gone")
         reason = f"{kind.name}[{key}]: it is gone (not sent)"
         assert [(letter.method, letter.reason) for letter in two.dead_letters] == [("note", reason)]
 
@@ -158,7 +158,7 @@ async def test_a_call_forwarded_to_a_lost_node_ends(method: str, monkeypatch: py
         asked = submit(getattr(ref, method), "adrift")
         await gates.entered("adrift")
         ((number, call),) = [found for found in one._router.calls.items() if found[1].message.name == method]
-        sent = call.parcel
+        sent = call.outbound
         one._router.routes.moved(number, "a node that was killed", one.view.number - 1)
         if method == "hold":
             with pytest.raises(
@@ -168,7 +168,7 @@ async def test_a_call_forwarded_to_a_lost_node_ends(method: str, monkeypatch: py
             assert caught.value.certainty is MAYBE_EXECUTED
             gates.let_go("adrift")
         else:
-            assert call.parcel is not sent, "it was sent again"
+            assert call.outbound is not sent, "it was sent again"
             gates.let_go("adrift")
             assert await asked == "adrift"
 

@@ -7,7 +7,7 @@ import asyncio
 from ringcast import Actor, Node
 from ringcast.actors.actor import actor_type
 from ringcast.runtime.activation.envelope import Envelope
-from ringcast.runtime.routing.forwarding import ForwardedParcel
+from ringcast.runtime.routing.forwarding import ForwardedMessage
 
 
 class Heard(Actor):
@@ -32,7 +32,7 @@ async def test_a_message_for_a_node_that_is_lost_goes_to_the_next_owner() -> Non
         message = kind.actor.messages["say"]
         lost = peers.link("a node that is no member")
         told = Envelope(message, ["forwarded"])
-        lost.backlog.append(ForwardedParcel(host, lost, kind, "h", told, 1, None))
+        lost.backlog.append(ForwardedMessage(host, lost, kind, "h", told, 1, None))
 
         peers._drop("a node that is no member")
 
