@@ -22,7 +22,7 @@ from ..links.authorization import QUERY
 from ..links.calls import SCALARS
 from ..links.revocation import refusal
 from ..links.sealed_calls import packed_caller
-from ..transport import verbs
+from ..transport import rpc
 
 if TYPE_CHECKING:
     from ...security.identity import Identity
@@ -46,10 +46,10 @@ class Queries:
     """The queries that one node makes for its clients, and answers for those of other nodes."""
 
     def __init__(self, host: Host, indexing: Indexing, calls: NodeCalls, guard: Guard, seals: Seals) -> None:
-        """Serve the verbs by which other nodes pass queries on."""
+        """Serve the RPC methods by which other nodes pass queries on."""
         self._host, self._indexing, self._calls, self._guard, self._seals = host, indexing, calls, guard, seals
-        calls.serve(verbs.QUERY_FOR, self._on_query)
-        calls.serve(verbs.QUERY, self._on_unnamed_query)
+        calls.serve(rpc.QUERY_FOR, self._on_query)
+        calls.serve(rpc.QUERY, self._on_unnamed_query)
 
     # ---- at the client's node ----------------------------------------------------------------------
 
@@ -84,10 +84,10 @@ class Queries:
         if host is None:
             return await self._answer(caller, class_name, method, key, args)
         if host.features[INDEXES] != WITH_CALLERS:
-            request = verbs.QUERY(class_name, method, key, args, caller.may(class_name, "*"))
+            request = rpc.QUERY(class_name, method, key, args, caller.may(class_name, "*"))
             return self._seals.seal(await self._calls.call(host.id, request))
         sealed = self._seals.seal([args, dict[str, Any]()])
-        return await self._calls.call(host.id, verbs.QUERY_FOR(packed_caller(caller), class_name, method, key, sealed))
+        return await self._calls.call(host.id, rpc.QUERY_FOR(packed_caller(caller), class_name, method, key, sealed))
 
     def _host_of(self, class_name: str) -> Member | None:
         """Return the member that answers for a class, or None if this node does.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from ..transport import verbs
+from ..transport import rpc
 from .collections.stored_collections import Collections
 from .durable_cell import CellServices, DurableCell
 from .enqueue.feature import Enqueuing
@@ -52,11 +52,11 @@ class DurableLayer:
         host.durable_cell = partial(DurableCell, services)
         store.call, store.on_open = system.call, self._begin
         self.relay.connect(system, locate, is_limited=is_limited)
-        system.serve(verbs.SENDERS, self.unsent.senders)
-        system.serve(verbs.INDEXES, lambda name: self.indexing.indexes.standing(name))
-        system.serve(verbs.ERASE, self.retention.answer_erase)
-        system.serve(verbs.DATE, self.retention.answer_date)
-        system.serve(verbs.WAKE_PARENT, self.runs.wake_parent)
+        system.serve(rpc.SENDERS, self.unsent.senders)
+        system.serve(rpc.INDEXES, lambda name: self.indexing.indexes.standing(name))
+        system.serve(rpc.ERASE, self.retention.answer_erase)
+        system.serve(rpc.DATE, self.retention.answer_date)
+        system.serve(rpc.WAKE_PARENT, self.runs.wake_parent)
 
     def _begin(self, store: Store) -> None:
         self.store.on_no_state = partial(self._orphans.search_once, store)

@@ -17,7 +17,7 @@ from ..reports.errors import NoAnswerError
 from ..reports.rates import Load
 from ..reports.shapes import Report
 from ..reports.validation import validator
-from ..transport import verbs
+from ..transport import rpc
 from .application_metrics import Family, application_families
 from .bridge import BLOCKED, on_loop
 from .exposition import process_series, render
@@ -42,8 +42,8 @@ class Scraper:
         self._report: Report | None = None
         self._latest: list[Series] = []
         if port_identity is not None:
-            vitals().calls.serve(verbs.METRICS, self._own)
-            vitals().calls.serve(verbs.APPLICATION_METRICS, _application)
+            vitals().calls.serve(rpc.METRICS, self._own)
+            vitals().calls.serve(rpc.APPLICATION_METRICS, _application)
 
     async def scrape(self, accept: str) -> tuple[bytes, str]:
         """Return the metrics and their content type. A blocked node repeats its last ones, with its present health."""
@@ -64,8 +64,8 @@ class Scraper:
         self, vitals: Vitals, others: list[str]
     ) -> tuple[dict[str, list[Series]], dict[str, list[Family]]]:
         answers, application = await asyncio.gather(
-            asyncio.gather(self._own(), *(_of_worker(vitals, node, verbs.METRICS(), list[Series]) for node in others)),
-            asyncio.gather(*(_of_worker(vitals, node, verbs.APPLICATION_METRICS(), list[Family]) for node in others)),
+            asyncio.gather(self._own(), *(_of_worker(vitals, node, rpc.METRICS(), list[Series]) for node in others)),
+            asyncio.gather(*(_of_worker(vitals, node, rpc.APPLICATION_METRICS(), list[Family]) for node in others)),
         )
         found = {node: answer for node, answer in zip([vitals.id, *others], answers, strict=True) if answer}
         return found, dict(zip(others, application, strict=True))
@@ -97,7 +97,7 @@ async def _application() -> list[Family]:
 
 
 async def _of_worker(
-    vitals: Vitals, node: str, request: verbs.Request[Sequence[object]], shape: type[list[T]]
+    vitals: Vitals, node: str, request: rpc.Request[Sequence[object]], shape: type[list[T]]
 ) -> list[T]:
     try:
         async with asyncio.timeout(WORKER_TIMEOUT):

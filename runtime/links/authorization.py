@@ -34,7 +34,7 @@ from ...security.audit import audit_refusal
 from ...security.identity import NODE, Identity
 from ...security.patterns import allows_names, last_part, wider_pattern
 from ..transport import frames as wire
-from ..transport.verbs import QUERY_FOR
+from ..transport.rpc import QUERY_FOR
 
 if TYPE_CHECKING:
     from ..activation.envelope import ErrorSink
@@ -116,8 +116,8 @@ class Guard:
     def __init__(self, node_id: str, cluster: str, authorize: Authorize | None) -> None:
         """Create a guard that consults the `authorize` hook, if given."""
         self.refused = 0
-        self.open_verbs: set[str] = set()
-        """Verbs that limited nodes may use. Each gets the link as its first argument, and must call `check` itself."""
+        self.open_rpc_methods: set[str] = set()
+        """RPC methods open to limited nodes. Each gets the link as its first argument, and must call `check` itself."""
         self._node_id = node_id
         self._cluster = cluster
         self._authorize = authorize
@@ -327,7 +327,7 @@ class LimitedFilter(HookFilter):
         if code in _ANSWERS:
             return self._is_expected_reply(frame)
         if code == wire.SYSTEM:
-            if type(frame[2]) is str and frame[2] in self._guard.open_verbs:
+            if type(frame[2]) is str and frame[2] in self._guard.open_rpc_methods:
                 frame.insert(3, link)
                 return True
             what = _FOR_CLIENTS if frame[2] == QUERY_FOR.name else f"{frame[2]} actors"

@@ -95,7 +95,7 @@ class Incoming(Protocol):
         """Deliver or forward a call that a gateway makes for a client. `link` is None on the gateway itself."""
         ...
 
-    def system(self, link: Link, number: int, verb: str, args: list[Any]) -> None:
+    def system(self, link: Link, number: int, method: str, args: list[Any]) -> None:
         """Run a node-to-node call and send its reply."""
         ...
 

@@ -45,7 +45,7 @@ from ..supervision.lifecycle import Lifecycle
 from ..tasks.exposed import ExposedTasks
 from ..tasks.service import TaskService
 from ..transport.peer_limits import client_bounds
-from ..transport.verbs import BATCHES, LIMITED, STOPS, TRACED_SENDS, TREES
+from ..transport.rpc import BATCHES, LIMITED, STOPS, TRACED_SENDS, TREES
 from .options import Options
 from .row_use import decider_feature
 from .services import services
@@ -120,7 +120,7 @@ class Parts:
         routes.peers, routes.incoming, routes.has_registry = self.peers, incoming, True
         routes.forwarded_calls = ForwardedCalls(host, router.calls, system, routes.lost_in_move)
         host.on_stream = GoneReaders(host, router.calls, system).watch
-        incoming.peers, incoming.verbs = self.peers, system.verbs
+        incoming.peers, incoming.rpc_handlers = self.peers, system.rpc_handlers
         incoming.seals = seals = self._make_seals()
         incoming.guard = guard = Guard(self.node_id, options.cluster, options.authorize)
         host.lifecycle = self.lifecycle = lifecycle = Lifecycle(host, router, system, config.root, config.drain_timeout)

@@ -9,7 +9,7 @@ from ringcast.errors import (
     RingcastError,
 )
 
-from ..transport import verbs
+from ..transport import rpc
 from .rows import Row
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ class ClassFetcher:
         self._host = host
         self._system = system
         self._fetching: set[str] = set()
-        system.serve(verbs.BLOB, self._on_blob)
+        system.serve(rpc.BLOB, self._on_blob)
 
     async def ensure(self, name: str, node: str) -> None:
         """Fetch a class from `node` if it is missing here. A failure is only logged."""
@@ -45,7 +45,7 @@ class ClassFetcher:
 
     async def _fetch(self, name: str, node: str) -> None:
         try:
-            self._host.kinds.learn(name, await self._system.call(node, verbs.BLOB(name)))
+            self._host.kinds.learn(name, await self._system.call(node, rpc.BLOB(name)))
         except RingcastError as error:
             self._host.log.debug("could not fetch an actor class", name=name, peer=node, error=str(error))
         finally:

@@ -14,7 +14,7 @@ from ...actors.ref import SPAWNED, ActorRef, display
 from ...discovery.member import Identity
 from ...discovery.partitions.groups import owners_of
 from ...discovery.partitions.ring import key_hash, partition_of
-from ..transport import verbs
+from ..transport import rpc
 from .decisions import Effect
 from .leader import Leader
 from .rows import Row
@@ -112,7 +112,7 @@ class HostChoice:
         elif isinstance(placement, LeastLoaded) and ids:
             able = kinds.fittest(kind, ids)
             loads = await asyncio.gather(
-                *(self._system.call(node, verbs.LOAD()) for node in able), return_exceptions=True
+                *(self._system.call(node, rpc.LOAD()) for node in able), return_exceptions=True
             )
             known = [(load, node) for load, node in zip(loads, able, strict=True) if isinstance(load, int)]
             for _, node in sorted(known):
@@ -157,7 +157,7 @@ class HostChoice:
         if member is None or member.has_secret or node == self._host.node_id:
             return True
         if not peers.is_up(node):
-            await self._system.call(node, verbs.LOAD())
+            await self._system.call(node, rpc.LOAD())
         return not peers.is_limited(node)
 
 

@@ -22,7 +22,7 @@ from ..activation.mailbox import charge, uncharge
 from ..links.link import Link
 from ..routing.deadlines import NO_NODE
 from ..routing.node_calls import Again, NodeCalls
-from ..transport import verbs
+from ..transport import rpc
 from .rows import partition_of_path
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ class Locator:
         self._nowhere: Link | None = None
         self._draining: dict[Route, bool] = {}
         """The routes that are leaving a former node, and whether they still wait for it."""
-        system.serve(verbs.DRAIN_ACTOR, self._on_drain)
+        system.serve(rpc.DRAIN_ACTOR, self._on_drain)
 
     @property
     def is_clear(self) -> bool:
@@ -133,7 +133,7 @@ class Locator:
         if node is not None and node != host.node_id:
             while self._routes.peers.link(node).is_forwarding(kind, key):
                 await host.wait_for_view(RETRY_DELAY)
-            await self._system.call(node, verbs.HAS(name, key))  # any call would do: it follows them on the connection
+            await self._system.call(node, rpc.HAS(name, key))  # any call would do: it follows them on the connection
 
     # ---- routes that leave a former node ---------------------------------------------------------
 
@@ -153,7 +153,7 @@ class Locator:
             async with asyncio.timeout(DRAIN_TIMEOUT):
                 while route.link is link and route.held > 1:  # the call would overtake a large message
                     await self._host.wait_for_view(RETRY_DELAY)
-                await self._system.call(link.peer, verbs.DRAIN_ACTOR(route.kind.name, route.key))
+                await self._system.call(link.peer, rpc.DRAIN_ACTOR(route.kind.name, route.key))
         self._draining[route] = False
         self._routes.drained(route, link)
         del self._draining[route]

@@ -33,7 +33,7 @@ from ...actors.ref import SPAWNED, ActorRef, display
 from ...discovery.member import Identity, View
 from ..flow.slices import UPDATE, Job
 from ..routing.locations import Locations
-from ..transport import verbs
+from ..transport import rpc
 from .class_fetch import ClassFetcher
 from .decisions import (
     Answer,
@@ -100,7 +100,7 @@ class Registry:
         self.starts = Starts(host, system, self._leader, self._execute, self._classes)
         self._server = Server(host, system, self._leader, self._execute, self._classes, self.hosts)
         self.requests = Requests(host, system, self._leader.replicas, self._server)
-        system.serve(verbs.REGISTER, self._on_messages)
+        system.serve(rpc.REGISTER, self._on_messages)
 
     # ---- views -----------------------------------------------------------------------------------
 
@@ -226,9 +226,7 @@ class Registry:
                 case Stopping(row):
                     if row.host is not None:
                         runs = partial(self._is_running, row)
-                        self._system.post(
-                            row.host[0], verbs.STOP(row.type_name, (SPAWNED, row.path)), repeat_while=runs
-                        )
+                        self._system.post(row.host[0], rpc.STOP(row.type_name, (SPAWNED, row.path)), repeat_while=runs)
         if not self._flush_scheduled:
             self._flush_scheduled = True
             self._host.loop.call_soon(self._flush)
@@ -256,7 +254,7 @@ class Registry:
         self._timer = None if delay == float("inf") else self._host.loop.call_later(delay, self._tick)
 
     def _parts(self, message: Message, node: str) -> Iterator[Message]:
-        if not (isinstance(message, Rows) and verbs.reads_batches(self._host.kinds.members.get(node))):
+        if not (isinstance(message, Rows) and rpc.reads_batches(self._host.kinds.members.get(node))):
             yield message
             return
         for part in message.parts(BATCH):
@@ -266,7 +264,7 @@ class Registry:
 
     def _send_some(self, node: str) -> None:
         """Send a member its next messages, with about one batch of rows in all."""
-        queue, as_table = self._outbox[node], verbs.reads_batches(self._host.kinds.members.get(node))
+        queue, as_table = self._outbox[node], rpc.reads_batches(self._host.kinds.members.get(node))
         messages: list[Any] = []
         size = 0
         while queue and size <= BATCH:
@@ -276,7 +274,7 @@ class Registry:
                 messages.append(to_wire(message, as_table))
                 size += _size(message)
         if messages:
-            self._system.post(node, verbs.REGISTER(self._host.node_id, messages))
+            self._system.post(node, rpc.REGISTER(self._host.node_id, messages))
         if queue:
             self._execute(())
         else:
@@ -355,7 +353,7 @@ class Registry:
         try:
             async with asyncio.timeout(GRACE):
                 for node in leader:
-                    nodes, part = await self._system.call(node, verbs.ROW_AWAITS([*row_id]))
+                    nodes, part = await self._system.call(node, rpc.ROW_AWAITS([*row_id]))
                     if nodes:
                         return nodes, part
         except (TimeoutError, CallError):
@@ -381,7 +379,7 @@ class Registry:
         row_id = name, str(key[1])
         if (spawn := self._postponed.get(row_id)) is not None and spawn is not asyncio.current_task():
             await asyncio.wait([spawn])
-        reply = await self.requests.ask(row_id, verbs.WHERE([*row_id], or_end))
+        reply = await self.requests.ask(row_id, rpc.WHERE([*row_id], or_end))
         if reply[0] == "gone":
             return None, reply[1]
         host = reply[1], reply[2]
@@ -415,11 +413,11 @@ class Registry:
 
     async def ended(self, row_id: RowId, host: Identity, reason: str) -> None:
         """Report the permanent end of a local actor, and wait until all replicas have it."""
-        await self._update(row_id, verbs.ROW_ENDED([*row_id], [*host], reason))
+        await self._update(row_id, rpc.ROW_ENDED([*row_id], [*host], reason))
 
     async def released(self, row_id: RowId, host: Identity) -> None:
         """Hand over an actor that this leaving node has stopped, and wait until it is on its new host."""
-        reply = await self._update(row_id, verbs.ROW_RELEASED([*row_id], [*host]))
+        reply = await self._update(row_id, rpc.ROW_RELEASED([*row_id], [*host]))
         if reply is not None and reply[0] == "located":
             self._learn(row_id, (reply[1], reply[2]))
 
@@ -427,11 +425,11 @@ class Registry:
         """Store the notes of a local actor's row, and perhaps its spec and policy, unless `host` may no longer."""
         row_id, notes = [*row.id], row.notes.to_wire()
         if is_redeclared:
-            await self._update(row.id, verbs.ROW_REDECLARED(row_id, [*host], notes, row.spec, row.restart.value))
+            await self._update(row.id, rpc.ROW_REDECLARED(row_id, [*host], notes, row.spec, row.restart.value))
         else:
-            await self._update(row.id, verbs.ROW_NOTED(row_id, [*host], notes))
+            await self._update(row.id, rpc.ROW_NOTED(row_id, [*host], notes))
 
-    async def _update(self, row_id: RowId, update: verbs.Request[verbs.WireReply]) -> list[Any] | None:
+    async def _update(self, row_id: RowId, update: rpc.Request[rpc.WireReply]) -> list[Any] | None:
         """Send an update to a row's leader and return its reply. Other members accept none from a limited node."""
         if self._is_limited and self.holders(partition_of_path(row_id[1]))[:1] != (self._host.node_id,):
             return None

@@ -1,6 +1,6 @@
 """Sends requests about rows to their leaders, and repeats each until a leader replies.
 
-Requests of one loop iteration that have the same leader and verb travel as one call; `serving` is the other end.
+Requests of one loop iteration that have the same leader and RPC method travel as one call; `serving` is the other end.
 Nodes of release 0.1 get one call per request.
 """
 
@@ -18,8 +18,8 @@ from ringcast.errors import NOT_SENT, CallError, NodeStopped, NotAllowed, Unreac
 from ...actors.ref import SPAWNED, display
 from ..flow.slices import TASK, TASKS_PER_SLICE, Job
 from ..stores.interfaces import settle
-from ..transport import verbs
-from ..transport.verbs import WireReply
+from ..transport import rpc
+from ..transport.rpc import WireReply
 from .replicas import Replicas
 from .rows import Row, RowId, partition_of_path, row_from_wire, rows_to_wire
 from .serving import Server
@@ -39,7 +39,7 @@ SHARED_SPEC_MAX = 4096
 """The most bytes of constructor arguments with which a claim shares a call."""
 
 Request = tuple[str, RowId, list[Any], asyncio.Future[list[Any]]]
-"""The verb, the row, the arguments, and the future for the reply."""
+"""The RPC method, the row, the arguments, and the future for the reply."""
 
 
 class Requests:
@@ -58,30 +58,30 @@ class Requests:
         """The deadline and row of each pending claim, earliest first. They share one timer."""
         self._timer: asyncio.TimerHandle | None = None
         self._wakeups = host.work_queue()
-        system.serve(verbs.ROW_REPLIES, self._on_early_replies)
+        system.serve(rpc.ROW_REPLIES, self._on_early_replies)
 
-    async def ask(self, row_id: RowId, request: verbs.Request[WireReply]) -> list[Any]:
+    async def ask(self, row_id: RowId, request: rpc.Request[WireReply]) -> list[Any]:
         """Return the reply of a row's leader.
 
         Raises:
             Unreachable: If this node's credential does not allow the request.
             NodeStopped: If this node stops.
         """
-        return await self._ask(request.verb, row_id, [*request.args])
+        return await self._ask(request.method, row_id, [*request.args])
 
     async def claim(self, row: Row, *, is_held: bool) -> list[Any]:
         """Like `ask`, for a row that is encoded only when it is sent. Raise `TimeoutError` after the ask timeout."""
-        return await self._ask(verbs.CLAIM.name, row.id, [row, is_held])
+        return await self._ask(rpc.CLAIM.name, row.id, [row, is_held])
 
-    async def _ask(self, verb: str, row_id: RowId, args: list[Any]) -> list[Any]:
+    async def _ask(self, method: str, row_id: RowId, args: list[Any]) -> list[Any]:
         if self._host.ended is not None:
             raise self._stopped()
         reply: asyncio.Future[list[Any]] = self._host.loop.create_future()
-        if verb == verbs.CLAIM.name:
+        if method == rpc.CLAIM.name:
             self._claims[reply] = monotonic() + self._system.timeout, row_id
             self._timer = self._timer or self._host.loop.call_later(self._system.timeout, self._expire_claims)
         self._unanswered[reply] = None
-        self._queue((verb, row_id, args, reply))
+        self._queue((method, row_id, args, reply))
         try:
             return await reply
         finally:
@@ -128,21 +128,21 @@ class Requests:
             return
         batches: dict[tuple[str, str, object], list[Request]] = {}
         for request in requests:
-            verb, row_id, args, reply = request
+            method, row_id, args, reply = request
             if not reply.done():
                 leader = self._replicas.holders(partition_of_path(row_id[1]))[0]
-                is_large = verb == verbs.ROW_NOTED.name or (
-                    verb == verbs.CLAIM.name and len(args[0].spec) > SHARED_SPEC_MAX
+                is_large = method == rpc.ROW_NOTED.name or (
+                    method == rpc.CLAIM.name and len(args[0].spec) > SHARED_SPEC_MAX
                 )
-                batches.setdefault((leader, verb, reply if is_large else None), []).append(request)
-        for (leader, verb, _), batch in batches.items():
-            is_batch = self._system.can_call(leader, verbs.ROW_REQUESTS)
+                batches.setdefault((leader, method, reply if is_large else None), []).append(request)
+        for (leader, method, _), batch in batches.items():
+            is_batch = self._system.can_call(leader, rpc.ROW_REQUESTS)
             for part in [batch] if is_batch else [[request] for request in batch]:
-                self._host.background(self._send(leader, verb, part, is_batch))
+                self._host.background(self._send(leader, method, part, is_batch))
 
-    async def _send(self, leader: str, verb: str, batch: list[Request], is_batch: bool) -> None:
+    async def _send(self, leader: str, method: str, batch: list[Request], is_batch: bool) -> None:
         try:
-            replies = await (self._call(leader, verb, batch) if is_batch else self._call_one(leader, batch[0]))
+            replies = await (self._call(leader, method, batch) if is_batch else self._call_one(leader, batch[0]))
         except NotAllowed as error:
             for _, (name, path), _, reply in batch:
                 what = display(name, (SPAWNED, path))
@@ -156,26 +156,26 @@ class Requests:
         else:
             self._take(batch, replies)
 
-    async def _call(self, leader: str, verb: str, batch: list[Request]) -> list[WireReply]:
+    async def _call(self, leader: str, method: str, batch: list[Request]) -> list[WireReply]:
         me, batch_id = self._host.node_id, os.urandom(8).hex()
         arguments: list[Any] = [request[2] for request in batch]
         self._in_flight[batch_id] = batch
         try:
             if leader == me:
-                return await self._server.serve(me, batch_id, verb, arguments)
-            if verb == verbs.CLAIM.name:
+                return await self._server.serve(me, batch_id, method, arguments)
+            if method == rpc.CLAIM.name:
                 arguments = [rows_to_wire([row for row, _ in arguments], True), [is_held for _, is_held in arguments]]
-            return await self._system.call(leader, verbs.ROW_REQUESTS(me, batch_id, verb, arguments))
+            return await self._system.call(leader, rpc.ROW_REQUESTS(me, batch_id, method, arguments))
         finally:
             del self._in_flight[batch_id]
 
     async def _call_one(self, leader: str, request: Request) -> list[WireReply]:
-        verb, _, args, _ = request
-        if verb == verbs.CLAIM.name:
-            reply = await self._system.call(leader, verbs.CLAIM(self._host.node_id, args[0].to_wire(), args[1]))
+        method, _, args, _ = request
+        if method == rpc.CLAIM.name:
+            reply = await self._system.call(leader, rpc.CLAIM(self._host.node_id, args[0].to_wire(), args[1]))
         else:
             known = args[:3]  # release 0.1 takes `ROW_REDECLARED` only as `ROW_NOTED`
-            reply = await self._system.call(leader, verbs.Request[WireReply](verb, tuple(known)))
+            reply = await self._system.call(leader, rpc.Request[WireReply](method, tuple(known)))
         if reply and reply[0] == "claimed":
             reply = ["claimed", reply[2], *(row_from_wire(reply[1]).host or ())]
         return [reply]

@@ -18,8 +18,8 @@ from ringcast.clock import monotonic
 from ...actors.supervision import Restart
 from ..flow.slices import UPDATE, Job
 from ..stores.interfaces import settle
-from ..transport import verbs
-from ..transport.verbs import WireReply
+from ..transport import rpc
+from ..transport.rpc import WireReply
 from .class_fetch import ClassFetcher
 from .decisions import Claimed, Effect, Gone, Located, Moved, Noted, Reply, Unplaced
 from .host_choice import HostChoice
@@ -69,23 +69,23 @@ class Server:
         self._work = host.work_queue()
         self._tokens = itertools.count(1)
         self._pending: dict[int, tuple[_Batch, int]] = {}
-        system.serve(verbs.ROW_REQUESTS, self._on_requests)
-        system.serve(verbs.ROW_AWAITS, self._on_awaits)
-        system.serve(verbs.CLAIM, self._on_claim)
-        system.serve(verbs.WHERE, partial(self._on_request, verbs.WHERE.name))
-        system.serve(verbs.ROW_ENDED, partial(self._on_request, verbs.ROW_ENDED.name))
-        system.serve(verbs.ROW_RELEASED, partial(self._on_request, verbs.ROW_RELEASED.name))
-        system.serve(verbs.ROW_NOTED, partial(self._on_request, verbs.ROW_NOTED.name))
+        system.serve(rpc.ROW_REQUESTS, self._on_requests)
+        system.serve(rpc.ROW_AWAITS, self._on_awaits)
+        system.serve(rpc.CLAIM, self._on_claim)
+        system.serve(rpc.WHERE, partial(self._on_request, rpc.WHERE.name))
+        system.serve(rpc.ROW_ENDED, partial(self._on_request, rpc.ROW_ENDED.name))
+        system.serve(rpc.ROW_RELEASED, partial(self._on_request, rpc.ROW_RELEASED.name))
+        system.serve(rpc.ROW_NOTED, partial(self._on_request, rpc.ROW_NOTED.name))
 
-    async def serve(self, sender: str, batch_id: str, verb: str, requests: Sequence[Any]) -> list[WireReply]:
-        """Return the reply to each request, which is given as the arguments of `verb`."""
-        if verb == verbs.CLAIM.name:
+    async def serve(self, sender: str, batch_id: str, method: str, requests: Sequence[Any]) -> list[WireReply]:
+        """Return the reply to each request, which is given as the arguments of `method`."""
+        if method == rpc.CLAIM.name:
             for name in sorted({row.id[0] for row, _ in requests}):
                 await self._classes.ensure(name, sender)
         loop = self._host.loop
         batch = _Batch(sender, batch_id, [[]] * len(requests), len(requests), loop.create_future())
         asked: dict[int, RowId] = {}
-        self._work.run(self._submit(batch, verb, requests, asked))
+        self._work.run(self._submit(batch, method, requests, asked))
         timer = loop.call_later(REQUEST_TIMEOUT, settle, batch.done, None, None)
         try:
             await batch.done
@@ -98,21 +98,21 @@ class Server:
                     self._leader.give_up(token, row_id)
         return [reply or None for reply in batch.replies]
 
-    def _submit(self, batch: _Batch, verb: str, requests: Sequence[Any], asked: dict[int, RowId]) -> Job:
+    def _submit(self, batch: _Batch, method: str, requests: Sequence[Any], asked: dict[int, RowId]) -> Job:
         leader, now = self._leader, monotonic()
         for index, args in enumerate(requests):
             if batch.done.done():
                 return
             token = next(self._tokens)
-            row_id = asked[token] = args[0].id if verb == verbs.CLAIM.name else (args[0][0], args[0][1])
+            row_id = asked[token] = args[0].id if method == rpc.CLAIM.name else (args[0][0], args[0][1])
             self._pending[token] = batch, index
-            if verb == verbs.CLAIM.name:
+            if method == rpc.CLAIM.name:
                 effects = leader.claim(token, args[0], now, is_held=args[1], host=self._hosts.on_ring(args[0]))
-            elif verb == verbs.WHERE.name:
+            elif method == rpc.WHERE.name:
                 effects = leader.where(token, row_id, now, or_end=args[1])
-            elif verb == verbs.ROW_ENDED.name:
+            elif method == rpc.ROW_ENDED.name:
                 effects = leader.ended(token, row_id, tuple(args[1]), args[2], now)
-            elif verb == verbs.ROW_RELEASED.name:
+            elif method == rpc.ROW_RELEASED.name:
                 effects = leader.released(token, row_id, tuple(args[1]), now)
             else:
                 declared = (args[3], Restart(args[4])) if len(args) > 3 else None
@@ -135,12 +135,12 @@ class Server:
 
     def _send_ahead(self, batch: _Batch) -> None:
         batch.linger = None
-        self._system.post(batch.sender, verbs.ROW_REPLIES(batch.id, batch.replies))
+        self._system.post(batch.sender, rpc.ROW_REPLIES(batch.id, batch.replies))
 
-    async def _on_requests(self, sender: str, batch_id: str, verb: str, requests: list[Any]) -> list[WireReply]:
-        if verb == verbs.CLAIM.name:
+    async def _on_requests(self, sender: str, batch_id: str, method: str, requests: list[Any]) -> list[WireReply]:
+        if method == rpc.CLAIM.name:
             requests = list(zip(rows_from_wire(requests[0]), requests[1], strict=True))
-        return await self.serve(sender, batch_id, verb, requests)
+        return await self.serve(sender, batch_id, method, requests)
 
     async def _on_awaits(self, row_id: list[str]) -> list[Any]:
         nodes, part = self._leader.awaited((row_id[0], row_id[1]))
@@ -148,12 +148,12 @@ class Server:
 
     # ---- single requests, as release 0.1 sends them ----------------------------------------------
 
-    async def _on_request(self, verb: str, *args: Any) -> WireReply:
-        return (await self.serve("", "", verb, [args]))[0]
+    async def _on_request(self, method: str, *args: Any) -> WireReply:
+        return (await self.serve("", "", method, [args]))[0]
 
     async def _on_claim(self, sender: str, requested: list[Any], is_held: bool) -> WireReply:
         row = row_from_wire(requested)
-        (reply,) = await self.serve(sender, "", verbs.CLAIM.name, [(row, is_held)])
+        (reply,) = await self.serve(sender, "", rpc.CLAIM.name, [(row, is_held)])
         if reply and reply[0] == "claimed":  # the caller reads only the row's id and host
             return ["claimed", replace(row, host=tuple(reply[2:]) or None).to_wire(), reply[1]]
         return reply

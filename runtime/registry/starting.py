@@ -1,4 +1,4 @@
-"""Both ends of the verb `BEGIN`, with which a leader starts spawned actors on their host.
+"""Both ends of the RPC method `BEGIN`, with which a leader starts spawned actors on their host.
 
 The host limits the rate of restarts, so a restarted actor's messages do not wait behind thousands of other starts.
 """
@@ -22,7 +22,7 @@ from ringcast.errors import (
 
 from ...actors.ref import SPAWNED
 from ..flow.slices import TASKS_PER_SLICE
-from ..transport import verbs
+from ..transport import rpc
 from .class_fetch import ClassFetcher
 from .decisions import (
     LEAVES,
@@ -88,13 +88,13 @@ class Starts:
         self._limit = STARTS
         self._pace = asyncio.Lock()
         self._window: tuple[float, int] = (0.0, 0)
-        system.serve(verbs.BEGIN, self._on_begin)
+        system.serve(rpc.BEGIN, self._on_begin)
 
     async def send(self, order: Begin) -> None:
         """Tell a host to start actors, and report the results to the leader."""
         view = self._leader.replicas.view
         number = 0 if view is None else view.number
-        as_table = verbs.reads_batches(self._host.kinds.members.get(order.host[0]))
+        as_table = rpc.reads_batches(self._host.kinds.members.get(order.host[0]))
         is_local = order.host[0] == self._host.node_id
         try:
             if is_local:
@@ -110,7 +110,7 @@ class Starts:
                 rows = rows_to_wire(due, as_table)
                 held = [[*row_id] for row_id in sorted(order.held)]
                 outcomes = await self._system.call(
-                    order.host[0], verbs.BEGIN(self._host.node_id, number, rows, children, held, order.is_restart)
+                    order.host[0], rpc.BEGIN(self._host.node_id, number, rows, children, held, order.is_restart)
                 )
         except CallError as error:
             self._host.log.debug("a request to start actors failed", peer=order.host[0], error=str(error))

@@ -1,6 +1,6 @@
 """`Reports`: a node's entry to this package. The code that does the work is imported with the first request.
 
-The same requests arrive on the control channel and, as the verb ``observe``, from other members:
+The same requests arrive on the control channel and, as the RPC method ``observe``, from other members:
 
     report   the node's `Report`
     actor    the `ActorDetail` of the actor called ``name``
@@ -25,7 +25,7 @@ from ringcast.errors import NodeStopped, Unreachable
 from ...actors.actor import imported_types
 from ...actors.placement import Labels
 from ..routing.node_calls import SYSTEM
-from ..transport import verbs
+from ..transport import rpc
 from .errors import NoAnswerError, RefusedError
 from .stalls import answer_within
 
@@ -124,7 +124,7 @@ class Reports:
         membership: Membership,
         longest_stall: Callable[[], float],
     ) -> None:
-        """Register the verb. Nothing is measured until a report is requested."""
+        """Register the RPC method. Nothing is measured until a report is requested."""
         self.node, self.host, self.lifecycle, self.store = node, parts.host, parts.lifecycle, parts.store
         self.longest_stall, self.may_found = longest_stall, parts.options.may_found
         self.lacks_listen = parts.options.lacks_listen
@@ -135,7 +135,7 @@ class Reports:
         self.responses = Counter[int]()
         """The responses of the HTTP gateways on this node, by status."""
         self._reporter: Reporter | None = None
-        parts.system.serve(verbs.OBSERVE, self.answer)
+        parts.system.serve(rpc.OBSERVE, self.answer)
 
     async def report(self) -> Report:
         """Return this node's report, which is at most a second old. Callers share it, and must not change it."""
@@ -201,7 +201,7 @@ class Reports:
         limit = answer_within(PEER_TIMEOUT, self._trust, member["address"], node)
         try:
             async with contextlib.nullcontext() if node == self.host.node_id else limit:
-                return await self._system.call(node, verbs.OBSERVE(what, dict(details)))
+                return await self._system.call(node, rpc.OBSERVE(what, dict(details)))
         except NoAnswerError:
             raise
         except (Unreachable, NodeStopped, TimeoutError) as error:

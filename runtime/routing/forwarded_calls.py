@@ -24,7 +24,7 @@ from ringcast.errors import RingcastError
 from ..activation.idempotency import callers_of
 from ..flow.slices import TASK, Job
 from ..links.sealed_calls import SealedReplies
-from ..transport import verbs
+from ..transport import rpc
 
 if TYPE_CHECKING:
     from ..activation.background import Background
@@ -52,8 +52,8 @@ class ForwardedCalls:
         self._awaited: set[int] = set()
         """Call numbers."""
         self._is_searching = False
-        system.serve(verbs.HELD_TELLS, self._held_tells)
-        system.serve(verbs.HELD_CALLS, self._held_calls)
+        system.serve(rpc.HELD_TELLS, self._held_tells)
+        system.serve(rpc.HELD_CALLS, self._held_calls)
 
     # ---- the members' side -----------------------------------------------------------------------
 
@@ -126,10 +126,10 @@ class ForwardedCalls:
         me, kinds, calls = self._host.node_id, self._host.kinds, [self._calls[number] for number in sorted(numbers)]
         actors = list(dict.fromkeys((call.route.kind.name, kinds.wire_key(call.route.key)) for call in calls))
         with contextlib.suppress(RingcastError, TypeError):  # a limited node may answer anything
-            return numbers.intersection(await self._system.call(node, verbs.HELD_CALLS(me, actors))), set()
+            return numbers.intersection(await self._system.call(node, rpc.HELD_CALLS(me, actors))), set()
         if tells := {call.number for call in calls if call.is_told}:
             with contextlib.suppress(RingcastError, TypeError):
-                return tells.intersection(await self._system.call(node, verbs.HELD_TELLS(me))), numbers - tells
+                return tells.intersection(await self._system.call(node, rpc.HELD_TELLS(me))), numbers - tells
         return set(), set(numbers)
 
     def _lose(self, numbers: set[int]) -> Job:

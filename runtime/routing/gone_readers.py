@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from ringcast.errors import CallTimeout, RingcastError, Unreachable
 
-from ..transport import verbs
+from ..transport import rpc
 from .forwarded_calls import FAR, SEARCH_EVERY
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ class GoneReaders:
         """Start with none. `calls` are the node's pending calls, by number."""
         self._host, self._calls, self._system = host, calls, system
         self._unasked: defaultdict[str, list[_Stream]] = defaultdict(list)
-        system.serve(verbs.AWAITED_CALLS, self._awaited)
+        system.serve(rpc.AWAITED_CALLS, self._awaited)
 
     async def _awaited(self, numbers: list[int]) -> list[int]:
         """Return those of some calls for which this node waits."""
@@ -60,7 +60,7 @@ class GoneReaders:
         awaited: set[int] = set()
         if node in self._host.kinds.members:
             try:
-                awaited = set(await self._system.call(node, verbs.AWAITED_CALLS([number for _, number in streams])))
+                awaited = set(await self._system.call(node, rpc.AWAITED_CALLS([number for _, number in streams])))
             except (Unreachable, CallTimeout):
                 return False
             except (RingcastError, TypeError):  # it runs an earlier release, or one of the two is limited

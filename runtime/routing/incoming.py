@@ -53,21 +53,21 @@ CHAIN_ENTRY = ("class name", "key", "epoch", "turn")
 _NAMES = frozenset({str})
 _ASKS = frozenset({wire.REQUEST, wire.REQUEST_X})
 
-Verb = Callable[..., Awaitable[Any]]
+RpcHandler = Callable[..., Awaitable[Any]]
 
 
 class Incoming:
     """Handles the received frames that the hot path in `Link.receive` does not."""
 
     def __init__(self, node_id: str, host: Host, router: Router) -> None:
-        """Create the handler. `peers`, `verbs`, `seals` and `guard` must be set before use."""
+        """Create the handler. `peers`, `rpc_handlers`, `seals` and `guard` must be set before use."""
         self.node_id = node_id
         self.host = host
         self.router = router
         self._kinds = host.kinds
         self._routes = router.routes
         self.peers: Peers
-        self.verbs: dict[str, Verb] = {}
+        self.rpc_handlers: dict[str, RpcHandler] = {}
         self.seals: Seals
         self.guard: Guard
         self.early = EarlyMessages(host, self._place_early)
@@ -351,12 +351,12 @@ class Incoming:
 
     # ---- node to node --------------------------------------------------------------------------------
 
-    def system(self, link: Link, number: int, verb: str, args: list[Any]) -> None:
+    def system(self, link: Link, number: int, method: str, args: list[Any]) -> None:
         """Run a node-to-node call and send its reply."""
-        run = self.verbs.get(verb)
+        run = self.rpc_handlers.get(method)
         if run is None:
             link.fail(
-                number, CallError(f"node {self.node_id} does not support the operation {verb!r}", certainty=NOT_SENT)
+                number, CallError(f"node {self.node_id} does not support the operation {method!r}", certainty=NOT_SENT)
             )
             return
 

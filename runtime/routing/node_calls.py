@@ -1,6 +1,6 @@
 """Node-to-node calls, such as spawn, stop and watch.
 
-The verbs are declared in `transport.verbs`. A call to the local node runs its handler directly.
+The RPC methods are declared in `transport.rpc`. A call to the local node runs its handler directly.
 
 `NodeCalls.repeat` is the loop that repeats a call. Its caller writes one attempt, which finds the node anew each time,
 and says what to pause for and when to give up.
@@ -23,7 +23,7 @@ from ringcast.errors import NOT_SENT, CallError, NodeStopped, Unreachable
 from ...actors.messages import HandlerOptions, Message
 from ..links.calls import Call, OutboundMessage
 from ..transport import frames as wire
-from ..transport.verbs import Request, Verb
+from ..transport.rpc import Request, RpcMethod
 
 if TYPE_CHECKING:
     from ..activation.background import Background
@@ -62,9 +62,9 @@ class NodeCalls:
     """Calls between nodes."""
 
     def __init__(self, node_id: str, router: Router, host: Background, timeout: float) -> None:
-        """Start with no verbs. `peers` must be set before use."""
-        self.verbs: dict[str, Callable[..., Awaitable[Any]]] = {}
-        """The handlers, by the names of their verbs."""
+        """Start with no RPC methods. `peers` must be set before use."""
+        self.rpc_handlers: dict[str, Callable[..., Awaitable[Any]]] = {}
+        """The handlers, by the names of their RPC methods."""
         self.peers: Peers
         self._node_id = node_id
         self._router = router
@@ -74,30 +74,30 @@ class NodeCalls:
         """The timeout in seconds for one call, and for an operation made of several calls."""
         self._posts: set[asyncio.Task[None]] = set()
 
-    def serve(self, verb: Verb[P, R], handler: Callable[P, Awaitable[R]]) -> None:
-        """Answer a verb with a handler. Two declarations of one name have one handler, which must fit both."""
-        if self.verbs.get(verb.name) != handler:
-            self.verbs[verb.name] = handler
+    def serve(self, method: RpcMethod[P, R], handler: Callable[P, Awaitable[R]]) -> None:
+        """Answer an RPC method with a handler. Two declarations of one name have one handler, which must fit both."""
+        if self.rpc_handlers.get(method.name) != handler:
+            self.rpc_handlers[method.name] = handler
 
-    def serve_limited(self, verb: Verb[P, R], handler: Callable[Concatenate[Link, P], Awaitable[R]]) -> None:
-        """Answer a verb of `Guard.open_verbs`, whose handler gets the link of the limited node first."""
-        self.verbs[verb.name] = handler
+    def serve_limited(self, method: RpcMethod[P, R], handler: Callable[Concatenate[Link, P], Awaitable[R]]) -> None:
+        """Answer an RPC method of `Guard.open_rpc_methods`, whose handler gets the link of the limited node first."""
+        self.rpc_handlers[method.name] = handler
 
-    def can_call(self, node: str, verb: Verb[P, R]) -> bool:
-        """Return whether this node and another are members that both have the feature which a verb needs."""
-        return all(verb.is_offered_by(self._kinds.members.get(one)) for one in (self._node_id, node))
+    def can_call(self, node: str, method: RpcMethod[P, R]) -> bool:
+        """Return whether this node and another are members that both have the feature which an RPC method needs."""
+        return all(method.is_offered_by(self._kinds.members.get(one)) for one in (self._node_id, node))
 
     async def call(self, node: str, request: Request[R], *, seconds: float | None = None) -> R:
-        """Run a verb on a node and return its result, within `seconds` or the default timeout.
+        """Run an RPC method on a node and return its result, within `seconds` or the default timeout.
 
         Raises:
-            CallError: If the node does not reply, or the verb raises `CallError`.
+            CallError: If the node does not reply, or the RPC method raises `CallError`.
             NodeStopped: If this node has stopped.
         """
         if self._host.ended is not None:
             raise NodeStopped(self._host.ended, certainty=NOT_SENT, node=self._node_id)
         if node == self._node_id:
-            return cast("R", await self.verbs[request.verb](*request.args))
+            return cast("R", await self.rpc_handlers[request.method](*request.args))
         if node not in self._kinds.members:
             raise Unreachable(f"node {node} is not a member of the cluster", certainty=NOT_SENT, node=node)
         router = self._router
@@ -105,14 +105,14 @@ class NodeCalls:
         route = router.routes.to(SYSTEM, node, node)
         link = route.link
         assert link is not None
-        frame, buffers = link.pack_parts([wire.SYSTEM, number, request.verb, *request.args])
+        frame, buffers = link.pack_parts([wire.SYSTEM, number, request.method, *request.args])
         call = router.new_call(Call, route, _MESSAGE, number, monotonic() + (seconds or self.timeout))
         call.outbound = outbound = OutboundMessage(_MESSAGE, number, frame, buffers, None)
         router.routes.send(route, outbound)
         try:
             return cast("R", await call)
         except CallError as error:
-            self._host.log.debug("a node did not answer", peer=node, verb=request.verb, error=str(error))
+            self._host.log.debug("a node did not answer", peer=node, verb=request.method, error=str(error))
             raise
         finally:
             router.calls.pop(number, None)
@@ -151,7 +151,7 @@ class NodeCalls:
         """Run an attempt until it returns something other than `Again`, and return that; None if it is given up.
 
         Args:
-            attempt: Makes calls to other nodes. A verb whose reply is lost runs twice.
+            attempt: Makes calls to other nodes. An RPC method whose reply is lost runs twice.
             pauses: The seconds between two attempts. When an iterator ends, the attempt is given up.
             while_: Is asked just before each attempt, which is given up if it returns False.
             despite: The errors that count as ``Again()``. Any other is raised.
@@ -173,10 +173,10 @@ class NodeCalls:
         return None
 
     async def call_while(self, is_due: Callable[[], bool], node: str, request: Request[R]) -> R | None:
-        """Repeat a call until a member answers it, so the verb may run twice.
+        """Repeat a call until a member answers it, so the RPC method may run twice.
 
         Returns:
-            The verb's result; None once `is_due()` is false, or this run of the member has left the view.
+            The RPC method's result; None once `is_due()` is false, or this run of the member has left the view.
 
         Raises:
             NodeStopped: If this node has stopped.
@@ -193,7 +193,7 @@ class NodeCalls:
     def post(
         self, node: str, request: Request[R], *, repeat_while: Callable[[], bool] | None = None
     ) -> asyncio.Task[None] | None:
-        """Run a verb on a node without waiting for the result. Return its task; None if this node has ended.
+        """Run an RPC method on a node without waiting for the result. Return its task; None if this node has ended.
 
         The request is lost with its connection, unless `repeat_while` is given; see `call_while`.
         """

@@ -22,7 +22,7 @@ from ...actors.actor import Actor, actor_type
 from ..activation.context import cell_of
 from ..flow.wakeup import Signal
 from ..routing.node_calls import Again
-from ..transport import verbs
+from ..transport import rpc
 from .catalog import built_in_class
 from .roll_call import MemberState, Rules
 from .shared import Service, Shared, shared_of
@@ -122,16 +122,16 @@ class Owner(Actor, Generic[R], name="ringcast:Owner", idle_after=None):
         """Get a member's report and send it its notices. Only a view without the member ends the attempts."""
         rules = self._rules
         if node not in rules.channels:
-            answer = await self._call(node, verbs.ROLL_CALL(run, self._cell.key, rules.epoch))
+            answer = await self._call(node, rpc.ROLL_CALL(run, self._cell.key, rules.epoch))
             rules.answered(node, run, answer, monotonic())
             self._act()
         while node in rules.notified:
             del rules.notified[node]
-            reply = await self._call(node, verbs.NOTIFY(run, self._cell.key, rules.channels[node].packet(rules.epoch)))
+            reply = await self._call(node, rpc.NOTIFY(run, self._cell.key, rules.channels[node].packet(rules.epoch)))
             rules.receive(node, run, reply, monotonic())
             self._act()
 
-    async def _call(self, node: str, request: verbs.Request[list[Any] | None]) -> list[Any]:
+    async def _call(self, node: str, request: rpc.Request[list[Any] | None]) -> list[Any]:
         async def attempt() -> list[Any] | Again:
             with contextlib.suppress(RingcastError):
                 if (reply := await self._shared.call(node, type(self._service), request)) is not None:
@@ -253,8 +253,8 @@ class OwnedService(Service, Generic[S]):
         self.owners: dict[int, Owner[Any]] = {}
         self.links: dict[int, OwnerLink[S]] = {}
         self._new_state = state
-        self.serve(verbs.ROLL_CALL, self._roll_call)
-        self.serve(verbs.NOTIFY, self._notify)
+        self.serve(rpc.ROLL_CALL, self._roll_call)
+        self.serve(rpc.NOTIFY, self._notify)
 
     def link(self, shard: int) -> OwnerLink[S]:
         """Return the link to the owner of a shard."""

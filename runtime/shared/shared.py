@@ -20,8 +20,8 @@ from ringcast.errors import NOT_SENT, CallError, NodeStopped, NotAllowed
 
 from ...discovery.partitions.groups import SHARED
 from ..activation.context import cell_of
-from ..transport import verbs
-from ..transport.verbs import Request, Verb
+from ..transport import rpc
+from ..transport.rpc import Request, RpcMethod
 from .catalog import HANDLES, SERVICES, built_in_class, load
 
 if TYPE_CHECKING:
@@ -53,15 +53,15 @@ class Service:
     """The service's name in the catalog, on the wire and in snapshots."""
 
     def __init__(self, shared: Shared) -> None:
-        """Start with no verbs."""
+        """Start with no RPC methods."""
         self.shared = shared
         self.host = shared.host
-        self.verbs: dict[str, Callable[..., Awaitable[Any]]] = {}
-        """The handlers, by the names of their verbs."""
+        self.rpc_handlers: dict[str, Callable[..., Awaitable[Any]]] = {}
+        """The handlers, by the names of their RPC methods."""
 
-    def serve(self, verb: Verb[P, R], handler: Callable[P, Awaitable[R]]) -> None:
-        """Answer a verb that members call through `Shared.call`."""
-        self.verbs[verb.name] = handler
+    def serve(self, method: RpcMethod[P, R], handler: Callable[P, Awaitable[R]]) -> None:
+        """Answer an RPC method that members call through `Shared.call`."""
+        self.rpc_handlers[method.name] = handler
 
     def view_changed(self, view: View) -> None:
         """React to a new view, after routes and actors have."""
@@ -106,7 +106,7 @@ class Shared:
         """Members that announce the feature, but whose certificates have turned out to be limited."""
         host.shared, host.kinds.built_in_class = self, built_in_class
         host.kinds.pool_ref = partial(self.open, "pool_ref")
-        system.serve(verbs.SHARED, self._answer)
+        system.serve(rpc.SHARED, self._answer)
 
     @property
     def cluster(self) -> str:
@@ -163,7 +163,7 @@ class Shared:
     def members(self) -> list[Member]:
         """The members that can use shared objects: all except limited nodes and those of release 0.1."""
         members = self.host.kinds.members.values()
-        return [member for member in members if verbs.SHARED.is_offered_by(member) and member.id not in self._limited]
+        return [member for member in members if rpc.SHARED.is_offered_by(member) and member.id not in self._limited]
 
     def require_member(self, what: str) -> Member:
         """Return this node's member record. `what` names the object in use, for errors.
@@ -186,13 +186,13 @@ class Shared:
         return me
 
     async def call(self, node: str, service: type[Service], request: Request[R]) -> R:
-        """Run a verb of a service on a member, which may be this node; see `NodeCalls.call`.
+        """Run an RPC method of a service on a member, which may be this node; see `NodeCalls.call`.
 
         Raises:
             NotAllowed: If the reply comes from a limited node, which `members` omits from then on.
         """
         link = self.system.peers.link(node) if node != self.host.node_id and node in self.host.kinds.members else None
-        reply: R = await self.system.call(node, verbs.SHARED(service.name, request.verb, *request.args))
+        reply: R = await self.system.call(node, rpc.SHARED(service.name, request.method, *request.args))
         if link is not None and link.identity is not None and link.identity.allow is not None:
             self._limited.add(node)
             raise NotAllowed(f"node {node} is limited, and may not take part in shared objects")
@@ -200,13 +200,13 @@ class Shared:
 
     def post(self, node: str, service: type[Service], request: Request[R]) -> None:
         """Like `call`, without waiting for the result; see `NodeCalls.post`."""
-        self.system.post(node, verbs.SHARED(service.name, request.verb, *request.args))
+        self.system.post(node, rpc.SHARED(service.name, request.method, *request.args))
 
-    async def _answer(self, service: str, verb: str, *args: Any) -> Any:
-        run = self.service(load(SERVICES[service])).verbs.get(verb) if service in SERVICES else None
+    async def _answer(self, service: str, method: str, *args: Any) -> Any:
+        run = self.service(load(SERVICES[service])).rpc_handlers.get(method) if service in SERVICES else None
         if run is None:
             raise CallError(
-                f"node {self.host.node_id} does not support the operation {service!r:.50} {verb!r:.50}",
+                f"node {self.host.node_id} does not support the operation {service!r:.50} {method!r:.50}",
                 certainty=NOT_SENT,
             )
         return await run(*args)

@@ -13,7 +13,7 @@ from ringcast.errors import MAYBE_EXECUTED, Unreachable
 
 from ...actors.ref import SPAWNED, ActorRef, is_spawned
 from ..activation.life import FENCED
-from ..transport import verbs
+from ..transport import rpc
 from .spawn_state import require_spawn_state, spawn_state_of
 
 if TYPE_CHECKING:
@@ -39,14 +39,14 @@ class ChildSide:
         self._siblings = 0
         self.in_run: set[Cell] = set()
         """The starting actors that need not report being up, because the reply to a run says so."""
-        system.serve(verbs.START_RUN, self._on_start_run)
-        system.serve(verbs.HALT_RUN, self._on_halt_run)
-        system.serve(verbs.START, self._on_start)
-        system.serve(verbs.HALT, self._on_halt)
-        system.serve(verbs.TAKE_OVER, self._on_take_over)
-        system.serve(verbs.END, self._on_end)
-        system.serve(verbs.STOP, self._on_stop)
-        system.serve(verbs.STOP_CHILD, self._on_stop)
+        system.serve(rpc.START_RUN, self._on_start_run)
+        system.serve(rpc.HALT_RUN, self._on_halt_run)
+        system.serve(rpc.START, self._on_start)
+        system.serve(rpc.HALT, self._on_halt)
+        system.serve(rpc.TAKE_OVER, self._on_take_over)
+        system.serve(rpc.END, self._on_end)
+        system.serve(rpc.STOP, self._on_stop)
+        system.serve(rpc.STOP_CHILD, self._on_stop)
 
     async def _on_start(
         self, name: str, key: Any, delay: float, cause: ActorRef | None, restarts: int, is_failing: bool

@@ -26,7 +26,7 @@ from ...actors.ref import ActorRef, child_name, display
 from ...actors.supervision import PERMANENT, TEMPORARY, Restart
 from ...actors.supervisor import ChildSpec, Supervisor, specs_of
 from ..flow.slices import TASKS_PER_SLICE, UPDATE, Job, consume, run_to_end
-from ..transport import verbs
+from ..transport import rpc
 from .arguments import arguments_in, changed_argument, fits
 from .declaration import Declaration, Terms
 from .spawn_state import require_spawn_state, spawn_state_of
@@ -65,8 +65,8 @@ class Declarer:
         self._supervisors = lifecycle.supervisors
         self._suspects: dict[tuple[Cell, int], list[_Suspect]] = {}
         """The children that wait for the second evaluation, by their supervisor's cell and epoch."""
-        system.serve(verbs.REDECLARE, self._on_redeclare)
-        system.serve(verbs.RENEW, self._on_renew)
+        system.serve(rpc.REDECLARE, self._on_redeclare)
+        system.serve(rpc.RENEW, self._on_renew)
 
     # ---- on the supervisor's node ----------------------------------------------------------------
 
@@ -151,10 +151,10 @@ class Declarer:
             if declaration.is_local and where == self._host.node_id:
                 is_there = await self._on_renew(name, key, props.args, props.kwargs)
                 return is_there and await self._on_redeclare(name, key, b"", *_rest_of(declaration)) is not None
-            if not declaration.is_local and self._lifecycle.offers(where, verbs.REDECLARE):
+            if not declaration.is_local and self._lifecycle.offers(where, rpc.REDECLARE):
                 return await self.redeclare(parent, ref, where, declaration)
             args, kwargs = self._host.codec.props_arguments(props.args, props.kwargs)
-            return await self._system.call(where, verbs.RENEW(name, key, args, kwargs))
+            return await self._system.call(where, rpc.RENEW(name, key, args, kwargs))
         return False
 
     async def redeclare(self, parent: Cell, child: ActorRef, where: str, declaration: Declaration) -> bool:
@@ -166,7 +166,7 @@ class Declarer:
         Raises:
             CallError: If the node does not reply.
         """
-        request = verbs.REDECLARE(child._type_name, child._key, declaration.spec, *_rest_of(declaration))
+        request = rpc.REDECLARE(child._type_name, child._key, declaration.spec, *_rest_of(declaration))
         specs = await self._system.call(where, request)
         if specs and changed_argument(self._host.codec, specs[0], declaration.spec, declaration.spec):
             if (suspects := self._suspects.get((parent, parent.epoch))) is None:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import NOT_SENT, ActorStopped, CodecError, Unreachable
 
 from ...actors.ref import ActorRef, display
-from ..transport import verbs
+from ..transport import rpc
 from .directives import Start
 from .spawn_state import require_spawn_state
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class FirstStarts:
-    """Both ends of the verb `FIRST_START`."""
+    """Both ends of the RPC method `FIRST_START`."""
 
     def __init__(self, host: Host, system: NodeCalls, lifecycle: Lifecycle) -> None:
         """Install the request handler."""
@@ -32,7 +32,7 @@ class FirstStarts:
         self._lifecycle = lifecycle
         self._outcomes: dict[Cell, asyncio.Future[list[Exception] | None]] = {}
         """For each start in progress: no error, its error, or None if the actor has left this node."""
-        system.serve(verbs.FIRST_START, self._on_first_start)
+        system.serve(rpc.FIRST_START, self._on_first_start)
 
     async def wait(self, parent: Cell, child: ActorRef, where: str | None) -> None:
         """Start a new child that is held on a node, or has found none. Raise why it did not start."""
@@ -55,8 +55,8 @@ class FirstStarts:
             await self._lifecycle.spawner.stop(child)
             what = f"{actor} was not started, because no node fits its placement: start one, or add it without wait"
             errors: list[Exception] | None = [Unreachable(what, certainty=NOT_SENT, actor=actor)]
-        elif self._lifecycle.offers(where, verbs.FIRST_START):
-            errors = await supervisors.call_host_of(child, verbs.FIRST_START(child._type_name, child._key))
+        elif self._lifecycle.offers(where, rpc.FIRST_START):
+            errors = await supervisors.call_host_of(child, rpc.FIRST_START(child._type_name, child._key))
         else:  # a node of an earlier release can only start it
             supervisors.execute(parent, children, [Start(child, 0.0, None, 0)])
             return []

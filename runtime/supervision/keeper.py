@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 from ..activation.life import FENCED, STOPPED_REASONS
 from ..routing.node_calls import Again, NodeCalls
-from ..transport import verbs
+from ..transport import rpc
 from .stop_log import STOPS_MAX, Origin, Target, origin_in
 
 if TYPE_CHECKING:
@@ -183,7 +183,7 @@ class Keeper:
             if owner is None or owner == host.node_id:
                 me = host.kinds.members.get(host.node_id)
                 return None if me is not None and me.leaving else Again()  # the backups wait for a host
-            if not await self._system.call(owner, verbs.REWATCH(actor, KEPT, duty.hint, None, duty.since, None)):
+            if not await self._system.call(owner, rpc.REWATCH(actor, KEPT, duty.hint, None, duty.since, None)):
                 return Again()
             if self._duties.get(actor) is duty and key not in kind.cells:
                 self._drop(actor)

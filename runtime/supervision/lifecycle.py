@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from ..activation.mailbox import Mailbox
     from ..routing.node_calls import NodeCalls
     from ..routing.router import Router
-    from ..transport.verbs import Verb
+    from ..transport.rpc import RpcMethod
 
 
 class Lifecycle:
@@ -92,9 +92,9 @@ class Lifecycle:
         self.watch_for = self.watchers.watch_for
         self.unwatch_for = self.watchers.unwatch_for
 
-    def offers(self, node: str, verb: Verb[..., Any]) -> bool:
-        """Return whether a verb can be called on a node. This one has all, even if it does not announce them."""
-        return node == self._host.node_id or self._system.can_call(node, verb)
+    def offers(self, node: str, method: RpcMethod[..., Any]) -> bool:
+        """Return whether an RPC method can be called on a node. This one has all, even if it does not announce them."""
+        return node == self._host.node_id or self._system.can_call(node, method)
 
     def patience_of(self, cell: Cell) -> float:
         """Return the seconds that an actor's running turn, and its `on_stop`, may take once it must stop."""

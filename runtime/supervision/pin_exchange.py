@@ -8,7 +8,7 @@ from ...actors.keys import plain_key
 from ...discovery.member import Identity
 from ...discovery.partitions.pins import Update
 from ..routing.node_calls import AT_ONCE, Again
-from ..transport import verbs
+from ..transport import rpc
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -34,7 +34,7 @@ class PinExchange:
         self._is_review_due = False
         host.lingering.on_changed = self._changed
         host.lingering.is_limited = lambda: system.peers.is_limited(host.node_id)
-        system.serve(verbs.PINS, self._on_update)
+        system.serve(rpc.PINS, self._on_update)
 
     def _changed(self, has_moved: bool) -> None:
         for member in self._pins.behind():
@@ -57,7 +57,7 @@ class PinExchange:
             if (update := self._pins.update_for(member)) is None or (me := self._pins.me) is None:
                 return None
             changes = [[name, plain_key(key), is_pinned] for (name, key), is_pinned in update.changes]
-            request = verbs.PINS(me, member, update.number, changes)
+            request = rpc.PINS(me, member, update.number, changes)
             if not await self._system.call_while(lambda: True, member[0], request):
                 return Again()
             self._host.lingering.follow(self._pins.acknowledged(member, update))

@@ -16,7 +16,7 @@ from ringcast.delays import delays
 from ringcast.errors import CallError, CallTimeout, Unreachable
 
 from ..routing.node_calls import AT_ONCE, FIRST_RETRY, LAST_RETRY, Again
-from ..transport import verbs
+from ..transport import rpc
 from .stop_log import STOPS_MAX, Target
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ class RecentStops:
         """The latest of these pairs. Stops share it, to take little memory."""
         self._unheard: dict[Target, Counter[Identity]] = {}
         """For the few actors that have any: the notices that each node incarnation has not acknowledged."""
-        system.serve(verbs.MISSED_STOPS, self._on_missed_stops)
+        system.serve(rpc.MISSED_STOPS, self._on_missed_stops)
 
     def add(self, target: Target, reason: str) -> None:
         """Remember that a keyed actor has ended on this node."""
@@ -96,7 +96,7 @@ class RecentStops:
 
             async def ask_next() -> Again:
                 batch = left[-BATCH:]
-                answers = await self._system.call(node, verbs.MISSED_STOPS(run and [*run], since, batch))
+                answers = await self._system.call(node, rpc.MISSED_STOPS(run and [*run], since, batch))
                 reasons.update((target, why) for target, why in zip(batch, answers, strict=True) if why)
                 del left[-BATCH:]
                 return AT_ONCE

@@ -21,7 +21,7 @@ from ringcast.errors import CallError
 from ...actors.ref import ActorRef, child_name, is_spawned
 from ...actors.supervision import OneForAll, RestForOne
 from ..routing.node_calls import Again, NodeCalls
-from ..transport import verbs
+from ..transport import rpc
 from .children import restarts_on_loss
 from .spawn_state import children_of, require_spawn_state, spawn_state_of
 
@@ -68,7 +68,7 @@ class _Wait:
 
 
 class Returns:
-    """Both ends of the verb `RETURNED`."""
+    """Both ends of the RPC method `RETURNED`."""
 
     def __init__(self, host: Host, system: NodeCalls, lifecycle: Lifecycle) -> None:
         """Install the request handler."""
@@ -76,7 +76,7 @@ class Returns:
         self._system = system
         self._lifecycle = lifecycle
         self._waits: dict[Cell, _Wait] = {}
-        system.serve(verbs.RETURNED, self._on_returned)
+        system.serve(rpc.RETURNED, self._on_returned)
 
     # ---- on the child's node ---------------------------------------------------------------------
 
@@ -112,10 +112,10 @@ class Returns:
                 where = await self._lifecycle.spawner.locate_relative(parent, afresh=afresh)
             except CallError:
                 return FREE
-            if not self._lifecycle.offers(where, verbs.RETURNED):
+            if not self._lifecycle.offers(where, rpc.RETURNED):
                 return FREE
             afresh = True
-            request = verbs.RETURNED(parent._type_name, parent._key, cell.me, self._host.view_number)
+            request = rpc.RETURNED(parent._type_name, parent._key, cell.me, self._host.view_number)
             answer = await self._system.call(where, request)
             afresh = answer is None
             return Again() if answer is None or answer == BUSY else answer

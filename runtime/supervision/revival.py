@@ -32,7 +32,7 @@ from ...discovery.member import View, founded_at
 from ..flow.slices import TASKS_PER_SLICE
 from ..registry.rows import Row, RowId, row_from_wire
 from ..routing.node_calls import Again, NodeCalls
-from ..transport import verbs
+from ..transport import rpc
 from .declaration import Terms
 from .spawn_state import spawn_state_of
 from .stop_exchange import has_older_member
@@ -120,7 +120,7 @@ class Revival:
         self._task: asyncio.Task[None] | None = None
         self._turns = asyncio.Semaphore(CLAIMS_AT_ONCE)
         self._registry.on_fenced = self._note_fence
-        system.serve(verbs.ROW_OF, self._on_row_of)
+        system.serve(rpc.ROW_OF, self._on_row_of)
 
     # ---- what this process has spawned -----------------------------------------------------------
 
@@ -167,9 +167,9 @@ class Revival:
 
     async def _row_on(self, node: str, row_id: RowId) -> Row | None:
         """Return the row of an actor that runs on a node; None if it is not there, or the node does not say."""
-        if self._lifecycle.offers(node, verbs.ROW_OF):
+        if self._lifecycle.offers(node, rpc.ROW_OF):
             with contextlib.suppress(CallError):
-                parts = await self._system.call(node, verbs.ROW_OF(*row_id))
+                parts = await self._system.call(node, rpc.ROW_OF(*row_id))
                 return None if parts is None else row_from_wire(parts)
         return None
 
@@ -338,7 +338,7 @@ class Revival:
                     found = await self._row_on(host[0], row.id)
             # The name may be held by another actor that was stopped, and ends as soon as its node hears of that.
             may_be_stopped = origin_in(row.claim) is not None and self._lifecycle.stop_exchange.log.knows(row.actor)
-            is_asked = host is None or self._lifecycle.offers(host[0], verbs.ROW_OF)
+            is_asked = host is None or self._lifecycle.offers(host[0], rpc.ROW_OF)
             return found or (Again() if may_be_stopped and is_asked else claim)
 
         found = await self._system.repeat(attempt, delays(FIRST_RETRY, LAST_RETRY))

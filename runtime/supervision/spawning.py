@@ -56,7 +56,7 @@ from ..activation.life import FENCED, Life
 from ..registry.host_choice import placement_to_wire
 from ..registry.rows import NONE, Notes, Row, RowId
 from ..routing.node_calls import AT_ONCE, Again, NodeCalls
-from ..transport import verbs
+from ..transport import rpc
 from .arguments import arguments_in, changed_argument, fits
 from .declaration import NO_TERMS, Declaration, Terms
 from .returns import orders_children
@@ -115,9 +115,9 @@ class Spawner:
         self._last_parent: ActorRef | None = None
         self._host_waits: dict[asyncio.Timeout, None] = {}
         """The timeout of each wait for an actor to get a host, so `refuse_spawns` can expire them."""
-        system.serve(verbs.RESPAWN, self._on_respawn)
-        system.serve(verbs.HAS, self._on_has)
-        system.serve(verbs.LOAD, self._on_load)
+        system.serve(rpc.RESPAWN, self._on_respawn)
+        system.serve(rpc.HAS, self._on_has)
+        system.serve(rpc.LOAD, self._on_load)
 
     # ---- on the spawner's node -------------------------------------------------------------------
 
@@ -214,9 +214,9 @@ class Spawner:
     async def _compare_arguments(self, ref: ActorRef, where: str, spec: bytes) -> None:
         """Warn if a spawn has found an actor with other arguments."""
         changed = None
-        if self._lifecycle.offers(where, verbs.RESPAWN):
+        if self._lifecycle.offers(where, rpc.RESPAWN):
             with contextlib.suppress(CallError):
-                changed = await self._system.call(where, verbs.RESPAWN(ref._type_name, ref._key, spec))
+                changed = await self._system.call(where, rpc.RESPAWN(ref._type_name, ref._key, spec))
         if changed:
             self._host.log.warning(
                 "spawn has found a running actor of this name, which keeps its other arguments: stop it first, or "
@@ -390,7 +390,7 @@ class Spawner:
     async def is_up(self, ref: ActorRef, where: str) -> bool | None:
         """Return whether an actor is up on a node; None if it is not there, or the node does not reply."""
         try:
-            return await self._system.call(where, verbs.HAS(ref._type_name, ref._key))
+            return await self._system.call(where, rpc.HAS(ref._type_name, ref._key))
         except CallError:
             return None
 
@@ -425,9 +425,7 @@ class Spawner:
         name, key = target._type_name, target._key
         is_insistent = supervisors_reason is not None
         order = (
-            verbs.STOP(name, key)
-            if supervisors_reason is None
-            else verbs.STOP_CHILD(name, key, supervisors_reason, True)
+            rpc.STOP(name, key) if supervisors_reason is None else rpc.STOP_CHILD(name, key, supervisors_reason, True)
         )
         if target._node is None:
             await self._stop_keyed(name, key, order)
@@ -460,7 +458,7 @@ class Spawner:
 
         await self._system.repeat(attempt, RETRY_DELAY, despite=())
 
-    async def _stop_keyed(self, name: str, key: Any, order: verbs.Request[Any]) -> None:
+    async def _stop_keyed(self, name: str, key: Any, order: rpc.Request[Any]) -> None:
         kind, stop_exchange = self._host.kinds.named(name), self._lifecycle.stop_exchange
         last_stop_ms = stop_exchange.log.time_for((name, key), 0)
         await self._system.call(self._host.kinds.owner(kind, key, None), order)
@@ -477,7 +475,7 @@ class Spawner:
 
     async def _answers(self, node: str) -> bool:
         with contextlib.suppress(CallError):
-            await self._system.call(node, verbs.LOAD(), seconds=min(REPORT_TIMEOUT, self._system.timeout))
+            await self._system.call(node, rpc.LOAD(), seconds=min(REPORT_TIMEOUT, self._system.timeout))
             return True
         return False
 

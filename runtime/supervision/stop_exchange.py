@@ -22,7 +22,7 @@ from ringcast.errors import CallError, CallTimeout, Unreachable
 from ...actors.ref import display
 from ...discovery.member import Identity, Member, View
 from ..routing.node_calls import FIRST_RETRY, LAST_RETRY, NodeCalls
-from ..transport import verbs
+from ..transport import rpc
 from .spawn_state import spawn_state_of
 from .stop_log import Origin, Stop, StopLog, Target, origin_in, stop_from_wire
 
@@ -59,8 +59,8 @@ class StopExchange:
         self._members: set[Identity] = set()
         self._needs_copy = False
         self._copying: asyncio.Task[None] | None = None
-        system.serve(verbs.STOPPED, self._on_stopped)
-        system.serve(verbs.STOP_LOG, self._on_stop_log)
+        system.serve(rpc.STOPPED, self._on_stopped)
+        system.serve(rpc.STOP_LOG, self._on_stop_log)
 
     # ---- origins ---------------------------------------------------------------------------------
 
@@ -124,7 +124,7 @@ class StopExchange:
     async def _send(self, member: Member, stops: list[Stop]) -> None:
         for start in range(0, len(stops), BATCH):
             batch = [stop.to_wire() for stop in stops[start : start + BATCH]]
-            await self._call(member, verbs.STOPPED(batch, self.log.complete_since_ms))
+            await self._call(member, rpc.STOPPED(batch, self.log.complete_since_ms))
 
     def _add(self, stop: Stop) -> None:
         self.log.add(stop)
@@ -157,7 +157,7 @@ class StopExchange:
             "an actor stops, because it was stopped in another part of the cluster", actor=display(*actor)
         )
         with contextlib.suppress(CallError):  # this node was fenced meanwhile, which has ended the actor too
-            await self._system.call(self._host.node_id, verbs.STOP(*actor))
+            await self._system.call(self._host.node_id, rpc.STOP(*actor))
         self._lifecycle.keeper.allow_start(actor)
 
     async def _on_stop_log(self, digest: int) -> list[Any]:
@@ -217,7 +217,7 @@ class StopExchange:
     async def _fetch(self, member: Member) -> list[Stop] | None:
         """Return the stops that a member knows of; None if it is gone before it answers."""
         mine = self.log.stops()
-        answer = await self._call(member, verbs.STOP_LOG(self.log.digest))
+        answer = await self._call(member, rpc.STOP_LOG(self.log.digest))
         if answer is None:
             return None
         complete_since_ms, stops, *_ = answer
@@ -231,7 +231,7 @@ class StopExchange:
             return []
         return [member for member in members.values() if member.id != self._host.node_id and _takes_part(member)]
 
-    async def _call(self, member: Member, request: verbs.Request[Any]) -> Any:
+    async def _call(self, member: Member, request: rpc.Request[Any]) -> Any:
         """Repeat a request until this run of the member answers. Return None if it refuses, or has left the view."""
 
         def is_member() -> bool:
@@ -248,11 +248,11 @@ class StopExchange:
 
 def has_older_member(view: View) -> bool:
     """Return whether a member is of a release that reports no stops."""
-    return any(verbs.STOPS not in member.features for member in view.members)
+    return any(rpc.STOPS not in member.features for member in view.members)
 
 
 def _takes_part(member: Member | None) -> bool:
-    return member is not None and member.features.get(verbs.STOPS, verbs.LIMITED) != verbs.LIMITED
+    return member is not None and member.features.get(rpc.STOPS, rpc.LIMITED) != rpc.LIMITED
 
 
 def _senior_first(members: Iterable[Member]) -> list[Member]:

@@ -32,8 +32,8 @@ from ..activation.life import RESTARTABLE_REASONS
 from ..flow.slices import CHECK, TASK, TASKS_PER_SLICE, UPDATE, Job, consume, run_to_end
 from ..registry.replicas import BATCH
 from ..routing.node_calls import AT_ONCE, Again, NodeCalls
-from ..transport import verbs
-from ..transport.verbs import Request, Verb
+from ..transport import rpc
+from ..transport.rpc import Request, RpcMethod
 from .child_side import ChildSide
 from .children import Children
 from .declaration import Terms
@@ -103,8 +103,8 @@ class SupervisorSide:
         """The end of each wait for a child that is moving."""
         self._ups: dict[ActorRef, list[Cell]] = {}
         """The children that have just come up, by their supervisor on another node."""
-        system.serve(verbs.REPORT, self._on_report)
-        system.serve(verbs.REPORT_UP, self._on_report_up)
+        system.serve(rpc.REPORT, self._on_report)
+        system.serve(rpc.REPORT_UP, self._on_report_up)
 
     # ---- at the child's node: sending reports ----------------------------------------------------
 
@@ -129,10 +129,10 @@ class SupervisorSide:
         """Report in one call that children are up. If that does not succeed, each reports by itself."""
         self._ups.pop(parent, None)
         cells = [cell for cell in cells if not require_spawn_state(cell).is_down]
-        if (where := self._batch_node(parent, verbs.REPORT_UP)) is not None:
+        if (where := self._batch_node(parent, rpc.REPORT_UP)) is not None:
             names, paths = [cell.kind.name for cell in cells], [cell.key[1] for cell in cells]
             with contextlib.suppress(CallError):
-                report = verbs.REPORT_UP(parent._type_name, parent._key, self._host.node_id, names, paths)
+                report = rpc.REPORT_UP(parent._type_name, parent._key, self._host.node_id, names, paths)
                 if await self._system.call(where, report):
                     return
         for cell in cells:
@@ -144,12 +144,12 @@ class SupervisorSide:
             return self._host.kinds.owner_or_none(self._host.kinds.named(ref._type_name), ref._key)
         return self._registry.known_host(ref)
 
-    def _batch_node(self, ref: ActorRef, verb: Verb[..., Any]) -> str | None:
-        """Return an actor's node if that is a connected peer which has a verb about several actors."""
+    def _batch_node(self, ref: ActorRef, method: RpcMethod[..., Any]) -> str | None:
+        """Return an actor's node if that is a connected peer which has an RPC method about several actors."""
         where, here = self._node_of(ref), self._host.node_id
         if where is None or where == here or not self._system.peers.is_up(where):
             return None
-        return where if self._system.can_call(where, verb) else None
+        return where if self._system.can_call(where, method) else None
 
     def is_down(self, cell: Cell, event: str, why: str, error: BaseException | None = None) -> None:
         """Report that a spawned actor's activation has ended. The cell is kept until the supervisor decides.
@@ -211,7 +211,7 @@ class SupervisorSide:
                 return True
             return spawn_state.is_down if event == "up" else spawn_state.is_taken_over and event == spawn_state.event
 
-        report = verbs.REPORT(parent._type_name, parent._key, cell.me, event, reason)
+        report = rpc.REPORT(parent._type_name, parent._key, cell.me, event, reason)
         known = await self.call_host_of(parent, report, is_obsolete=is_obsolete)
         if not known and not is_obsolete():
             self._move_to_root(cell, event)
@@ -372,7 +372,7 @@ class SupervisorSide:
         if (
             not start.delay
             and children.awaited is child
-            and (where := self._batch_node(child, verbs.START_RUN)) is not None
+            and (where := self._batch_node(child, rpc.START_RUN)) is not None
         ):
             run = cast("list[ActorRef]", children.begin_run(lambda other: self._node_of(other) == where))
             for other in run[1:]:
@@ -387,7 +387,7 @@ class SupervisorSide:
         _, cause, restarts, _ = rest
         failed = None if cause is None else [cause._type_name, cause._key[1]]
         try:
-            up, started = await self._system.call(where, verbs.START_RUN(*_names_and_paths(run), failed, restarts))
+            up, started = await self._system.call(where, rpc.START_RUN(*_names_and_paths(run), failed, restarts))
         except CallError:
             up = started = 0
         directives = children.end_run(up, started or 1, monotonic(), is_certain=started > 0)
@@ -398,11 +398,11 @@ class SupervisorSide:
             await self._start_there(parent, children, run[0], rest)
 
     async def _start_there(self, parent: Cell | None, children: Children, child: ActorRef, rest: _HowToStart) -> None:
-        if not await self.call_host_of(child, verbs.START(child._type_name, child._key, *rest)):
+        if not await self.call_host_of(child, rpc.START(child._type_name, child._key, *rest)):
             self._handle_event(parent, children, child, "gone", "")
 
     async def _end_there(self, child: ActorRef) -> None:
-        await self.call_host_of(child, verbs.END(child._type_name, child._key))
+        await self.call_host_of(child, rpc.END(child._type_name, child._key))
 
     def _stop(self, parent: Cell | None, children: Children, child: ActorRef) -> None:
         """Stop a child permanently. A named child on another node keeps running if only this node is going."""
@@ -421,11 +421,11 @@ class SupervisorSide:
 
     async def _halt_run(self, children: Children, first: ActorRef) -> bool:
         """Try to halt a remote child and those that follow it on its node. Return whether the first was halted."""
-        if children.stopping is not first or (where := self._batch_node(first, verbs.HALT_RUN)) is None:
+        if children.stopping is not first or (where := self._batch_node(first, rpc.HALT_RUN)) is None:
             return False
         run = cast("list[ActorRef]", [first, *children.next_stops(lambda other: self._node_of(other) == where)])
         try:
-            count = await self._system.call(where, verbs.HALT_RUN(*_names_and_paths(run)))
+            count = await self._system.call(where, rpc.HALT_RUN(*_names_and_paths(run)))
         except CallError:
             return False
         if children.stopping is first:
@@ -437,7 +437,7 @@ class SupervisorSide:
         # A child that is lost meanwhile restarts on another node, and must not be halted there.
         is_kept: bool | None = await self._halt_run(children, child)
         if not is_kept:
-            halt = verbs.HALT(child._type_name, child._key)
+            halt = rpc.HALT(child._type_name, child._key)
             is_kept = await self.call_host_of(child, halt, is_obsolete=lambda: children.stopping != child)
         if is_kept and children.stopping != child and child in children and not children.is_closing:
             self._start(parent, children, child, Start(child, 0.0, None, 0))  # undo: its next activation was halted
@@ -517,9 +517,7 @@ class SupervisorSide:
     async def _learn(self, parent: Cell, children: Children, child: ActorRef) -> None:
         is_started = partial(children.is_started, child)  # false if it is lost meanwhile; the registry restarts it
         where = self._registry.known_host(child)
-        event = where and await self._system.call_while(
-            is_started, where, verbs.TAKE_OVER(child._type_name, child._key)
-        )
+        event = where and await self._system.call_while(is_started, where, rpc.TAKE_OVER(child._type_name, child._key))
         if event is not None:
             self._handle_event(parent, children, child, event, "")
         elif is_started():

@@ -23,7 +23,7 @@ from ...actors.supervision import TEMPORARY
 from ...discovery.member import Identity
 from ..registry.rows import Row, RowId, row_from_wire
 from ..routing.node_calls import Again, NodeCalls
-from ..transport import verbs
+from ..transport import rpc
 from .declaration import Terms
 from .spawn_state import carried_for, children_of, removed_children, settled_marks, settled_name, spawn_state_of
 from .stop_log import origin_in
@@ -77,7 +77,7 @@ class TreeChanges:
         self._host = host
         self._system = system
         self._lifecycle = lifecycle
-        system.serve(verbs.RESTORE_CHILDREN, self._on_restore_children)
+        system.serve(rpc.RESTORE_CHILDREN, self._on_restore_children)
 
     # ---- on the node that has rejoined -----------------------------------------------------------
 
@@ -105,11 +105,11 @@ class TreeChanges:
 
     async def _send(self, parent: RowId, removed: list[str], settled: list[str], added: list[Row]) -> None:
         name, path = parent
-        request = verbs.RESTORE_CHILDREN(name, path, removed, settled, [row.to_wire() for row in added])
+        request = rpc.RESTORE_CHILDREN(name, path, removed, settled, [row.to_wire() for row in added])
 
         async def attempt() -> Again | None:
             host, _ = await self._lifecycle.registry.find(name, (SPAWNED, path))
-            if host is None or not self._lifecycle.offers(host[0], verbs.RESTORE_CHILDREN):
+            if host is None or not self._lifecycle.offers(host[0], rpc.RESTORE_CHILDREN):
                 return None
             return None if await self._system.call(host[0], request) else Again()
 

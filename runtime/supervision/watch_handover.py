@@ -26,7 +26,7 @@ from ...discovery.member import Identity, View
 from ...discovery.partitions.ring import key_hash, partition_of
 from ..flow.slices import CHECK, TASK, Job, consume
 from ..routing.node_calls import Again, NodeCalls
-from ..transport import verbs
+from ..transport import rpc
 from .stop_log import Target
 
 if TYPE_CHECKING:
@@ -101,8 +101,8 @@ class WatchHandover:
         self._made: dict[WatchId, WatchRecord] = {}
         self._kept: dict[WatchId, WatchRecord] = {}
         self._handing: set[WatchId] = set()
-        system.serve(verbs.WITNESS, self._on_store)
-        system.serve(verbs.UNWITNESS, self._on_delete)
+        system.serve(rpc.WITNESS, self._on_store)
+        system.serve(rpc.UNWITNESS, self._on_delete)
 
     # ---- the node of the watcher -----------------------------------------------------------------
 
@@ -141,7 +141,7 @@ class WatchHandover:
             return made is None or made.run != record.run or node not in dict(made.backups)
 
         for node, _ in sorted(backups):
-            self._system.post(node, verbs.UNWITNESS(*record.id, [*record.run]), repeat_while=partial(is_due, node))
+            self._system.post(node, rpc.UNWITNESS(*record.id, [*record.run]), repeat_while=partial(is_due, node))
 
     async def _send(self, backup: Identity, records: list[WatchRecord]) -> None:
         """Send records to a backup, while it is a member and they are current. `view_changed` replaces a lost one."""
@@ -151,7 +151,7 @@ class WatchHandover:
 
         # Not `repeat`: `call_while` repeats the call. This loop only drops the records that have been replaced.
         while batch := [one for one in records if self._made.get(one.id) == one]:
-            await self._system.call_while(are_current, backup[0], verbs.WITNESS([one.to_wire() for one in batch]))
+            await self._system.call_while(are_current, backup[0], rpc.WITNESS([one.to_wire() for one in batch]))
             if are_current():
                 return
 
@@ -189,7 +189,7 @@ class WatchHandover:
         """Repeat a handover until it is accepted. Without a `reason`, the new owner's own record also ends that."""
         kinds = self._host.kinds
         host = None if record.host is None else [*record.host]
-        request = verbs.REWATCH(*record.id, record.hint, host, record.since, reason)
+        request = rpc.REWATCH(*record.id, record.hint, host, record.since, reason)
 
         async def attempt() -> Again | None:
             owner = kinds.owner_or_none(kinds.named(record.watcher[0]), record.watcher[1])

@@ -4,7 +4,7 @@ A watch is identified by the watcher's node and a number. If that node is lost, 
 registers it again; see `WatcherSide` and `WatchHandover`.
 
 Members accept replies from a limited node, but no notifications. The watcher's node therefore long-polls a limited
-node with the verb `END_OF`.
+node with the RPC method `END_OF`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from ringcast.errors import NOT_SENT, Unreachable
 from ...actors.ref import is_spawned
 from ...discovery.member import Identity, View
 from ..flow.slices import CHECK, TASK, Job, consume
-from ..transport import verbs
+from ..transport import rpc
 from .spawn_state import spawn_state_of
 from .stop_log import Target
 from .tree_changes import MERGED
@@ -46,10 +46,10 @@ class WatchedSide:
         """The number of ended actors whose watchers are still being notified."""
         self._polled_ends: dict[tuple[str, int], asyncio.Future[str]] = {}
         """On a limited node: the end reason for each watch, until the watcher's node polls for it."""
-        system.serve(verbs.WATCH, self._on_watch)
-        system.serve(verbs.WATCH_SPAWNED, self._on_watch_spawned)
-        system.serve(verbs.UNWATCH, self._on_unwatch)
-        system.serve(verbs.END_OF, self._on_end_of)
+        system.serve(rpc.WATCH, self._on_watch)
+        system.serve(rpc.WATCH_SPAWNED, self._on_watch_spawned)
+        system.serve(rpc.UNWATCH, self._on_unwatch)
+        system.serve(rpc.END_OF, self._on_end_of)
 
     async def _on_watch(self, name: str, key: Any, node: str, number: int, run: list[Any] | None) -> str | None:
         # A watch held by application code has no `run`: it keeps its number across incarnations of its node.
@@ -121,7 +121,7 @@ class WatchedSide:
         for node, number in consume(list(watches)):
             del watches[node, number]
             if node == self._host.node_id or not self._system.peers.is_limited(self._host.node_id):
-                notice = self._system.post(node, verbs.ENDED(number, reason), repeat_while=lambda: True)
+                notice = self._system.post(node, rpc.ENDED(number, reason), repeat_while=lambda: True)
                 self._lifecycle.stops.follow_notice(target, node, notice)
             elif not (end := self._polled_ends.setdefault((node, number), self._host.loop.create_future())).done():
                 end.set_result(reason)

@@ -40,7 +40,7 @@ from ..activation.life import FENCED
 from ..flow.slices import CHECK, TASK, Job, consume, run_to_end
 from ..registry.registry import HasEnded
 from ..routing.node_calls import AT_ONCE, Again, NodeCalls
-from ..transport import verbs
+from ..transport import rpc
 from .keeper import KEPT
 from .spawn_state import require_spawn_state, spawn_state_of
 from .stop_log import Target, origin_in
@@ -133,9 +133,9 @@ class WatcherSide:
         self._handing: set[asyncio.Task[Any]] = set()
         self._review: Job = self._review_watches([], set(), set())
         """Checks the watches against the current view."""
-        system.serve(verbs.ENDED, self._on_ended)
-        system.serve(verbs.REWATCH, self._on_rewatch)
-        system.serve(verbs.RESUMED, self._on_resumed)
+        system.serve(rpc.ENDED, self._on_ended)
+        system.serve(rpc.REWATCH, self._on_rewatch)
+        system.serve(rpc.RESUMED, self._on_resumed)
 
     async def watch(self, ref: ActorRef, notice: Callable[[str], None]) -> Callable[[], None]:
         """Call `notice` once with the reason when an actor ends. Return a function that cancels the watch."""
@@ -161,7 +161,7 @@ class WatcherSide:
         """Return whether a watch has fired, and another actor has its target's name now."""
         with contextlib.suppress(CallError):
             if watch.reason is None and watch.host is not None:
-                await self._system.call(watch.host[0], verbs.LOAD())  # any call would do: its reply follows the notice
+                await self._system.call(watch.host[0], rpc.LOAD())  # any call would do: its reply follows the notice
                 await asyncio.sleep(0)
             if watch.reason is not None:
                 return watch.ref._node is None or (await self._registry.find(*watch.target))[0] is not None
@@ -245,10 +245,10 @@ class WatcherSide:
             me = self._registry.me
             run = None if watch.watcher is None or me is None else [*me]
             arguments, claim = (name, key, self._host.node_id, watch.number, run), ""
-            if hint is not None and self._system.can_call(where, verbs.WATCH_SPAWNED):
-                reason, claim = await self._system.call(where, verbs.WATCH_SPAWNED(*arguments))
+            if hint is not None and self._system.can_call(where, rpc.WATCH_SPAWNED):
+                reason, claim = await self._system.call(where, rpc.WATCH_SPAWNED(*arguments))
             else:
-                reason = await self._system.call(where, verbs.WATCH(*arguments))
+                reason = await self._system.call(where, rpc.WATCH(*arguments))
             if claim and watch.claim not in ("", claim):  # it has ended after a move, and this is its namesake
                 self._fire_from_afar(watch, "ended")
                 return None
@@ -278,7 +278,7 @@ class WatcherSide:
             return is_there and watch.number in self._watches and watch.reason is None
 
         while is_due():  # not `repeat`: each round is a new question, and `call_while` repeats an unanswered one
-            reason = await self._system.call_while(is_due, host[0], verbs.END_OF(self._host.node_id, watch.number))
+            reason = await self._system.call_while(is_due, host[0], rpc.END_OF(self._host.node_id, watch.number))
             if reason is not None and watch.host == host:
                 self._fire(watch, reason)
 
@@ -317,7 +317,7 @@ class WatcherSide:
         """End a watch, and withdraw it from the nodes with which it is registered."""
         if watch.number in self._watches:
             self._drop(watch)
-            request = verbs.UNWATCH(*watch.target, self._host.node_id, watch.number)
+            request = rpc.UNWATCH(*watch.target, self._host.node_id, watch.number)
             for node in dict.fromkeys(watch.former_hosts + (watch.host[:1] if watch.host else ())):
                 self._system.post(node, request, repeat_while=lambda: True)
 
@@ -436,7 +436,7 @@ class WatcherSide:
             nonlocal passed_on
             if (ends := [[watch.target, watch.reason] for watch in keyed]) == passed_on:
                 return None
-            if not await self._system.call(await spawner.locate(ref, afresh=True), verbs.RESUMED(watcher, ends)):
+            if not await self._system.call(await spawner.locate(ref, afresh=True), rpc.RESUMED(watcher, ends)):
                 return Again()
             passed_on = ends
             return AT_ONCE
@@ -585,7 +585,7 @@ class WatcherSide:
         async def attempt() -> Again:
             host = None if watch.host is None else [*watch.host]  # the target may move while this is repeated
             owner, reason = self._owner(watcher), watch.reason
-            request = verbs.REWATCH(watcher, watch.target, watch.ref._node, host, watch.since, reason)
+            request = rpc.REWATCH(watcher, watch.target, watch.ref._node, host, watch.since, reason)
             if owner is None:
                 return Again()
             may_take_it = reason is not None or await self._registry.hosts.is_unrestricted(owner)
@@ -656,7 +656,7 @@ class WatcherSide:
         if node in self._host.kinds.members and (me := self._registry.me) is not None:
             watch.former_hosts += (node,)
             with contextlib.suppress(CallError):
-                await self._system.call(node, verbs.WATCH(*watch.target, self._host.node_id, watch.number, [*me]))
+                await self._system.call(node, rpc.WATCH(*watch.target, self._host.node_id, watch.number, [*me]))
 
     def _is_lost(self, target: Target, hint: str | None, host: Identity) -> bool:
         """Return whether the target is a non-durable keyed actor whose `host` has left the view."""

@@ -17,7 +17,7 @@ from ringcast.delays import delays
 from ringcast.errors import CallError, NotAllowed
 
 from ..routing.node_calls import Again, NodeCalls
-from ..transport import verbs
+from ..transport import rpc
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -121,7 +121,7 @@ class Channels:
     async def _send_all(self, node: str, channel: Channel) -> None:
         async def send_piece() -> bool | Again:
             piece = bytes(memoryview(channel.outbox)[: channel.piece_bytes])
-            request = verbs.DELIVER_PIECE(self._host.node_id, channel.session, channel.sent, piece)
+            request = rpc.DELIVER_PIECE(self._host.node_id, channel.session, channel.sent, piece)
             try:
                 if await self._calls.call(node, request) is not True:
                     return Again()

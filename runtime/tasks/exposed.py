@@ -15,7 +15,7 @@ from ringcast.errors import NOT_SENT, CodecError, MailboxFull, NotAllowed
 
 from ..links.link import Link
 from ..links.revocation import PAUSE, refusal
-from ..transport import verbs
+from ..transport import rpc
 from .api import Tasks
 from .dispatcher import Dispatcher
 from .options import declaration_of, declared
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 TASK_KEY = "ringcast:task"
 
-"""The verbs that limited nodes may use."""
+"""The RPC methods that limited nodes may use."""
 
 
 def not_exposed(name: str, where: str) -> NotAllowed:
@@ -53,14 +53,14 @@ class ExposedTasks:
     def __init__(
         self, dispatcher: Callable[[], Dispatcher], calls: NodeCalls, guard: Guard, seals: Seals, config: NodeConfig
     ) -> None:
-        """Register the verbs for limited nodes. `dispatcher` must refuse if this node is limited itself."""
+        """Register the RPC methods for limited nodes. `dispatcher` must refuse if this node is limited itself."""
         self._tasks = Tasks(dispatcher, {"keep": False})
         self._guard, self._seals, self._config = guard, seals, config
         self._pending: dict[Link, dict[int, asyncio.Task[Any]]] = {}
         self._bytes = 0
-        calls.serve_limited(verbs.RUN_TASK, self._run)
-        calls.serve_limited(verbs.CANCEL_TASK, self._cancel)
-        guard.open_verbs.update((verbs.RUN_TASK.name, verbs.CANCEL_TASK.name))
+        calls.serve_limited(rpc.RUN_TASK, self._run)
+        calls.serve_limited(rpc.CANCEL_TASK, self._cancel)
+        guard.open_rpc_methods.update((rpc.RUN_TASK.name, rpc.CANCEL_TASK.name))
 
     def run_for_client(self, call: Call, caller: Identity, name: str, sealed: bytes) -> None:
         """Run a task for a call that the guard has allowed. The task is cancelled if the call ends first."""

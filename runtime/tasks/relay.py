@@ -13,7 +13,7 @@ from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, NodeStopped, NotAllowed, U
 
 from ...actors.messages import TIMEOUT_MAX
 from ...actors.ref import CallOptions, UnknownRef, unknown_messages
-from ..transport import verbs
+from ..transport import rpc
 from .dispatcher import Argument, Packing
 from .exposed import TASK_KEY, not_exposed
 from .jobs import PAYLOAD_BYTES, Group, Job, Sink, Span, TaskOptions
@@ -170,12 +170,12 @@ def through_members(host: Background, calls: NodeCalls, codec: Codec) -> Send:
 
     async def send(name: str, args: list[Any], kwargs: dict[str, Any]) -> Any:
         sealed, number = codec.pack([args, kwargs]), next(numbers)
-        members = [one for one in host.kinds.members.values() if verbs.RUN_TASK.is_offered_by(one) and not one.leaving]
+        members = [one for one in host.kinds.members.values() if rpc.RUN_TASK.is_offered_by(one) and not one.leaving]
         for member in [member for member in members if member.has_secret] or members:
             try:
-                result = await calls.call(member.id, verbs.RUN_TASK(number, name, sealed), seconds=TIMEOUT_MAX)
+                result = await calls.call(member.id, rpc.RUN_TASK(number, name, sealed), seconds=TIMEOUT_MAX)
             except asyncio.CancelledError:
-                calls.post(member.id, verbs.CANCEL_TASK(number))
+                calls.post(member.id, rpc.CANCEL_TASK(number))
                 raise
             if result is not None:
                 return codec.unpack(result)

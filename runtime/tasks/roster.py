@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ...discovery.member import Member, View
-from ..transport.verbs import TASKS
+from ..transport.rpc import TASKS
 from .capacity import REVISION, Capacity, Hello, divide
 from .channels import PIECE_BYTES, Channel, Channels
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import NOT_SENT, ConfigError, NodeStopped, NotAllowed
 from ringcast.system.hardware import hardware
 
-from ..transport import verbs
+from ..transport import rpc
 from .capacity import REVISION, Hello
 from .folders import remove_abandoned
 from .kept import fetchers
@@ -39,7 +39,7 @@ class TaskService:
         trust: Trust,
         data_dir: str | None,
     ) -> None:
-        """Register the verb through which other members reach the engine. The codecs must not use pickle."""
+        """Register the RPC method through which other members reach the engine. The codecs must not use pickle."""
         self._host, self._calls, self._make_codec, self._config = host, calls, make_codec, config
         self._trust, self._data_dir = trust, data_dir
         self._engine: Engine | None = None
@@ -48,8 +48,8 @@ class TaskService:
         limits = config.task_slots, 0, config.task_memory, config.async_tasks
         machine, cores, memory = hardware()
         self._hello = Hello(machine, cores, memory, *limits, allows_pickle, config.max_message_bytes, REVISION)
-        self.features = {} if trust.is_limited else {verbs.TASKS: self._hello.summary}
-        calls.serve(verbs.DELIVER_PIECE, self._deliver)
+        self.features = {} if trust.is_limited else {rpc.TASKS: self._hello.summary}
+        calls.serve(rpc.DELIVER_PIECE, self._deliver)
         fetchers[self] = None
         remove_abandoned()
 

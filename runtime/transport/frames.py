@@ -21,7 +21,7 @@ that a request is packed and unpacked in one step.
     DEFINE      message, class name, method name, streams, class blob or None
     MOVED       number, node id, view   the call was forwarded there
     LOST        message, key, reason    a tell was dropped
-    SYSTEM      number, verb, *args     node to node: spawn, stop, watch, …
+    SYSTEM      number, method, *args   node to node: spawn, stop, watch, …
     BULK        bulk, [length, …]       a large message begins: a packed frame and its buffers
     ACK         count                   `count` bytes of pieces were received
     HOLD        held                    asks the peer to pause or resume new messages

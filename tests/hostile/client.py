@@ -255,7 +255,7 @@ KINDS: dict[str, Callable[[], bytes]] = {
     "a call whose number is taken": lambda: batch(call("sit", EMPTY, number=1), call("sit", EMPTY, number=1)),
     "a negative number": lambda: batch(call("take", EMPTY, number=-5)),
     "a definition": lambda: batch([wire.DEFINE, 1, "m:D", "m", False, b"\x80"]),
-    "a verb of nodes": lambda: batch([wire.SYSTEM, 1, "stop", _OPEN, "k"]),
+    "an RPC method of nodes": lambda: batch([wire.SYSTEM, 1, "stop", _OPEN, "k"]),
     "a request of nodes": lambda: batch([wire.REQUEST, 1, 1, "k", 1000, 0]),
     "an answer to nothing": lambda: batch([wire.REPLY, 1, b"\xc0"]),
     "a move": lambda: batch([wire.MOVED, 1, "node", 1]),

@@ -24,7 +24,7 @@ from ringcast import (
     using,
 )
 from ringcast.runtime.routing.node_calls import NodeCalls
-from ringcast.runtime.transport import verbs
+from ringcast.runtime.transport import rpc
 
 
 class Counter(Actor):
@@ -162,9 +162,9 @@ async def blob_of(name: str) -> bytes:
 
 
 async def between_nodes(system: NodeCalls) -> str:
-    system.serve(verbs.BLOB, blob_of)
-    system.serve(verbs.END_OF, blob_of)  # error: a handler takes the arguments of its verb
-    system.serve(verbs.EXPOSES, blob_of)  # error: and returns its result
-    await system.call("node", verbs.HALT("shop:Cart"))  # error: a request has all arguments
-    await system.call("node", verbs.ENDED("1", "lost"))  # error: of the declared types
-    return await system.call("node", verbs.LOAD())  # error: a call has the result of its verb
+    system.serve(rpc.BLOB, blob_of)
+    system.serve(rpc.END_OF, blob_of)  # error: a handler takes the arguments of its verb
+    system.serve(rpc.EXPOSES, blob_of)  # error: and returns its result
+    await system.call("node", rpc.HALT("shop:Cart"))  # error: a request has all arguments
+    await system.call("node", rpc.ENDED("1", "lost"))  # error: of the declared types
+    return await system.call("node", rpc.LOAD())  # error: a call has the result of its verb

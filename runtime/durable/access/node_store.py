@@ -58,7 +58,7 @@ if TYPE_CHECKING:
     from ...activation.host import Host
     from ...activation.kinds import Kind
     from ...codec.codec import Codec
-    from ...transport.verbs import Request
+    from ...transport.rpc import Request
     from .store_use import Use
     from .store_user import StoreUser
 

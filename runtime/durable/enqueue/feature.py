@@ -23,7 +23,7 @@ from ...stores.enqueue_statements import Limits, Location
 from ...stores.memory_enqueued import MemoryEnqueued
 from ...stores.opting_in import not_own, unfitted
 from ...stores.versions import versions_of
-from ...transport import verbs
+from ...transport import rpc
 from ..rows.class_names import classes_below
 from ..turn.participant import Feature
 from .backlog import Backlog, Survey
@@ -95,7 +95,7 @@ class Enqueuing(Feature):
         self._is_creating_function = False
         self._is_hinting = False
         self._owes_hint = False
-        system.serve(verbs.EXPECT_ENQUEUED, self._answer_hint)
+        system.serve(rpc.EXPECT_ENQUEUED, self._answer_hint)
 
     # ---- starting --------------------------------------------------------------------------------
 
@@ -270,7 +270,7 @@ class Enqueuing(Feature):
             while self._owes_hint and (owner := row.owner) is not None:
                 self._owes_hint = False
                 with contextlib.suppress(CallError):
-                    await self._system.call(owner, verbs.EXPECT_ENQUEUED())
+                    await self._system.call(owner, rpc.EXPECT_ENQUEUED())
                 await asyncio.sleep(FIRST_PAUSE)
         finally:
             self._is_hinting = False

@@ -14,7 +14,7 @@ from ringcast.errors import NOT_SENT, NodeStopped, NotAllowed, RingcastError, St
 
 from ....actors.index_tokens import announced, tokens_of
 from ....discovery.member import INDEXES
-from ...transport import verbs
+from ...transport import rpc
 from ..rows.class_names import stored_name
 from ..rows.row_names import row_prefix
 from .build import Build
@@ -129,7 +129,7 @@ class ClassIndexes:
         lines = [f"index {self.actor.cls.__qualname__}.{name} is not whole: {self._why_not(name)}" for name in names]
         return [*lines, self._sql_view.lack] if self._sql_view is not None and self._sql_view.lack else lines
 
-    async def standing(self) -> verbs.IndexStanding:
+    async def standing(self) -> rpc.IndexStanding:
         """Answer another node, at once if there is nothing left to do."""
         if not self._known.is_settled:
             await self._wait(PAUSE)
@@ -152,7 +152,7 @@ class ClassIndexes:
     async def _ask(self) -> None:
         builder, known = self._builder, self._known
         try:
-            lineage, view, whole, self._progress = await self._store.call(builder, verbs.INDEXES(self.actor.name))
+            lineage, view, whole, self._progress = await self._store.call(builder, rpc.INDEXES(self.actor.name))
         except NotAllowed:  # this node is limited
             self._builder = self._host.node_id
             return

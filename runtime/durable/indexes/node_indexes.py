@@ -14,7 +14,7 @@ from ringcast.errors import NOT_SENT, CallError, StoreError
 
 from ....actors.index_tokens import has_indexes, tokens_of
 from ....actors.indexes import open_indexes
-from ...transport import verbs
+from ...transport import rpc
 from ..rows.class_names import stored_name
 from .class_indexes import ClassIndexes
 from .finder import PAGE, Hit
@@ -101,7 +101,7 @@ class NodeIndexes:
         """Describe the indexes that are not whole."""
         return [line for one in self._classes.values() for line in one.unfinished()]
 
-    async def standing(self, class_name: str) -> verbs.IndexStanding:
+    async def standing(self, class_name: str) -> rpc.IndexStanding:
         """Tell another node which indexes of a class are whole."""
         kind = self.host.kinds.named(class_name)
         if not (kind.is_here and has_indexes(kind.actor)):

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import RingcastError
 
 from ....actors.ref import is_spawned
-from ...transport import verbs
+from ...transport import rpc
 from ..rows.row_names import actor_of_row
 from .orphaned_messages import OrphanedMessages
 
@@ -89,7 +89,7 @@ class Unsent:
         async def ask(node: str) -> None:
             with contextlib.suppress(RingcastError, TimeoutError):
                 async with asyncio.timeout(PEER_PATIENCE):
-                    active.update(await self._store.call(node, verbs.SENDERS(rows)))
+                    active.update(await self._store.call(node, rpc.SENDERS(rows)))
                 return
             kinds = self._host.kinds
             for row in rows:

@@ -25,7 +25,7 @@ from ...activation.delivery import Delivery, Failure
 from ...activation.envelope import Envelope
 from ...stores import enqueued_items
 from ...stores.interfaces import RECEIPT
-from ...transport import verbs
+from ...transport import rpc
 from ..rows.class_names import by_value_class, stored_name
 from ..rows.row_items import OUTBOX, decode
 from ..rows.row_names import row_id
@@ -82,12 +82,12 @@ class NodeCalls(Protocol):
 
     timeout: float
 
-    def serve(self, verb: verbs.Verb[P, R], handler: Callable[P, Awaitable[R]]) -> None:
-        """Answer a verb."""
+    def serve(self, method: rpc.RpcMethod[P, R], handler: Callable[P, Awaitable[R]]) -> None:
+        """Answer an RPC method."""
         ...
 
-    async def call(self, node: str, request: verbs.Request[R]) -> R:
-        """Run a verb on a node."""
+    async def call(self, node: str, request: rpc.Request[R]) -> R:
+        """Run an RPC method on a node."""
         ...
 
 
@@ -134,9 +134,9 @@ class Relay(Feature):
     def connect(self, system: NodeCalls, locate: Locate, *, is_limited: bool) -> None:
         """Use the node's calls, and answer those of others."""
         self._system, self._locate, self.is_limited = system, locate, is_limited
-        system.serve(verbs.DELIVER, self._answer)
-        system.serve(verbs.DELIVER_TRACED, self._answer)
-        system.serve(verbs.DELIVER_FROM, self._answer)
+        system.serve(rpc.DELIVER, self._answer)
+        system.serve(rpc.DELIVER_TRACED, self._answer)
+        system.serve(rpc.DELIVER_FROM, self._answer)
 
     async def load(self, cell: TransactionalCell, claimed: Claimed) -> Claimed:
         """Read a row's unsent messages."""
@@ -198,11 +198,11 @@ class Relay(Feature):
             node = await self._locate(kinds.ref_by_name(name, key, home), afresh=is_again)
             blob = None if node == self._host.node_id else kinds.blob(name)
             args = name, key, blob, sender, messages, how.value
-            is_traced = traces and verbs.DELIVER_TRACED.is_offered_by(kinds.members.get(node))
-            if verbs.DELIVER_FROM.is_offered_by(kinds.members.get(node)):
-                request = verbs.DELIVER_FROM(*args, traces if is_traced else {}, origin)
+            is_traced = traces and rpc.DELIVER_TRACED.is_offered_by(kinds.members.get(node))
+            if rpc.DELIVER_FROM.is_offered_by(kinds.members.get(node)):
+                request = rpc.DELIVER_FROM(*args, traces if is_traced else {}, origin)
             elif await self._holds(origin, sender, batch[0].number):  # that node would trust a missing receipt
-                request = verbs.DELIVER_TRACED(*args, traces) if is_traced else verbs.DELIVER(*args)
+                request = rpc.DELIVER_TRACED(*args, traces) if is_traced else rpc.DELIVER(*args)
             else:
                 return Report(1)
             done, outcome, why = await self._system.call(node, request)

@@ -17,7 +17,7 @@ from ringcast.clock import boot_time, monotonic, unix_time
 from ringcast.errors import NodeStopped, RingcastError, StoreError, Unreachable
 
 from ...activation.date_watch import STEP_MIN
-from ...transport import verbs
+from ...transport import rpc
 from .rules import agreed
 
 if TYPE_CHECKING:
@@ -86,7 +86,7 @@ class AgreedDate:
         host = self._host
         peers = [id for id in host.kinds.members if id != host.node_id][:PEERS]
         witnesses: dict[str, Callable[[], Awaitable[float]]] = {
-            id: partial(self._store.call, id, verbs.DATE()) for id in peers
+            id: partial(self._store.call, id, rpc.DATE()) for id in peers
         }
         if (date := getattr(self._store.index_store(), "date", None)) is not None:
             witnesses[_STORE] = date

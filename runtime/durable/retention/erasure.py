@@ -17,7 +17,7 @@ from ringcast.errors import NOT_SENT, CallError, CodecError, RingcastError, Stor
 
 from ....actors.ref import ActorRef, display, is_spawned
 from ...stores import Claimed, Write, with_removal
-from ...transport import verbs
+from ...transport import rpc
 from ..access import scan
 from ..indexes.entries import without_entries
 from ..outbox.receipts import is_receipt, receipts_of
@@ -63,10 +63,10 @@ async def erase(host: Host, store: NodeStore, ref: ActorRef) -> bool:
     try:
         async with asyncio.timeout(host.router.ask_timeout):
             while True:
-                if not verbs.ERASE.is_offered_by(kinds.members.get(node)):
+                if not rpc.ERASE.is_offered_by(kinds.members.get(node)):
                     raise _too_old(actor, node)
                 try:
-                    is_stored, why = await store.call(node, verbs.ERASE(name, key, kinds.blob(name)))
+                    is_stored, why = await store.call(node, rpc.ERASE(name, key, kinds.blob(name)))
                 except CallError as error:
                     is_lost = isinstance(error, Unreachable) and error.certainty is not NOT_SENT
                     if is_lost:  # the owner may have vanished, and its successor takes a while

@@ -27,7 +27,7 @@ from ....actors.verbs import tell, using
 from ...flow.overload import Line
 from ...flow.refusals import early
 from ...links.calls import SCALARS
-from ...transport import verbs
+from ...transport import rpc
 from ..shared import Service, Shared
 
 if TYPE_CHECKING:
@@ -160,7 +160,7 @@ class Pools(Service):
         """Start with none."""
         super().__init__(shared)
         self.balancers: dict[Any, Balancer] = {}
-        self.serve(verbs.SURVEY, self._survey)
+        self.serve(rpc.SURVEY, self._survey)
 
     def balancer(self, key: Any) -> Balancer:
         """Return the balancer of a pool."""

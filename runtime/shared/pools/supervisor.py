@@ -21,7 +21,7 @@ from ....actors.supervision import PERMANENT, OneForOne
 from ...activation.context import cell_of
 from ...durable.rows.value_format import checked_count
 from ...registry.host_choice import placement_from_wire, placement_to_wire
-from ...transport import verbs
+from ...transport import rpc
 from ..shared import Shared, shared_of
 from .caller import PoolCaller, Pools, pool_ref
 
@@ -86,9 +86,7 @@ class PoolSupervisor(Actor, name=POOL, supervision=OneForOne(max_restarts=10_000
         counts = Counter(locations.of(class_name, actor._key, actor._node or "") for actor in self._actors.values())
         fewest = min((counts[node] for node in hosts), default=0)
         nodes = sorted(node for node in hosts if counts[node] == fewest)
-        loads = await asyncio.gather(
-            *(shared.system.call(node, verbs.LOAD()) for node in nodes), return_exceptions=True
-        )
+        loads = await asyncio.gather(*(shared.system.call(node, rpc.LOAD()) for node in nodes), return_exceptions=True)
         known = [(load, node) for load, node in zip(loads, nodes, strict=True) if isinstance(load, int)]
         return (_on_one_of(shared, class_name, [min(known)[1]]) if known else None) or self._on
 
@@ -100,7 +98,7 @@ class PoolSupervisor(Actor, name=POOL, supervision=OneForOne(max_restarts=10_000
     async def resize(self) -> None:
         """Send the roster to the members, and add or remove an actor according to their answers."""
         try:
-            question = verbs.SURVEY(cell_of(self).key, await self.roster(), list(self._actors.values()))
+            question = rpc.SURVEY(cell_of(self).key, await self.roster(), list(self._actors.values()))
             async with asyncio.timeout(4 * SURVEY):
                 asked = [self._shared.call(member.id, Pools, question) for member in self._shared.members]
                 answers = await asyncio.gather(*asked)

@@ -20,7 +20,7 @@ from ....actors.durable import DurableActor
 from ....actors.reminders import At
 from ...activation.context import cell_of
 from ...stores.interfaces import RECEIPT
-from ...transport import verbs
+from ...transport import rpc
 from ..items import MemoryItems, StoredItems
 from ..shared import shared_of
 from .ledger import Lane, Ledger, Request, Response, decode, encode
@@ -149,7 +149,7 @@ class LedgerOwner(Actor, ABC, name="ringcast:LedgerOwner"):
             held = ledger.accounts[sender].held if sender in ledger.accounts else {}
             if any(ledger.due(lane, held) < until - 0.001 for lane in lanes) or (entry and ledger.has_room(entry)):
                 del self._waiting[node]
-                self._shared.post(node, Sessions, verbs.WAKE(self._cell.kind.name, self._cell.key))
+                self._shared.post(node, Sessions, rpc.WAKE(self._cell.kind.name, self._cell.key))
         return result
 
 
@@ -192,9 +192,9 @@ class QueueOwner(DurableOwner, name="ringcast:Queue"):
         """See `LedgerOwner`. A deleted queue asks the nodes to close their accounts, and its row goes with the last."""
         result, ledger = await super().command(verb, argument), self._ledger
         if isinstance(ledger, QueueLedger) and ledger.is_deleted and verb[0] in ("deleted", "close"):
-            members, request = self._cell.host.kinds.members, verbs.CLOSE_ACCOUNT(self._cell.kind.name, self._cell.key)
+            members, request = self._cell.host.kinds.members, rpc.CLOSE_ACCOUNT(self._cell.kind.name, self._cell.key)
             for sender in ledger.accounts if verb[0] == "deleted" else ():
-                if verbs.CLOSE_ACCOUNT.is_offered_by(members.get(node := sender.rpartition(" ")[0])):
+                if rpc.CLOSE_ACCOUNT.is_offered_by(members.get(node := sender.rpartition(" ")[0])):
                     self._shared.post(node, Sessions, request)
             if all(key.startswith(RECEIPT) for key, _ in (await ledger.items.page(""))[0]):  # receipts sort last
                 await self.context.delete_state()

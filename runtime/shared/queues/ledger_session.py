@@ -31,7 +31,7 @@ from ...activation.ownership import check_not_fenced
 from ...flow.wakeup import Signal
 from ...routing.node_calls import Again
 from ...stores.interfaces import settle
-from ...transport import verbs
+from ...transport import rpc
 from ..catalog import built_in_class
 from ..shared import Service, Shared
 from .ledger import BATCH, BATCH_BYTES, POSTPONED, Grant, Lane, Request, Response, decode, encode
@@ -453,8 +453,8 @@ class Sessions(Service):
         self.isolated: Taking | None = None
         """The latest isolated item of any queue that was started here; see `queue_ledger`."""
         self.changed = Signal()
-        self.serve(verbs.WAKE, self._wake)
-        self.serve(verbs.CLOSE_ACCOUNT, self._close_account)
+        self.serve(rpc.WAKE, self._wake)
+        self.serve(rpc.CLOSE_ACCOUNT, self._close_account)
 
     async def _close_account(self, owner: str, key: Any) -> None:
         await session_of(self.shared, self.shared.ref(built_in_class(owner), key), f"queue {key!r}").close_account()

@@ -22,7 +22,7 @@ from ...activation.context import cell_of
 from ...clients.queues import queue_not_exposed
 from ...clients.topics import not_exposed
 from ...flow.wakeup import Signal
-from ...transport import verbs
+from ...transport import rpc
 from ..shared import shared_of
 from .publisher import BATCH_BYTES, OVERHEAD_BYTES
 from .topics import LiveInbox, LiveTopic, Topics
@@ -81,13 +81,13 @@ class TopicEndpoint(Actor, name=TOPIC_ENDPOINT, expose=True, idle_after=2.0):
 
     async def find_publish(self) -> str | None:
         """Return the id of a node that exposes the topic, preferably this one, or None."""
-        return await self._find(verbs.EXPOSES(self._name))
+        return await self._find(rpc.EXPOSES(self._name))
 
     async def find_put(self) -> str | None:
         """Return the id of a node that exposes the queue, preferably this one, or None."""
-        return await self._find(verbs.TAKES(self._name))
+        return await self._find(rpc.TAKES(self._name))
 
-    async def _find(self, question: verbs.Request[bool]) -> str | None:
+    async def _find(self, question: rpc.Request[bool]) -> str | None:
         shared = self._shared
         me = shared.require_member("a topic")
         unanswered: CallError | None = None

@@ -17,7 +17,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import RingcastError
 
 from ...flow.wakeup import Signal
-from ...transport import verbs
+from ...transport import rpc
 from ..shared import Service, Shared
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ class KeptNames(Service):
         self._readers: dict[str, set[object]] = {}
         self._starting: dict[str, asyncio.Task[None]] = {}
         self._view_changed = Signal()
-        self.serve(verbs.ANNOUNCE, self._announced)
+        self.serve(rpc.ANNOUNCE, self._announced)
         self.host.background(self._repeat())
 
     def check_plain(self, name: str) -> None:
@@ -108,7 +108,7 @@ class KeptNames(Service):
 
         async def tell(node: str) -> None:
             with contextlib.suppress(RingcastError):  # also the answer of an earlier release
-                for name in await self.shared.call(node, KeptNames, verbs.ANNOUNCE(self.host.node_id, names, "in use")):
+                for name in await self.shared.call(node, KeptNames, rpc.ANNOUNCE(self.host.node_id, names, "in use")):
                     self._warn(name, self.host.node_id, node)
 
         if calls := [self.host.background(tell(member.id)) for member in self.shared.members]:

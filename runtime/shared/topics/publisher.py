@@ -17,7 +17,7 @@ from ringcast.errors import CodecError, RingcastError
 
 from ...flow.wakeup import Line, Signal
 from ...routing.node_calls import Again, NodeCalls
-from ...transport import verbs
+from ...transport import rpc
 from ..owner import RETRY
 
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ class Outlet:
         async def attempt() -> bool | Again:
             nonlocal first, batch
             place = publisher.name, publisher.stream, publisher.rejoined_at, first
-            request = verbs.DELIVER_BATCH(*place, list(map(len, batch)), b"".join(batch))
+            request = rpc.DELIVER_BATCH(*place, list(map(len, batch)), b"".join(batch))
             try:
                 return await publisher.deliver(self._node, request)
             except CodecError as error:
@@ -104,7 +104,7 @@ class Publisher:
         system: NodeCalls,
         name: str,
         stream: str,
-        deliver: Callable[[str, verbs.Request[bool]], Awaitable[bool]],
+        deliver: Callable[[str, rpc.Request[bool]], Awaitable[bool]],
     ) -> None:
         """Start without a copy of the subscribers. `deliver` runs `Topics.deliver` on a node."""
         self.host, self.name, self.stream, self.deliver = host, name, stream, deliver

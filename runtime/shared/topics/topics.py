@@ -20,7 +20,7 @@ from ...activation.ownership import check_not_fenced
 from ...codec.codec import Codec
 from ...flow.inbox import BufferedInbox, let_readers_run, room_in
 from ...flow.wakeup import Signal
-from ...transport import verbs
+from ...transport import rpc
 from ..owner import OwnedService, Owner, shard_of
 from ..shared import Shared, shared_of
 from .hub import Hub
@@ -70,9 +70,9 @@ class Topics(OwnedService[TopicState]):
         self._streams = 0
         self.kept = shared.service(KeptNames)
         self.kept.is_plain = lambda name: name in self.publishers or name in self.hubs
-        self.serve(verbs.DELIVER_BATCH, self.deliver)
-        self.serve(verbs.EXPOSES, self._exposes)
-        self.serve(verbs.TAKES, self._takes)
+        self.serve(rpc.DELIVER_BATCH, self.deliver)
+        self.serve(rpc.EXPOSES, self._exposes)
+        self.serve(rpc.TAKES, self._takes)
 
     async def _exposes(self, name: str) -> bool:
         return name in self.shared.exposed and not self.host.is_leaving
@@ -157,7 +157,7 @@ class Topics(OwnedService[TopicState]):
         self.host.background(self._retire_when_idle(publisher))
         return publisher
 
-    async def _send_batch(self, node: str, batch: verbs.Request[bool]) -> bool:
+    async def _send_batch(self, node: str, batch: rpc.Request[bool]) -> bool:
         return await self.shared.call(node, Topics, batch)
 
     async def _retire_when_idle(self, publisher: Publisher) -> None:

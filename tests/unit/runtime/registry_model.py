@@ -159,10 +159,10 @@ class World:
         core = next(iter(self.members.values()))
         return core.replicas.holders(a_row(row_id[1]).partition)[0]
 
-    def ask(self, row_id: RowId, verb: str, *args: object, **options: bool) -> int:
+    def ask(self, row_id: RowId, method: str, *args: object, **options: bool) -> int:
         self.token += 1
         node = self.leader(row_id)
-        self.do(node, getattr(self.members[node], verb)(self.token, *args, self.now, **options))
+        self.do(node, getattr(self.members[node], method)(self.token, *args, self.now, **options))
         return self.token
 
     def claim(self, row: Row, **options: bool) -> Reply | None:

@@ -22,7 +22,7 @@ from ringcast.errors import RingcastError
 
 from .....actors.ref import display
 from .....discovery.member import PARENTS
-from ....transport import verbs
+from ....transport import rpc
 from ...rows.row_items import decode, encode
 from ...rows.row_names import actor_of_row
 from ...turn.step_receipts import StepAsk
@@ -153,8 +153,8 @@ class ParentWakeups:
                     return False
                 node = host.kinds.owner(host.kinds.named(class_name), key, None)
                 # A node of release 0.3 lacks this request, and finds its parked parents by polling.
-                if verbs.WAKE_PARENT.is_offered_by(host.kinds.members.get(node)):
-                    await self._store.call(node, verbs.WAKE_PARENT(parent.row, parent.item))
+                if rpc.WAKE_PARENT.is_offered_by(host.kinds.members.get(node)):
+                    await self._store.call(node, rpc.WAKE_PARENT(parent.row, parent.item))
             except RingcastError as error:
                 failures += 1
                 if failures % FAILURES_PER_WARNING == 0:

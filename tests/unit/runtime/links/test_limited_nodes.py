@@ -152,9 +152,9 @@ async def test_a_limited_node_may_call_only_what_its_patterns_allow(edge: Edge) 
         assert "allows Shop.say, Shop.caller; not Shop.secrets" in refused[2][1]
 
 
-@pytest.mark.parametrize("verb", ["spawn", "stop", "watch", "unwatch", "ended"])
-async def test_a_limited_node_may_not_control_actors(edge: Edge, verb: str) -> None:
-    edge.say([wire.SYSTEM, 1, verb, SHOP, "k", edge.trust.node_id, 1])
+@pytest.mark.parametrize("method", ["spawn", "stop", "watch", "unwatch", "ended"])
+async def test_a_limited_node_may_not_control_actors(edge: Edge, method: str) -> None:
+    edge.say([wire.SYSTEM, 1, method, SHOP, "k", edge.trust.node_id, 1])
     assert "is limited" in (await edge.answer(1))[2][1]
 
 

@@ -160,8 +160,8 @@ ODD: dict[str, list[Any]] = {
     "an origin of a number": [wire.REQUEST_X, 7, 1, "warm", 5000, 1, [*META[:4], 5, *META[5:]]],
     "hops of text": [wire.REQUEST_X, 7, 1, "warm", 5000, 1, [*META[:5], "a", *META[6:]]],
     "a key of a list": [wire.REQUEST_X, 7, 1, "warm", 5000, 1, [*META[:6], NONE]],
-    "a verb of a number": [wire.SYSTEM, 7, 5],
-    "a verb of nobody": [wire.SYSTEM, NONE, "watch"],
+    "an RPC method of a number": [wire.SYSTEM, 7, 5],
+    "an RPC method of nobody": [wire.SYSTEM, NONE, "watch"],
     "a client's call of numbers": [wire.FOR_CLIENT, 7, 1, 2, "k", 5000, 1, [b"", b"", False, None, None, 0, None]],
     "a client's call of text": [wire.FOR_CLIENT, 7, ECHO, "say", "k", 5000, 1, ["", b"", False, None, None, 0, None]],
 }

@@ -137,7 +137,7 @@ COMMANDS = {"show": "read", "find": "find", "export": "keys", "erase": "erase"} 
     "delete unsent retry drop", OPERATORS
 )
 RUN_COMMANDS = each("list show", "runs") | each("cancel retry approve deny", OPERATORS)
-NODE_VERBS = {
+RPC_METHODS = {
     "query_for": "find",
     "query": "it names no caller: see durable/test_queries_of_clients.py",
     "erase": "erase",
@@ -570,9 +570,9 @@ async def test_no_verb_is_missing_from_the_table(tmp_path: Path) -> None:
     }
     options = {name for name, one in inspect.signature(handler).parameters.items() if one.kind is one.KEYWORD_ONLY}
     async with a_site(tmp_path) as site:
-        served = site.owner._parts.system.verbs.items()
+        served = site.owner._parts.system.rpc_handlers.items()
         verbs = {name for name, serve in served if {"durable", "clients"} & {*serve.__module__.split(".")}}
-    listed = METHODS, HANDLER_OPTIONS, COMMANDS, RUN_COMMANDS, NODE_VERBS
+    listed = METHODS, HANDLER_OPTIONS, COMMANDS, RUN_COMMANDS, RPC_METHODS
     assert [methods, options, set(state.commands), set(runs.commands), verbs] == [set(one) for one in listed]
     assert all(why in TABLE or ": see " in why or why == NO_DATA for one in listed for why in one.values())
     assert {"start", *(name for name in vars(RunHandle) if not name.startswith("_"))} == {*RUN_VERBS} <= TABLE.keys()

@@ -142,19 +142,19 @@ async def test_a_listing_has_each_lasting_actor_once_while_others_start_and_end(
     assert names >= {f"office:Clerk[{key}]" for key in range(10, 190)}
 
 
-def test_no_part_of_a_node_replaces_the_verb_of_another(monkeypatch: pytest.MonkeyPatch) -> None:
-    class Verbs(UserDict[str, object]):
-        def __setitem__(self, name: str, verb: object) -> None:
+def test_no_part_of_a_node_replaces_the_rpc_handler_of_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Handlers(UserDict[str, object]):
+        def __setitem__(self, name: str, handler: object) -> None:
             assert name not in self
-            super().__setitem__(name, verb)
+            super().__setitem__(name, handler)
 
-    def keep(*_: object) -> Verbs:
-        return verbs
+    def keep(*_: object) -> Handlers:
+        return handlers
 
-    verbs = Verbs()
-    monkeypatch.setattr(NodeCalls, "verbs", property(keep, cast("Any", keep)), raising=False)
+    handlers = Handlers()
+    monkeypatch.setattr(NodeCalls, "rpc_handlers", property(keep, cast("Any", keep)), raising=False)
     Node(discovery=[])
-    assert {"observe", "report"} <= verbs.keys()
+    assert {"observe", "report"} <= handlers.keys()
 
 
 async def test_another_thread_sees_the_line_that_blocks_the_loop(here: Place) -> None:

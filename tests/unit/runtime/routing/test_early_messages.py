@@ -18,7 +18,7 @@ from ringcast.runtime.links.link import Link
 from ringcast.runtime.node.cluster_events import ClusterEvents
 from ringcast.runtime.routing import early_messages
 from ringcast.runtime.transport import frames as wire
-from ringcast.runtime.transport import verbs
+from ringcast.runtime.transport import rpc
 from tests.unit.runtime.places import Place, eventually, gates, new_cluster
 
 
@@ -46,7 +46,7 @@ class Lag:
 
     async def until_received(self) -> None:
         """Wait until the owner has read all that the sender has sent."""
-        await self.sender._parts.system.call(self.owner.id, verbs.LOAD())
+        await self.sender._parts.system.call(self.owner.id, rpc.LOAD())
 
     def catch_up(self) -> None:
         for events, view in self.views:

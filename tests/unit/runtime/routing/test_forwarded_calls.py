@@ -142,7 +142,7 @@ async def test_slow_tells_are_waited_for(is_http: bool) -> None:
 async def test_lost_tells_end_beside_nodes_that_speak_only_of_tells() -> None:
     async with moving(0, is_http=False) as move:
         for node in move.others:
-            del node.node._router.routes.incoming.verbs["held_calls"]  # as in release 0.3
+            del node.node._router.routes.incoming.rpc_handlers["held_calls"]  # as in release 0.3
         await lose_what_is_forwarded(move)
         assert await move.outcome() == (0, TELLS, 0)
 
@@ -195,8 +195,8 @@ async def test_a_stream_without_a_limit_ends_if_its_reader_had_gone_before_it_be
 async def test_tells_are_waited_for_on_a_node_that_cannot_say_which_it_has() -> None:
     async with moving(6, is_http=False) as move:
         for node in move.others:
-            for verb in ("held_tells", "held_calls"):
-                del node.node._router.routes.incoming.verbs[verb]  # as in release 0.2
+            for method in ("held_tells", "held_calls"):
+                del node.node._router.routes.incoming.rpc_handlers[method]  # as in release 0.2
         assert await move.outcome() == (TELLS, 0, 0)
 
 

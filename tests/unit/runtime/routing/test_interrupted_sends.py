@@ -27,7 +27,7 @@ from ringcast.runtime.links import outbound
 from ringcast.runtime.links.link import Link
 from ringcast.runtime.stores import MemoryStore
 from ringcast.runtime.transport import frames as wire
-from ringcast.runtime.transport import verbs
+from ringcast.runtime.transport import rpc
 from tests.unit.runtime.places import eventually, gates, new_cluster, raised
 
 A = TypeVar("A", bound=Actor)
@@ -170,9 +170,7 @@ async def test_node_calls_need_no_credit(pair: Pair, trouble: str) -> None:
         pair.disconnect()
     else:
         pair.link.hold_back(trouble, True)
-    calls = asyncio.gather(
-        *(pair.caller._parts.system.call(pair.peer.id, verbs.LOAD()) for _ in range(3 * wire.WINDOW))
-    )
+    calls = asyncio.gather(*(pair.caller._parts.system.call(pair.peer.id, rpc.LOAD()) for _ in range(3 * wire.WINDOW)))
     await asyncio.sleep(0)
     pair.link.hold_back("line", False)
     assert set(await calls) == {1}
@@ -180,14 +178,14 @@ async def test_node_calls_need_no_credit(pair: Pair, trouble: str) -> None:
 
 
 async def test_a_large_node_call_does_not_wait_for_room_in_mailboxes(pair: Pair) -> None:
-    verb: verbs.Verb[[bytes], int] = verbs.Verb("size")
+    method: rpc.RpcMethod[[bytes], int] = rpc.RpcMethod("size")
 
     async def size(data: bytes) -> int:
         return len(data)
 
-    pair.peer._parts.system.serve(verb, size)
+    pair.peer._parts.system.serve(method, size)
     pair.link.hold_back("peer", True)
-    assert await pair.caller._parts.system.call(pair.peer.id, verb(bytes(200_000))) == 200_000
+    assert await pair.caller._parts.system.call(pair.peer.id, method(bytes(200_000))) == 200_000
     pair.link.hold_back("peer", False)
 
 

@@ -1,4 +1,4 @@
-"""The declared verbs, and the loop that repeats calls between nodes."""
+"""The declared RPC methods, and the loop that repeats calls between nodes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 from ringcast import CallError, CodecError, NodeStopped
 from ringcast.errors import NOT_SENT
 from ringcast.runtime.routing.node_calls import AT_ONCE, Again
-from ringcast.runtime.transport import verbs
+from ringcast.runtime.transport import rpc
 from ringcast.testing import cluster, simulated
 
 SILENCE = CallError("no reply", certainty=NOT_SENT)
@@ -73,10 +73,10 @@ async def test_a_view_ends_the_usual_pause_and_a_stopped_node_the_loop() -> None
 
 
 @simulated
-async def test_a_verb_is_offered_by_the_members_that_announce_its_feature() -> None:
+async def test_an_rpc_method_is_offered_by_the_members_that_announce_its_feature() -> None:
     async with cluster(2) as c:
         system, peer = c.node(0).node._parts.system, c.node(1).id
-        assert system.can_call(peer, verbs.HALT_RUN)
-        assert system.can_call(peer, verbs.HALT)
-        assert not system.can_call(peer, verbs.Verb[[], None]("later", feature="of a later release"))
-        assert not system.can_call("no member", verbs.HALT)
+        assert system.can_call(peer, rpc.HALT_RUN)
+        assert system.can_call(peer, rpc.HALT)
+        assert not system.can_call(peer, rpc.RpcMethod[[], None]("later", feature="of a later release"))
+        assert not system.can_call("no member", rpc.HALT)

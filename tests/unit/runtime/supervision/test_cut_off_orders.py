@@ -20,7 +20,7 @@ from ringcast import (
     using,
 )
 from ringcast.actors.placement import Near
-from ringcast.runtime.transport import verbs
+from ringcast.runtime.transport import rpc
 from ringcast.testing import Cluster, cluster, simulated
 
 
@@ -69,7 +69,7 @@ async def test_a_removed_node_cannot_halt_an_actor() -> None:
         async def halt(node: Node) -> None:  # as a supervisor does, which has not learned that it has a successor
             for _ in range(2):  # the first may be lost with the old connection
                 with pytest.raises(Unreachable):
-                    await node._parts.system.call(target, verbs.HALT(*name))
+                    await node._parts.system.call(target, rpc.HALT(*name))
 
         await c.partition([2], [0, 1, 3])
         await c.until(lambda: len(c.node(0).members) == 3, 10, "the removal")

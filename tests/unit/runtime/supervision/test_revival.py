@@ -12,7 +12,7 @@ import pytest
 from ringcast import TEMPORARY, TRANSIENT, Actor, ChildSpec, ConfigError, Local, Node, NodeConfig, Supervisor, props
 from ringcast.runtime.node.assembly import Parts
 from ringcast.runtime.supervision import stop_log
-from ringcast.runtime.transport.verbs import STOPS
+from ringcast.runtime.transport.rpc import STOPS
 from ringcast.testing import Cluster, cluster, simulated
 from tests.lan.addresses import give_new_address
 

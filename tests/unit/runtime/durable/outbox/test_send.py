@@ -315,15 +315,15 @@ async def test_a_message_waits_while_its_targets_node_refuses_it(obstacle: str) 
     async with testing.cluster(2, authorize=authorize) as cluster:
         inbox = cluster.ref(Inbox, 0)
         key = next(key for key in range(99) if cluster.owner(cluster.ref(Sender, key)) is not cluster.owner(inbox))
-        verbs = cluster.owner(inbox).node._parts.system.verbs
-        known = dict(verbs)
+        handlers = cluster.owner(inbox).node._parts.system.rpc_handlers
+        known = dict(handlers)
         if obstacle == "an earlier release":
-            del verbs["deliver"]
+            del handlers["deliver"]
         await cluster.ref(Sender, key).post(inbox, 1)
         await asyncio.sleep(30)
         assert (runs, total(cluster, "messages_unsent")) == ([], 1)
         obstacle = ""
-        verbs |= known
+        handlers |= known
         await asyncio.sleep(8)
         assert await inbox.taken() == [1]
 

@@ -1,0 +1,235 @@
+"""The RPC methods: all calls that one node makes of another, each with the types of its arguments and of its result.
+
+Calling an `RpcMethod` makes a `Request`, which `NodeCalls` sends in a SYSTEM frame. `NodeCalls.serve` gives a method
+its handler. So the type checkers compare both ends with the declaration here.
+
+Names and arguments are on the wire, and nodes of earlier releases share a cluster with this one: add methods, and
+change none. A tuple arrives as a tuple and a list as a list. A node refuses a method that it lacks with a plain
+`CallError`. What a method does is told at its handler.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeAlias, TypeVar
+
+from ...discovery.member import ENDS, PARENTS
+from ...discovery.partitions import groups
+from ...discovery.partitions.versions import HOSTING
+
+if TYPE_CHECKING:
+    from ...actors.ref import ActorRef
+    from ...discovery.member import Identity, Member
+
+P = ParamSpec("P")
+R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
+
+
+class RpcMethod(Generic[P, R]):
+    """One kind of call between nodes, which takes the arguments `P` and returns an `R`.
+
+    Attributes:
+        name: Its name on the wire.
+        feature: What a member announces if it has the RPC method; None if a caller finds that out only by calling.
+    """
+
+    __slots__ = ("feature", "name")
+
+    def __init__(self, name: str, *, feature: str | None = None) -> None:
+        self.name, self.feature = name, feature
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Request[R]:
+        """Return the request with these arguments. A declaration names none, so they go by position."""
+        return Request(self.name, args)
+
+    def is_offered_by(self, member: Member | None) -> bool:
+        """Return whether there is a member, and it has the feature that the RPC method needs."""
+        return member is not None and (self.feature is None or self.feature in member.features)
+
+
+class Request(Generic[R_co]):
+    """An RPC method's name with its arguments. It may be sent any number of times."""
+
+    __slots__ = ("args", "method")
+
+    def __init__(self, method: str, args: tuple[Any, ...]) -> None:
+        """Use `RpcMethod.__call__`."""
+        self.method, self.args = method, args
+
+
+BATCHES = "spawn"
+"""The feature of members that read batched requests, tables of rows, and `Rows` in parts. Release 0.1 lacks it."""
+
+
+def reads_batches(member: Member | None) -> bool:
+    """Return whether there is a member, and it has the feature `BATCHES`."""
+    return member is not None and BATCHES in member.features
+
+
+TREES = "trees"
+"""The feature of members whose spawned actors take new declarations, and wait for their supervisors after a move."""
+
+STOPS, LIMITED = "stops", "limited"
+"""The feature of members that tell each other of stopped actors, and its value on a limited node, which does not."""
+
+TASKS = "tasks"
+"""The feature of members that take part in tasks. It holds `Hello.summary`."""
+
+TRACED_SENDS = "traced sends"
+"""The feature of a node that takes trace fields with the messages of `Context.send`."""
+
+Key: TypeAlias = Any
+"""An actor's key. It follows the name of its class."""
+
+Target: TypeAlias = tuple[str, Any]
+"""An actor's class name and key."""
+
+Parts: TypeAlias = list[Any]
+"""A value that its sender has taken apart, such as a node's incarnation or a row's id."""
+
+WireReply: TypeAlias = list[Any] | None
+"""A registry leader's reply. None tells the caller to retry, and an empty list means that there is no reply yet."""
+
+# ---- to a spawned actor's node: `supervision.child_side`, `spawning`, `declaring` and `first_starts` ---------------
+
+START: RpcMethod[[str, Key, float, ActorRef | None, int, bool], bool | None] = RpcMethod("start")
+START_RUN: RpcMethod[[list[str], list[str], list[str] | None, int], list[int]] = RpcMethod("start_run", feature=BATCHES)
+HALT: RpcMethod[[str, Key], bool | None] = RpcMethod("halt")
+HALT_RUN: RpcMethod[[list[str], list[str]], int] = RpcMethod("halt_run", feature=BATCHES)
+TAKE_OVER: RpcMethod[[str, Key], str | None] = RpcMethod("take_over")
+END: RpcMethod[[str, Key], bool] = RpcMethod("end")
+STOP: RpcMethod[[str, Key], bool | None] = RpcMethod("stop")
+STOP_CHILD: RpcMethod[[str, Key, str, bool], bool | None] = RpcMethod("stop")
+"""`STOP` with the two further arguments that a supervisor gives."""
+RENEW: RpcMethod[[str, Key, list[Any], dict[str, Any]], bool] = RpcMethod("renew")
+REDECLARE: RpcMethod[[str, Key, bytes, str, list[str]], list[bytes] | None] = RpcMethod("redeclare", feature=TREES)
+RESPAWN: RpcMethod[[str, Key, bytes], str | None] = RpcMethod("respawn", feature=TREES)
+FIRST_START: RpcMethod[[str, Key], list[Exception] | None] = RpcMethod("first_start", feature=TREES)
+HAS: RpcMethod[[str, Key], bool | None] = RpcMethod("has")
+LOAD: RpcMethod[[], int] = RpcMethod("load")
+
+# ---- to a supervisor's node: `supervision.supervisor_side` and `supervision.returns` -------------------------------
+
+REPORT: RpcMethod[[str, Key, ActorRef, str, str], bool | None] = RpcMethod("report")
+REPORT_UP: RpcMethod[[str, Key, str, list[str], list[str]], bool] = RpcMethod("report_up", feature=BATCHES)
+RETURNED: RpcMethod[[str, Key, ActorRef, int], str | None] = RpcMethod("returned", feature=TREES)
+
+# ---- to a watched actor's node: `supervision.watched_side` and `supervision.recent_stops` --------------------------
+
+WATCH: RpcMethod[[str, Key, str, int, Parts | None], str | None] = RpcMethod("watch")
+WATCH_SPAWNED: RpcMethod[[str, Key, str, int, Parts | None], Parts] = RpcMethod("watch_spawned", feature=TREES)
+UNWATCH: RpcMethod[[str, Key, str, int], None] = RpcMethod("unwatch")
+END_OF: RpcMethod[[str, int], str | None] = RpcMethod("end_of")
+MISSED_STOPS: RpcMethod[[Parts | None, int, list[Target]], list[str | None]] = RpcMethod("missed_stops")
+
+# ---- to a watcher's node and its backups: `supervision.watcher_side` and `supervision.watch_handover` --------------
+
+ENDED: RpcMethod[[int, str], None] = RpcMethod("ended")
+REWATCH: RpcMethod[[Target, Target, str | None, Parts | None, int, str | None], bool] = RpcMethod("rewatch")
+RESUMED: RpcMethod[[Target, list[Parts]], bool] = RpcMethod("resumed")
+WITNESS: RpcMethod[[list[Parts]], None] = RpcMethod("witness")
+UNWITNESS: RpcMethod[[Target, Target, Parts], None] = RpcMethod("unwitness")
+
+# ---- to a row's leader: `registry.serving` -------------------------------------------------------------------------
+
+CLAIM: RpcMethod[[str, Parts, bool], WireReply] = RpcMethod("claim")
+WHERE: RpcMethod[[Parts, bool], WireReply] = RpcMethod("where")
+ROW_ENDED: RpcMethod[[Parts, Parts, str], WireReply] = RpcMethod("row_ended")
+ROW_RELEASED: RpcMethod[[Parts, Parts], WireReply] = RpcMethod("row_released")
+ROW_NOTED: RpcMethod[[Parts, Parts, Parts | None], WireReply] = RpcMethod("row_noted")
+ROW_REDECLARED: RpcMethod[[Parts, Parts, Parts | None, bytes, str], WireReply] = RpcMethod("row_noted", feature=BATCHES)
+"""`ROW_NOTED` with the row's spec and restart policy, which a leader without the feature `TREES` ignores."""
+ROW_REQUESTS: RpcMethod[[str, str, str, list[Any]], list[WireReply]] = RpcMethod("row_requests", feature=BATCHES)
+"""Several requests of one of the RPC methods above."""
+ROW_AWAITS: RpcMethod[[list[str]], Parts] = RpcMethod("row_awaits")
+
+# ---- the rest of `registry` ----------------------------------------------------------------------------------------
+
+ROW_REPLIES: RpcMethod[[str, list[WireReply]], None] = RpcMethod("row_replies", feature=BATCHES)
+REGISTER: RpcMethod[[str, list[Parts]], None] = RpcMethod("register")
+BEGIN: RpcMethod[[str, int, Any, list[Parts], list[Parts], bool], list[Parts]] = RpcMethod("begin")
+BLOB: RpcMethod[[str], bytes | None] = RpcMethod("blob")
+DRAIN_ACTOR: RpcMethod[[str, Key], None] = RpcMethod("drain_actor")
+
+# ---- after a fence: `supervision.stop_exchange`, `revival` and `tree_changes` ---------------------------------------
+
+STOPPED: RpcMethod[[list[Parts], int], None] = RpcMethod("stopped", feature=STOPS)
+STOP_LOG: RpcMethod[[int], Parts] = RpcMethod("stop_log", feature=STOPS)
+ROW_OF: RpcMethod[[str, str], Parts | None] = RpcMethod("row_of", feature=STOPS)
+RESTORE_CHILDREN: RpcMethod[[str, str, list[str], list[str], list[Parts]], bool] = RpcMethod(
+    "restore_children", feature=STOPS
+)
+
+# ---- keys that linger: `supervision.pin_exchange` ------------------------------------------------------------------
+
+PINS: RpcMethod[[Identity, Identity, int, list[Parts]], bool] = RpcMethod("pins", feature=HOSTING)
+
+# ---- forwarded calls: `routing.forwarded_calls` ----------------------------------------------------------------------
+
+HELD_TELLS: RpcMethod[[str], list[int]] = RpcMethod("held_tells")
+HELD_CALLS: RpcMethod[[str, list[tuple[str, Key]]], list[int]] = RpcMethod("held_calls")
+AWAITED_CALLS: RpcMethod[[list[int]], list[int]] = RpcMethod("awaited_calls")
+
+# ---- sent messages: `durable.outbox.relay` -------------------------------------------------------------------------
+
+DELIVER: RpcMethod[[str, Key, bytes | None, str, list[Parts], int], Parts] = RpcMethod("deliver")
+DELIVER_TRACED: RpcMethod[[str, Key, bytes | None, str, list[Parts], int, dict[str, str]], Parts] = RpcMethod(
+    "deliver", feature=TRACED_SENDS
+)
+DELIVER_FROM: RpcMethod[[str, Key, bytes | None, str, list[Parts], int, dict[str, str], tuple[str, str]], Parts] = (
+    RpcMethod("deliver", feature=ENDS)
+)
+"""`DELIVER_TRACED` with the sender's row, and the prefix of the messages' items in it."""
+SENDERS: RpcMethod[[list[str]], list[str]] = RpcMethod("senders")
+EXPECT_ENQUEUED: RpcMethod[[], None] = RpcMethod("expect_enqueued", feature=groups.ENQUEUE)
+"""Tells the owner of the enqueued messages that a transaction has sent one, and will probably commit soon."""
+
+# ---- to an actor's owner: `durable.ends.erasure` -------------------------------------------------------------------
+
+ERASE: RpcMethod[[str, Key, bytes | None], tuple[bool, str]] = RpcMethod("erase", feature=ENDS)
+
+# ---- to any member: `durable.retention.agreed_date` -----------------------------------------------------------------
+
+DATE: RpcMethod[[], float] = RpcMethod("date")
+
+# ---- to the owner of a run that waits for a child: `durable.workflows.lifecycle.parent_wakeups` --------------------
+
+WAKE_PARENT: RpcMethod[[str, str], None] = RpcMethod("wake_parent", feature=PARENTS)
+
+# ---- to a host of a class with indexes: `durable.indexes` -----------------------------------------------------------
+
+IndexStanding: TypeAlias = tuple[str, int, list[str], str]
+"""A node's lineage and view, the tokens that are whole in it, and how far the others are."""
+
+INDEXES: RpcMethod[[str], IndexStanding] = RpcMethod("indexes")
+QUERY: RpcMethod[[str, str, Key, list[Any], bool], Any] = RpcMethod("query")
+"""A client's query as release 0.3.0 passes it on: without the caller."""
+QUERY_FOR: RpcMethod[[bytes, str, str, Key, bytes], bytes] = RpcMethod("query_for")
+"""A client's query behind its packed identity, with sealed arguments and result. See `WITH_CALLERS`."""
+
+# ---- `tasks.service` and `tasks.exposed` ---------------------------------------------------------------------------
+
+DELIVER_PIECE: RpcMethod[[str, str, int, bytes], bool] = RpcMethod("tasks.deliver", feature=TASKS)
+RUN_TASK: RpcMethod[[int, str, bytes], bytes | None] = RpcMethod("tasks.run", feature=TASKS)
+CANCEL_TASK: RpcMethod[[int], None] = RpcMethod("tasks.cancel", feature=TASKS)
+
+# ---- `reports.reports` and `http.scraper`, whose callers validate the results --------------------------------------
+
+OBSERVE: RpcMethod[[str, Mapping[str, Any]], Mapping[str, Any]] = RpcMethod("observe")
+METRICS: RpcMethod[[], Sequence[object]] = RpcMethod("metrics")
+APPLICATION_METRICS: RpcMethod[[], Sequence[object]] = RpcMethod("application metrics")
+
+# ---- the services of `shared` --------------------------------------------------------------------------------------
+
+SHARED: RpcMethod[Concatenate[str, str, ...], Any] = RpcMethod("shared", feature=groups.SHARED)
+"""Carries each of the RPC methods below, after the name of a service; see `Shared.call`."""
+ROLL_CALL: RpcMethod[[int, int, int], Parts | None] = RpcMethod("roll_call")
+NOTIFY: RpcMethod[[int, int, Parts], Parts | None] = RpcMethod("notify")
+DELIVER_BATCH: RpcMethod[[str, str, int, int, list[int], bytes], bool] = RpcMethod("deliver")
+EXPOSES: RpcMethod[[str], bool] = RpcMethod("exposes")
+TAKES: RpcMethod[[str], bool] = RpcMethod("takes")
+ANNOUNCE: RpcMethod[[str, list[str], str], list[str]] = RpcMethod("announce")
+WAKE: RpcMethod[[str, Key], None] = RpcMethod("wake")
+CLOSE_ACCOUNT: RpcMethod[[str, Key], None] = RpcMethod("close_account", feature=ENDS)
+SURVEY: RpcMethod[[Key, Parts, list[ActorRef]], Parts] = RpcMethod("survey")
