@@ -1,4 +1,4 @@
-"""The cluster's row: the one record in the store that says which lineage of a cluster may serve.
+"""The cluster's row: the one record in the store that says which generation of a cluster may serve.
 
 This module has the row's contents, its place in a store, and the feature by which a member asks that the store decide.
 The rules are in `agreement/arbiter.py`, and the stored form in `storage/row_json.py`.
@@ -50,10 +50,10 @@ OTHER_HOSTS, REACHES = "other hosts", "reaches"
 """The features with a member's further addresses, and the one that a guest has reached; see `transport/networks.py`."""
 
 TIMEOUT, TIMEOUT_MAX = 5.0, 600.0
-"""The default and the longest T: seconds for which a row must stay unchanged before another lineage may take it."""
+"""The default and the longest T: seconds for which a row must stay unchanged before another generation may take it."""
 
 MARGIN = 1000
-"""How far a new lineage's first view number lies above the row's, which may have missed views."""
+"""How far a new generation's first view number lies above the row's, which may have missed views."""
 
 
 class Guest(NamedTuple):
@@ -70,13 +70,13 @@ class Row:
     """The contents of the cluster's row.
 
     Attributes:
-        lineage: The lineage that may serve.
-        number: The number of its latest view that a writer knew. It never falls within a lineage.
+        generation: The generation that may serve.
+        number: The number of its latest view that a writer knew. It never falls within a generation.
         addresses: The addresses of that view's members; empty after the last one has left.
-        decides: Whether every member acts only while it knows that the row names its lineage.
+        decides: Whether every member acts only while it knows that the row names its generation.
         timeout: T in seconds: the longest that a member acts after the row has changed.
         nonce: Random, and new with each write but a guest's.
-        highest: The highest view number of any lineage so far.
+        highest: The highest view number of any generation so far.
         process: Identifies the writer's process to later ones on its machine.
         is_foreign: Whether the row was written with another secret, so that its contents prove nothing. Not stored.
         is_orphan: Whether the writer's process is known to have ended. Not stored.
@@ -88,7 +88,7 @@ class Row:
         classes: Digests of the members' durable classes, by which nodes with another secret know their own service.
     """
 
-    lineage: str
+    generation: str
     number: int
     addresses: tuple[str, ...]
     decides: bool
@@ -156,7 +156,7 @@ def alternatives_of(view: View) -> tuple[str, ...]:
 
 
 def first_number(highest: int) -> int:
-    """Return the first view number of a new lineage, given the highest so far, or 0 if there was none."""
+    """Return the first view number of a new generation, given the highest so far, or 0 if there was none."""
     return highest + MARGIN if highest else 1
 
 

@@ -251,7 +251,7 @@ class Driver:
         self._do(Participant.release)
 
     def dissolve(self, why: str) -> None:
-        """Abandon the current lineage, even if it can still decide views."""
+        """Abandon the current generation, even if it can still decide views."""
         self._do(lambda participant, now: participant.dissolve(why, now))
 
     def _do(self, work: Callable[[Participant, float], list[Effect]]) -> None:

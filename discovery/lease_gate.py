@@ -4,7 +4,7 @@ The membership thread writes the lease's expiry time. The actors' loop reads it 
 flush, just before the turn's effects are written. Reads take no lock: a renewal only extends the lease, so a stale
 value is safe.
 
-When an incarnation ends (the node was declared lost, or moves to another lineage), the gate is *shut*. A lease of the
+When an incarnation ends (the node was declared lost, or moves to another generation), the gate is *shut*. A lease of the
 next incarnation opens the gate only after the actors' loop has confirmed that all old work has stopped (`passed`). A
 loop that is blocked by a handler cannot confirm, so that handler's later messages are suppressed.
 

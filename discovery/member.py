@@ -7,7 +7,7 @@ A live node that was declared lost rejoins with the same id and a higher incarna
 A view is a numbered list of members. The router computes every ring from the view alone, so the member record holds all
 inputs of placement: labels, hosted classes, and whether the member is leaving.
 
-Invariant: the same `(lineage, number)` means the same members on every node.
+Invariant: the same `(generation, number)` means the same members on every node.
 
 References:
     The protocol documentation, "Terms" and "Views".
@@ -162,9 +162,9 @@ def provider_feature(dependency: str) -> str:
     return "provides:" + hashlib.sha256(dependency.encode()).hexdigest()[:16]
 
 
-def founded_at(lineage: str) -> float:
-    """Return the Unix time at which a lineage was founded, by its founder's clock. Its name begins with that."""
-    return int(lineage[:12], 16) / 1000
+def founded_at(generation: str) -> float:
+    """Return the Unix time at which a generation was founded, by its founder's clock. Its name begins with that."""
+    return int(generation[:12], 16) / 1000
 
 
 def store_of(members: Iterable[Member]) -> str:
@@ -177,14 +177,15 @@ class View:
     """An agreed, numbered list of the cluster's members.
 
     Attributes:
-        lineage: Id of the sequence of views that this view belongs to.
+        generation: Id of the sequence of views that this view belongs to.
         number: Increases with each change, and never decreases on any node.
         members: The members, in order of seniority.
-        lease_ms: The lease duration L in milliseconds, equal in all views of a lineage, because a voter's promise must
+        lease_ms: The lease duration L in milliseconds, equal in all views of a generation, because a voter's promise must
             outlast the lease that it renews. 0 means that each node uses its own setting.
     """
 
     lineage: str
+    """The id of the cluster generation that this view belongs to."""
     number: int
     members: tuple[Member, ...]
     lease_ms: int = 0

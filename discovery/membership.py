@@ -291,7 +291,7 @@ class Membership:
         self._on_driver(Driver.emptied)
 
     def dissolve(self, why: str) -> None:
-        """Abandon the current lineage, even if it can still decide views, and start over. Thread-safe.
+        """Abandon the current generation, even if it can still decide views, and start over. Thread-safe.
 
         This is an operator's last resort after losing the quorum, and the only unsafe command.
         """

@@ -48,7 +48,7 @@ class Setup:
     Attributes:
         gate: The lease gate, which permits the actors' effects.
         shares_of: Computes the partitions that a node owns in a view.
-        founding: The conditions under which the node may found a lineage.
+        founding: The conditions under which the node may found a generation.
         charter: The settings that must be equal on all members.
         archive: Storage for votes; None if the node never restarts with the same id.
         record: The voter record loaded from the archive.

@@ -303,7 +303,7 @@ class Participant:
         return self._route(self._agreement.release(now), now)
 
     def dissolve(self, why: str, now: float) -> list[Effect]:
-        """Abandon the lineage and start over; see `Agreement.dissolve`."""
+        """Abandon the generation and start over; see `Agreement.dissolve`."""
         return self._route(self._agreement.dissolve(why, now), now)
 
     def leave(self, now: float) -> list[Effect]:
@@ -342,7 +342,7 @@ class Participant:
     def stats(self) -> dict[str, int | float]:
         """Return the protocol's counters and gauges, by name."""
         claims = self._swim.claims()
-        lineage_state = self._agreement.lineage_state
+        generation_state = self._agreement.generation_state
         return {
             "members_alive": sum(not claim.status.is_final for claim in claims),
             "members_suspect": sum(claim.status is Status.SUSPECT for claim in claims),
@@ -355,7 +355,7 @@ class Participant:
             "view_number": self.view.number if self.view else 0,
             "fences": self._agreement.fences,
             "takeovers": self._agreement.arbiter.takeovers if self._agreement.arbiter is not None else 0,
-            "forks": lineage_state.forks if lineage_state is not None else 0,
+            "forks": generation_state.forks if generation_state is not None else 0,
             "proven_dead": len(self._agreement.death_proofs.proven),
         }
 
@@ -380,7 +380,7 @@ class Participant:
         if sender.incarnation == self.me.incarnation and sender.address < self.me.address:
             # Both started in the same millisecond, so peers could never tell them apart without a new incarnation.
             effects += self._supersede(sender, now)
-        mine = self._agreement.lineage_status(now)
+        mine = self._agreement.generation_status(now)
         if self._duplicate.outranks(self._swim.me, mine, now):
             self._has_ended = True
             why = f"another process has the id of this node, {self.me.id}, and lives at {sender.address}"

@@ -16,7 +16,7 @@ from tests.properties.test_swim_cluster import Host, Network
 
 __all__ = ["Counted"]
 
-LINEAGE = "5" * 32
+GENERATION = "5" * 32
 
 
 class CachingCodec(Codec):
@@ -68,7 +68,7 @@ class Counted(Network):
         self._is_placed = True
         hosts = [self.start(str(number), has_discovery=True) for number in range(nodes)]
         members = tuple(sorted((host.participant.me for host in hosts), key=lambda member: member.seniority))
-        view = View(LINEAGE, 2, members, round(LOCAL.lease * 1000))
+        view = View(GENERATION, 2, members, round(LOCAL.lease * 1000))
         claims = tuple(host.participant.sender for host in hosts)
         for host in hosts:
             one = host.participant

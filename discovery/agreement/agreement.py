@@ -1,17 +1,17 @@
-"""Entry point of view agreement: moves a node into and out of lineages. No I/O.
+"""Entry point of view agreement: moves a node into and out of generations. No I/O.
 
-A *view* is a numbered list of members. A *lineage* is a chain of views, each decided by the voters of the previous one.
+A *view* is a numbered list of members. A *generation* is a chain of views, each decided by the voters of the previous one.
 A *run* is one incarnation of a node, identified by `(id, incarnation)`.
 
-A node is either looking for a lineage (`joining.py`) or takes part in one (`lineage.py`). The transitions are:
+A node is either looking for a generation (`joining.py`) or takes part in one (`generation.py`). The transitions are:
 
-* The node joins a lineage or founds one. A lineage's name starts with its creation time, so a lower name is older.
+* The node joins a generation or founds one. A generation's name starts with its creation time, so a lower name is older.
 * When the node cannot continue (removed from the view, quorum lost permanently, a fork), it fences itself and continues
   as a new incarnation.
-* When two lineages of one cluster meet, one *dissolves* node by node: the lineage that is not serving, otherwise the
+* When two generations of one cluster meet, one *dissolves* node by node: the generation that is not serving, otherwise the
   one with fewer members that host actors, otherwise the younger. The remaining members see each departure as a proven
-  crash. This needs no consensus. With stale sizes nodes may move both ways, but they still end up in one lineage.
-* With ``split_brain="continue"``, a node that has long had no majority leaves its lineage too (`continuing.py`).
+  crash. This needs no consensus. With stale sizes nodes may move both ways, but they still end up in one generation.
+* With ``split_brain="continue"``, a node that has long had no majority leaves its generation too (`continuing.py`).
 * If the node uses the cluster's row in the store, `arbiter.py` has a say in founding, serving and leaving.
 
 The caller carries out the returned effects, and delivers a message to the node's own address as a local call. `now`
@@ -63,25 +63,25 @@ from ..profile import Profile
 from .arbiter import Arbiter, Taken
 from .continuing import MajorityWait, all_continue
 from .death_proofs import DeathProofs
+from .generation import GenerationState
 from .guests import COPY, needs_proof
 from .joining import Founding, Joiner
-from .lineage import LineageState
 from .quorum import voters_of, weight_of
 from .stranded import is_new_host, is_stranded, stand_aside
 from .waiting_reason import WaitingReason
 
-__all__ = ["Agreement", "new_lineage"]
+__all__ = ["Agreement", "new_generation"]
 
 _NOBODY: frozenset[Identity] = frozenset()
 
 _IDLE_LEASES = 3
-"""Lease durations without a lease after which a node moves to a serving lineage."""
+"""Lease durations without a lease after which a node moves to a serving generation."""
 
 _RANDOM_BITS = 80
 
 
-def new_lineage(created_ms: int, rng: random.Random) -> str:
-    """Return a new lineage name: 48 bits of creation time and 80 random bits, in hexadecimal."""
+def new_generation(created_ms: int, rng: random.Random) -> str:
+    """Return a new generation name: 48 bits of creation time and 80 random bits, in hexadecimal."""
     return f"{created_ms % (1 << 48):012x}{rng.getrandbits(_RANDOM_BITS):020x}"
 
 
@@ -100,14 +100,14 @@ class Agreement:
         record: Record | None = None,
         trusts_refusal: bool = True,
     ) -> None:
-        """Start looking for a lineage, or resume the lineage stored in `record`.
+        """Start looking for a generation, or resume the generation stored in `record`.
 
         Args:
             me: This node. Its incarnation must be higher than that of `record`, and already on disk.
             profile: The protocol's timing parameters.
             rng: Source of randomness.
             now: Current time in seconds.
-            founding: Whether and when this node may found a lineage; by default after one discovery window.
+            founding: Whether and when this node may found a generation; by default after one discovery window.
             charter: Settings that all members must share. The clock drift bound is taken from `profile`.
             record: The voter record read from disk, if any.
             trusts_refusal: Whether refused connections count as proof of death.
@@ -126,7 +126,7 @@ class Agreement:
         self._started_at = now
         self._first_incarnation = me.incarnation
         self._claims: tuple[Claim, ...] = ()
-        self._state: LineageState | None = None
+        self._state: GenerationState | None = None
         self._joiner: Joiner | None = None
         self._meet_at = now
         self._has_departed = False
@@ -137,9 +137,9 @@ class Agreement:
         self._held: dict[tuple[str, type], tuple[Accept | Apply, Claim, float]] = {}
         """By sender and type: the messages that wait for the store's next answers, and until when."""
         self._rowless = self._warned_of = ""
-        """The last other lineage that was found to do without the row, and the last that has a row of its own."""
+        """The last other generation that was found to do without the row, and the last that has a row of its own."""
         if record is not None and record.view is not None and record.view.member(me.id) is not None:
-            self._state = LineageState(me, profile, rng, [record.view], self.death_proofs, self._charter, now)
+            self._state = GenerationState(me, profile, rng, [record.view], self.death_proofs, self._charter, now)
             self._state.voting.restore(record, now)
         else:
             self._start_joining(now)
@@ -147,29 +147,29 @@ class Agreement:
     # State
 
     @property
-    def lineage(self) -> str | None:
-        """The name of the lineage that this node belongs to or is applying to."""
+    def generation(self) -> str | None:
+        """The name of the generation that this node belongs to or is applying to."""
         if self._state is not None:
             return self._state.view.lineage
-        return self._joiner.lineage if self._joiner is not None else None
+        return self._joiner.generation if self._joiner is not None else None
 
     @property
-    def lineage_state(self) -> LineageState | None:
-        """This node's state in its lineage, or None while it is joining."""
+    def generation_state(self) -> GenerationState | None:
+        """This node's state in its generation, or None while it is joining."""
         return self._state
 
     @property
-    def _standing(self) -> LineageState | Joiner:
+    def _standing(self) -> GenerationState | Joiner:
         standing = self._state or self._joiner
-        assert standing is not None, "a node looks for a lineage or has one"
+        assert standing is not None, "a node looks for a generation or has one"
         return standing
 
     def is_serving(self, now: float) -> bool:
         """Return whether this node may act under the current view."""
         return self._state is not None and self._state.is_serving(now)
 
-    def lineage_status(self, now: float) -> Meet | None:
-        """Return a `Meet` reply that describes this node's lineage, or None if it has none."""
+    def generation_status(self, now: float) -> Meet | None:
+        """Return a `Meet` reply that describes this node's generation, or None if it has none."""
         return self._state.meet(now, is_reply=True) if self._state is not None else None
 
     def waiting_reason(self, now: float) -> WaitingReason:
@@ -226,13 +226,13 @@ class Agreement:
         return self._conclude(self._state.release(now), now)
 
     def dissolve(self, why: str, now: float) -> list[Effect]:
-        """Abandon the lineage and start over as a new run.
+        """Abandon the generation and start over as a new run.
 
         This is an operator's last resort after quorum loss: the other members may still be running and deciding views.
-        A node that is still joining stops waiting for its target lineage and for the expected nodes.
+        A node that is still joining stops waiting for its target generation and for the expected nodes.
         """
         if self._state is None:
-            assert self._joiner is not None, "a node looks for a lineage or has one"
+            assert self._joiner is not None, "a node looks for a generation or has one"
             self._joiner.dissolve(now)
             return []
         self._state.ending, self._state.may_rejoin = why, False
@@ -241,11 +241,11 @@ class Agreement:
     def start_over(self, why: str, now: float, *, after: int = 0) -> list[Effect]:
         """End this run and continue with an incarnation higher than `after`.
 
-        The new run applies to the same lineage. The other members see a proven crash.
+        The new run applies to the same generation. The other members see a proven crash.
         """
         self._first_incarnation = max(self._first_incarnation, after + 1)
         if self._state is None:
-            return self._start_new_run(why, now, self.lineage)
+            return self._start_new_run(why, now, self.generation)
         self._state.ending = why
         return self._conclude([], now)
 
@@ -292,19 +292,21 @@ class Agreement:
                 return self._conclude(self._on_meet(message, sender, now), now)
             case Unfit(why):
                 return [Excluded(why, sender.id, sender.address)]
-            case _ if self._state is not None and message.lineage == self._state.view.lineage:
+            case _ if self._state is not None and message.generation == self._state.view.lineage:
                 if isinstance(message, Accept | Apply) and self._waits_for_row(message, self._state, now):
                     return self._conclude(self._hold(message, sender, self._state, now), now)
                 return self._conclude(self._state.receive(message, sender, now), now)
-            case Decided(lineage, views) if self._joiner is not None and lineage == self._joiner.lineage:
+            case Decided(generation, views) if self._joiner is not None and generation == self._joiner.generation:
                 return self._conclude(self._on_decided(views, now), now)
             case Decided(_, (*_, view), True) if self._state is not None:
                 return self._on_other_view(view, sender)
-            case Spent(lineage, who) if self._joiner is not None and who == self.me.identity:
+            case Spent(generation, who) if self._joiner is not None and who == self.me.identity:
                 return self._start_new_run(
-                    "this run was admitted and removed again before it received a view", now, lineage, ()
+                    "this run was admitted and removed again before it received a view", now, generation, ()
                 )
-            case NotRenewed(lineage, _, Denial.LEFT) if self._joiner is not None and lineage == self._joiner.lineage:
+            case NotRenewed(generation, _, Denial.LEFT) if (
+                self._joiner is not None and generation == self._joiner.generation
+            ):
                 self._joiner.on_left(sender, now)
                 return []
             case _:
@@ -312,7 +314,7 @@ class Agreement:
 
     # Messages that wait for the cluster's row
 
-    def _waits_for_row(self, message: Accept | Apply, state: LineageState, now: float) -> bool:
+    def _waits_for_row(self, message: Accept | Apply, state: GenerationState, now: float) -> bool:
         arbiter = self.arbiter
         if isinstance(message, Accept):
             return arbiter is not None and not arbiter.permits(message.view, state)
@@ -320,7 +322,7 @@ class Agreement:
             arbiter and arbiter.has_proof(message.member, state.view, now)
         )
 
-    def _hold(self, message: Accept | Apply, sender: Claim, state: LineageState, now: float) -> list[Effect]:
+    def _hold(self, message: Accept | Apply, sender: Claim, state: GenerationState, now: float) -> list[Effect]:
         """Keep a message until its sender would repeat it, and answer an applicant meanwhile."""
         if self.arbiter is not None:
             if isinstance(message, Apply) and self.arbiter.is_on_copy(message.member, state.view, now):
@@ -332,7 +334,7 @@ class Agreement:
         effects: list[Effect] = []
         held, self._held, state = self._held, {}, self._state
         for key, (message, sender, until) in held.items():
-            if state is None or state.ending is not None or message.lineage != state.view.lineage or now > until:
+            if state is None or state.ending is not None or message.generation != state.view.lineage or now > until:
                 continue
             if self._waits_for_row(message, state, now):
                 self._held[key] = message, sender, until
@@ -341,7 +343,7 @@ class Agreement:
         return effects
 
     def _on_other_view(self, view: View, sender: Claim) -> list[Effect]:
-        """Learn whether a lineage that serves beside the one with the row can have been founded without the row."""
+        """Learn whether a generation that serves beside the one with the row can have been founded without the row."""
         if any(follows_row(voter) or has_store(voter) for voter in voters_of(view)):
             return self._warn_of_copy(view.lineage, sender)
         self._rowless = view.lineage
@@ -366,9 +368,9 @@ class Agreement:
             effects += self._joiner.tick(now)
             if self._joiner.is_due(now) and not (self.arbiter and self.arbiter.holds_back(self.me, now)):
                 highest = max(self._highest, self.arbiter.watch.highest if self.arbiter else 0)
-                effects += self._found(self._new_lineage(now), first_number(highest), now)
+                effects += self._found(self._new_generation(now), first_number(highest), now)
             return self._conclude(effects, now)
-        assert self._state is not None, "a node looks for a lineage or has one"
+        assert self._state is not None, "a node looks for a generation or has one"
         state = self._state
         if not state.is_released and self._majority_wait.is_over(
             self.me, state.view, state.seconds_without_lease(now), now
@@ -376,7 +378,7 @@ class Agreement:
             return effects + self._continue_without_majority(state, now)
         effects += self._state.tick(now)
         if now >= self._meet_at:
-            effects += self._announce_lineage(now)
+            effects += self._announce_generation(now)
         return self._conclude(effects, now)
 
     def next_deadline(self, now: float) -> float:
@@ -386,11 +388,11 @@ class Agreement:
         due = min(self.death_proofs.next_deadline(), self.arbiter.next_deadline() if self.arbiter else float("inf"))
         if self._joiner is not None:
             return min(due, self._joiner.next_deadline())
-        assert self._state is not None, "a node looks for a lineage or has one"
+        assert self._state is not None, "a node looks for a generation or has one"
         due = min(due, self._state.next_deadline(now))
         return self._meet_at if self._meet_at < due and self._outsiders(self._state.view) else due
 
-    # Entering a lineage
+    # Entering a generation
 
     def _start_joining(self, now: float) -> Joiner:
         self._state = None
@@ -400,18 +402,18 @@ class Agreement:
         self._joiner = joiner
         return joiner
 
-    def _new_lineage(self, now: float) -> str:
-        return new_lineage(self._first_incarnation + int((now - self._started_at) * 1000), self._rng)
+    def _new_generation(self, now: float) -> str:
+        return new_generation(self._first_incarnation + int((now - self._started_at) * 1000), self._rng)
 
     def _take(self, taken: Taken, now: float) -> list[Effect]:
-        """Found the lineage for which this node has taken the row, unless it has found a use meanwhile."""
+        """Found the generation for which this node has taken the row, unless it has found a use meanwhile."""
         state = self._state
         if self.me.leaving or (state is not None and (state.is_released or not is_decided_by_store(state.view))):
             return []
         effects = (
             [] if state is None else self._start_new_run("this node takes over from a lineage that is silent", now)
         )
-        effects += self._found(taken.lineage, taken.number, now)
+        effects += self._found(taken.generation, taken.number, now)
         assert self._state is not None, "a founder is a member"
         return effects + self._state.anchor(taken.until)
 
@@ -422,13 +424,13 @@ class Agreement:
             return []
         return state.decide(view, now)
 
-    def _found(self, lineage: str, number: int, now: float) -> list[Effect]:
-        effects = self._enter((View(lineage, number, (self.me,), round(self._profile.lease * 1000)),), now)
+    def _found(self, generation: str, number: int, now: float) -> list[Effect]:
+        effects = self._enter((View(generation, number, (self.me,), round(self._profile.lease * 1000)),), now)
         self._meet_at = now  # nodes that have waited for this one then apply together, and share one view
         return effects
 
     def _on_decided(self, views: tuple[View, ...], now: float) -> list[Effect]:
-        """Enter the lineage if the latest view contains this run."""
+        """Enter the generation if the latest view contains this run."""
         held = views[-1].member(self.me.id) if views else None
         if held is None or held.identity != self.me.identity:
             return []
@@ -438,11 +440,11 @@ class Agreement:
 
     def _enter(self, views: tuple[View, ...], now: float) -> list[Effect]:
         self._joiner = None
-        self._state = LineageState(self.me, self._profile, self._rng, views, self.death_proofs, self._charter, now)
+        self._state = GenerationState(self.me, self._profile, self._rng, views, self.death_proofs, self._charter, now)
         self._meet_at = now + self._profile.renewal
         return [*self._state.begin(now), *self._state.believe(self._claims, now)]
 
-    # Leaving a lineage
+    # Leaving a generation
 
     def _conclude(self, effects: list[Effect], now: float) -> list[Effect]:
         """Add membership events for installed views, then depart or start over if this run has ended."""
@@ -453,15 +455,15 @@ class Agreement:
                 outward += map(Notify, self._changes(effect.view))
                 self.view = effect.view
                 self._highest = self._highest and max(self._highest, self.view.number)
-        lineage_state = self._state
-        if lineage_state is not None and (
-            lineage_state.has_departed or (lineage_state.is_released and lineage_state.ending is not None)
+        generation_state = self._state
+        if generation_state is not None and (
+            generation_state.has_departed or (generation_state.is_released and generation_state.ending is not None)
         ):
             return [*outward, *self._depart(now)]
-        if lineage_state is not None and lineage_state.ending is not None:
-            outward += self._start_over(lineage_state.ending, now)
+        if generation_state is not None and generation_state.ending is not None:
+            outward += self._start_over(generation_state.ending, now)
         if self.arbiter is not None:
-            outward += self.arbiter.step(self._standing, self._new_lineage, now)
+            outward += self.arbiter.step(self._standing, self._new_generation, now)
         return outward
 
     def _changes(self, view: View) -> list[Event]:
@@ -473,16 +475,16 @@ class Agreement:
                 events.append(MemberLeft(member) if member.leaving else MemberLost(member))
         return [*events, ViewChanged(view)]
 
-    def _continue_without_majority(self, state: LineageState, now: float) -> list[Effect]:
-        """Leave a lineage that has no majority here, to found another with the nodes that this one reaches."""
+    def _continue_without_majority(self, state: GenerationState, now: float) -> list[Effect]:
+        """Leave a generation that has no majority here, to found another with the nodes that this one reaches."""
         effects = self.dissolve('this node has long had no majority, and goes on without: split_brain="continue"', now)
-        assert self._joiner is not None, "a node that has left its lineage looks for another"
+        assert self._joiner is not None, "a node that has left its generation looks for another"
         is_alone = not any(claim.status is Status.ALIVE for claim in self._claims if claim.id != self.me.id)
         self._joiner.give_up(state.view.lineage, is_alone=is_alone)
         return effects
 
     def _start_over(self, why: str, now: float) -> list[Effect]:
-        """Fence this run and look for a lineage as a new run, trying the previous lineage first if allowed."""
+        """Fence this run and look for a generation as a new run, trying the previous generation first if allowed."""
         assert self._state is not None, "leaving requires a lineage"
         left = self._state.view
         if all_continue(left):  # `expect` is for the cluster's first start, and would now wait for the lost majority
@@ -492,7 +494,7 @@ class Agreement:
         return self._start_new_run(why, now)
 
     def _start_new_run(
-        self, why: str, now: float, lineage: str | None = None, voters: tuple[str, ...] = ()
+        self, why: str, now: float, generation: str | None = None, voters: tuple[str, ...] = ()
     ) -> list[Effect]:
         """Fence this run and start a new one, which applies to `lineage` or, without one, searches."""
         age_ms = int((now - self._started_at) * 1000)
@@ -500,8 +502,8 @@ class Agreement:
         self.me = replace(self.me, incarnation=incarnation)
         self.fences += 1
         joiner = self._start_joining(now)
-        if lineage is not None:
-            joiner.set_target(lineage, voters, now)
+        if generation is not None:
+            joiner.set_target(generation, voters, now)
         effects: list[Effect] = [LeaseUntil(float("-inf")), SelfFence(why, self.me)]
         sends = [effect for effect in joiner.tick(now) if isinstance(effect, Send)]
         if self.me.has_record:
@@ -526,7 +528,7 @@ class Agreement:
         if self._joiner is not None:
             self._joiner.on_hello(hello, now)
             return []
-        assert self._state is not None, "a node looks for a lineage or has one"
+        assert self._state is not None, "a node looks for a generation or has one"
         self._state.note_new_run(hello.member, now)
         answer = Send(sender.address, self._state.meet(now, is_reply=True))
         return [answer, *self._state.believe(self._claims, now)]
@@ -536,42 +538,42 @@ class Agreement:
             if self.arbiter is None or self.arbiter.heeds(meet, self.me, now):
                 self._joiner.on_meet(meet, sender, now)
             return []
-        lineage_state = self._state
-        assert lineage_state is not None, "a node looks for a lineage or has one"
-        mine = lineage_state.view
-        if meet.lineage == mine.lineage:
+        generation_state = self._state
+        assert generation_state is not None, "a node looks for a generation or has one"
+        mine = generation_state.view
+        if meet.generation == mine.lineage:
             if self.arbiter is not None:
-                self.arbiter.on_meet(meet, sender.id, lineage_state, now)
-            # The lineage may have moved so far past a stored view that none of that view's members remain.
+                self.arbiter.on_meet(meet, sender.id, generation_state, now)
+            # The generation may have moved so far past a stored view that none of that view's members remain.
             return [Send(sender.address, Fetch(mine.lineage, mine.number))] if meet.number > mine.number else []
         if meet.is_serving and (
-            lineage_state.seconds_without_lease(now) >= _IDLE_LEASES * self._profile.lease
+            generation_state.seconds_without_lease(now) >= _IDLE_LEASES * self._profile.lease
             or is_storeless(mine)
-            or (-meet.size, meet.lineage) < (-weight_of(mine), mine.lineage)
+            or (-meet.size, meet.generation) < (-weight_of(mine), mine.lineage)
         ):
-            if self.arbiter is not None and self.arbiter.has_row(lineage_state) and meet.lineage != self._rowless:
-                # A lineage that follows the same row yields to this one. Any other that follows a row has a copy.
-                return [Send(sender.address, Fetch(meet.lineage, max(meet.number - 1, 0)))]
-            lineage_state.ending = "another lineage of this cluster serves"
-            lineage_state.may_rejoin = False
+            if self.arbiter is not None and self.arbiter.has_row(generation_state) and meet.generation != self._rowless:
+                # A generation that follows the same row yields to this one. Any other that follows a row has a copy.
+                return [Send(sender.address, Fetch(meet.generation, max(meet.number - 1, 0)))]
+            generation_state.ending = "another lineage of this cluster serves"
+            generation_state.may_rejoin = False
             effects = self._conclude([], now)
             if self._joiner is not None:
                 self._joiner.on_meet(meet, sender, now)
             return effects
-        return [] if meet.is_reply else [Send(sender.address, lineage_state.meet(now, is_reply=True))]
+        return [] if meet.is_reply else [Send(sender.address, generation_state.meet(now, is_reply=True))]
 
     def _answer_foreign(self, message: AgreementMessage, sender: Claim, now: float) -> list[Effect]:
-        """Answer a message for a lineage that this node does not belong to."""
+        """Answer a message for a generation that this node does not belong to."""
         effects: list[Effect] = []
         if isinstance(message, Renew | Apply):
             # An applicant needs the answer too: it may be waiting for this node's vote.
-            effects.append(Send(sender.address, NotRenewed(message.lineage, message.number, Denial.LEFT)))
+            effects.append(Send(sender.address, NotRenewed(message.generation, message.number, Denial.LEFT)))
         if self._state is not None:
             effects.append(Send(sender.address, self._state.meet(now, is_reply=False)))
         return effects
 
-    def _announce_lineage(self, now: float) -> list[Effect]:
-        """Announce this lineage to live nodes that are not in the view."""
+    def _announce_generation(self, now: float) -> list[Effect]:
+        """Announce this generation to live nodes that are not in the view."""
         assert self._state is not None, "announcing requires a lineage"
         self._meet_at = now + 2 * self._profile.renewal
         state = self._state

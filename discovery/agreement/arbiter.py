@@ -1,29 +1,29 @@
-"""The rules by which the cluster's row in the store decides which lineage serves. No I/O.
+"""The rules by which the cluster's row in the store decides which generation serves. No I/O.
 
 A node makes one request every T/5: a compare-and-swap of the row, or a read. A swap that fails returns the row, so it
 is a read too. With any row:
 
-* *Beat.* A member with a lease replaces the row of its lineage, with a new nonce and its view.
-* *Found.* A lineage is founded only by the swap that takes the row. An empty row is free at once, another once it is
+* *Beat.* A member with a lease replaces the row of its generation, with a new nonce and its view.
+* *Found.* A generation is founded only by the swap that takes the row. An empty row is free at once, another once it is
   stale (`RowWatch`) or its only member is known to have ended. The last member to leave empties the row.
 * *Stand by.* A node that sees a live row and reaches none of its addresses waits, and says why. So does one that must
   wait long for a row to go stale.
-* *Yield.* A member that sees a live row of another lineage ends its run, and joins that lineage or stands by.
-* *Knock.* A node without a lineage enters itself among the row's guests (`guests.py`), and leaves the nonce as it is.
-* *Count on.* A new lineage's view numbers lie above all that the row has had.
+* *Yield.* A member that sees a live row of another generation ends its run, and joins that generation or stands by.
+* *Knock.* A node without a generation enters itself among the row's guests (`guests.py`), and leaves the nonce as it is.
+* *Count on.* A new generation's view numbers lie above all that the row has had.
 
 While all members ask that the store decide:
 
-* *Anchor.* A member acts only within T of a time before the last write of its lineage's row.
-* *Take over.* A node without a lease takes a stale row, and founds a lineage.
+* *Anchor.* A member acts only within T of a time before the last write of its generation's row.
+* *Take over.* A node without a lease takes a stale row, and founds a generation.
 * *Step aside.* A member whose anchor has expired while the others go on serving ends its run. It joins again when the
   store answers.
 * *Open.* A voter accepts a view with a member that does not ask only after the row says that the store does not decide.
-  Such a member has no anchor, so its lineage must not be taken over.
+  Such a member has no anchor, so its generation must not be taken over.
 
 While all members that have a store are of a release that knows them, the rules of `guard.py` hold too.
 
-Invariant: while the row says that the store decides, no member of another lineage whose members all ask is acting.
+Invariant: while the row says that the store decides, no member of another generation whose members all ask is acting.
 
 References:
     Chandra, Griesemer, Redstone. "Paxos Made Live". 2007, section 5.2 (master leases).
@@ -51,11 +51,11 @@ from ..member import Member, View
 from ..messages.agreement import Hello, Meet
 from ..messages.effects import AskStore, Depart, Dial, Effect, Send, StandBy, Warn
 from ..profile import Profile
+from .generation import GenerationState
 from .guard import announces_next, is_ahead, is_guarded
 from .guests import Unproven, checks_guests, kept_guests, with_guest
 from .joining import Founding, Joiner
 from .lease import promise_seconds
-from .lineage import LineageState
 from .row_watch import RowWatch
 
 __all__ = ["REQUESTS", "Arbiter", "Taken"]
@@ -92,9 +92,9 @@ _ALONE = 0.6
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """This node has taken the row for a new lineage, and may act in it until `until`."""
+    """This node has taken the row for a new generation, and may act in it until `until`."""
 
-    lineage: str
+    generation: str
     number: int
     until: float
 
@@ -105,15 +105,15 @@ class _Request:
     new: Row | None
     founds: bool = False
     decides: View | None = None
-    """The view that the swap decides, in a lineage that carries on."""
+    """The view that the swap decides, in a generation that carries on."""
     is_knock: bool = False
 
 
 class Arbiter:
     """One node's requests for the cluster's row, and what follows from the answers.
 
-    Each method takes the node's standing: its `LineageState`, or its `Joiner` while it has none. A run is ended by
-    setting `LineageState.ending`.
+    Each method takes the node's standing: its `GenerationState`, or its `Joiner` while it has none. A run is ended by
+    setting `GenerationState.ending`.
     """
 
     def __init__(self, timeout: float, profile: Profile, rng: random.Random, founding: Founding, now: float) -> None:
@@ -134,27 +134,29 @@ class Arbiter:
         self._awaited: View | None = None
         """The last view that this voter could not accept before the row had announced it, or was opened for it."""
         self._left = ""
-        """The lineage that this node has yielded from."""
+        """The generation that this node has yielded from."""
         self._served_at = float("-inf")
-        """When this node, without a lineage, last heard of one that serves."""
+        """When this node, without a generation, last heard of one that serves."""
         self._closing = ""
-        """The lineage whose row this node empties, as its last member."""
+        """The generation whose row this node empties, as its last member."""
         self._serving: dict[str, tuple[float, float]] = {}
         """By member: since when and until when it has said that it serves, while this one lacks the store."""
         self._has_started = self._has_warned = False
 
     # Requests
 
-    def step(self, standing: LineageState | Joiner, new_lineage: Callable[[float], str], now: float) -> list[Effect]:
-        """Make the next request if it is due. `new_lineage` makes up a name for a lineage that is founded now."""
-        if isinstance(standing, LineageState):
+    def step(
+        self, standing: GenerationState | Joiner, new_generation: Callable[[float], str], now: float
+    ) -> list[Effect]:
+        """Make the next request if it is due. `new_generation` makes up a name for a generation that is founded now."""
+        if isinstance(standing, GenerationState):
             self._has_started, self._member_at = True, now
         if self._request is not None:
             return []
-        request = self._next_request(standing, new_lineage, now)
+        request = self._next_request(standing, new_generation, now)
         if request.new is not None and self._is_urgent(standing, request, now):
             self.hurry()
-        elif isinstance(standing, LineageState) and standing.is_lease_overdue(now) and is_guarded(standing.view):
+        elif isinstance(standing, GenerationState) and standing.is_lease_overdue(now) and is_guarded(standing.view):
             self.hurry(self._profile.renewal)
         if now < self._ask_at:
             return []
@@ -170,16 +172,16 @@ class Arbiter:
         return self._ask_at if self._request is None else float("inf")
 
     def _next_request(
-        self, standing: LineageState | Joiner, new_lineage: Callable[[float], str], now: float
+        self, standing: GenerationState | Joiner, new_generation: Callable[[float], str], now: float
     ) -> _Request:
         may_found = self._may_found(standing, now)
-        if may_found and isinstance(standing, LineageState) and self._may_carry_on(standing):
+        if may_found and isinstance(standing, GenerationState) and self._may_carry_on(standing):
             if standing.voting.is_voter:
                 view = standing.view_of_survivors(now)
                 return _Request(now, self._row_of(view), decides=view)
             may_found = now >= self.watch.stale_at + self._profile.lease  # a voter goes first, if one is left
         if may_found:
-            return _Request(now, self._founding(standing.me, new_lineage(now)), founds=True)
+            return _Request(now, self._founding(standing.me, new_generation(now)), founds=True)
         if isinstance(standing, Joiner):
             return _Request(now, self._knock(standing, now), is_knock=True)
         return _Request(now, self._beat(standing, now))
@@ -192,7 +194,7 @@ class Arbiter:
         self._ask_at = request.sent + self._timeout / REQUESTS * self._rng.uniform(0.9, 1.0)
         return AskStore(request.new)
 
-    def _may_carry_on(self, state: LineageState) -> bool:
+    def _may_carry_on(self, state: GenerationState) -> bool:
         """Return whether the row shows that no view after this member's has been decided."""
         row, view = self.watch.row, state.view
         is_last = row is not None and self._names(view) and row.number == view.number and bool(row.addresses)
@@ -203,28 +205,28 @@ class Arbiter:
         row, is_free = self.watch.row, self._is_free(joiner, now)
         if not follows_row(joiner.me) or not self.watch.is_current(now):
             return None
-        if is_free and joiner.lineage is None and not joiner.needs_votes:
+        if is_free and joiner.generation is None and not joiner.needs_votes:
             return None
         if row is None or row.is_foreign:
             row = Row("", 0, (), False, 0.0, "", self.watch.highest) if is_free else None
         return row and with_guest(row, joiner.me, is_free=is_free)
 
-    def _may_found(self, standing: LineageState | Joiner, now: float) -> bool:
-        """Return whether this node wants the row for a new lineage, and may take it."""
+    def _may_found(self, standing: GenerationState | Joiner, now: float) -> bool:
+        """Return whether this node wants the row for a new generation, and may take it."""
         row = self.watch.row
         if not self._is_founder or not self._is_free(standing, now):
             return False
         takes_over = row is not None and row.decides and has_store(standing.me)
-        if isinstance(standing, LineageState):
+        if isinstance(standing, GenerationState):
             return takes_over and standing.may_take_over(now)
         if now < self._served_at + self._profile.discovery_window:
             return False
-        if takes_over and row is not None and standing.lineage in (None, row.lineage):
+        if takes_over and row is not None and standing.generation in (None, row.generation):
             return standing.is_candidate and now >= self._started_at + self._profile.discovery_window
         return standing.is_due(now)
 
-    def _is_free(self, standing: LineageState | Joiner, now: float) -> bool:
-        """Return whether no member of the row's lineage can count on the row."""
+    def _is_free(self, standing: GenerationState | Joiner, now: float) -> bool:
+        """Return whether no member of the row's generation can count on the row."""
         watch, row = self.watch, self.watch.row
         if not watch.is_current(now):
             return False
@@ -239,11 +241,11 @@ class Arbiter:
         """
         return len(row.addresses) == 1 and (row.nonce.startswith(self._mark) or (row.is_orphan and not row.decides))
 
-    def _founding(self, me: Member, lineage: str) -> Row:
+    def _founding(self, me: Member, generation: str) -> Row:
         number = first_number(self.watch.highest)
-        return self._row_of(View(lineage, number, (me,)))
+        return self._row_of(View(generation, number, (me,)))
 
-    def _beat(self, state: LineageState, now: float) -> Row | None:
+    def _beat(self, state: GenerationState, now: float) -> Row | None:
         """Return the row that this node would write, as a member with a lease or as a voter that waits for the row."""
         row, view, awaited = self.watch.row, state.view, self._awaited
         if row is None or not self._names(view):
@@ -273,27 +275,27 @@ class Arbiter:
             new, classes = replace(new, guests=kept_guests(row, view)), classes | row.classes
         return replace(new, checks_guests=checks_guests(view), classes=frozenset(sorted(classes)[:_CLASSES_MAX]))
 
-    def _is_urgent(self, standing: LineageState | Joiner, request: _Request, now: float) -> bool:
+    def _is_urgent(self, standing: GenerationState | Joiner, request: _Request, now: float) -> bool:
         """Return whether a swap is more than a beat, or the member's anchor is about to expire."""
         row, new = self.watch.row, request.new
         if isinstance(standing, Joiner) or row is None or new is None or _subject(row) != _subject(new):
             return True
         return is_decided_by_store(standing.view) and standing.anchored_until < now + self._timeout / 2
 
-    def _look_around(self, standing: LineageState | Joiner, now: float) -> list[Effect]:
+    def _look_around(self, standing: GenerationState | Joiner, now: float) -> list[Effect]:
         """Ask the other members whether they serve, if this one cannot for want of the store."""
-        if not isinstance(standing, LineageState) or not self._lacks_store(standing, now):
+        if not isinstance(standing, GenerationState) or not self._lacks_store(standing, now):
             self._serving.clear()
             return []
         others = [member for member in standing.view.members if member.id != standing.me.id and has_store(member)]
         return [Send(member.address, Hello(standing.me, "", False)) for member in others[:_DIALS_MAX]]
 
-    def _lacks_store(self, state: LineageState, now: float) -> bool:
+    def _lacks_store(self, state: GenerationState, now: float) -> bool:
         return is_decided_by_store(state.view) and state.has_lease(now) and not state.is_serving(now)
 
     def _names(self, view: View) -> bool:
         row = self.watch.row
-        return row is not None and not row.is_foreign and row.lineage == view.lineage
+        return row is not None and not row.is_foreign and row.generation == view.lineage
 
     # Answers
 
@@ -301,7 +303,7 @@ class Arbiter:
         """Record the answer to the request: the row as it is, or that the swap has succeeded. Call `follow` next.
 
         Returns:
-            The lineage that the swap has founded, or the view that it has decided.
+            The generation that the swap has founded, or the view that it has decided.
         """
         request, self._request = self._request, None
         assert request is not None, "each answer has a request"
@@ -315,7 +317,7 @@ class Arbiter:
             self.takeovers += request.decides is not None
             return request.decides
         self.takeovers += is_takeover
-        return Taken(request.new.lineage, request.new.number, request.sent + self._timeout)
+        return Taken(request.new.generation, request.new.number, request.sent + self._timeout)
 
     def failed(self, why: str) -> None:
         """Record that the request has no answer. A swap may have happened, or may still happen."""
@@ -323,13 +325,13 @@ class Arbiter:
         self._unproven.clear()
         self.watch.failed(why)
 
-    def follow(self, standing: LineageState | Joiner, now: float) -> list[Effect]:
+    def follow(self, standing: GenerationState | Joiner, now: float) -> list[Effect]:
         """Act on the row that the last answer has shown."""
         row = self.watch.row
         if row is None:
             return []
         if isinstance(standing, Joiner):
-            if standing.lineage not in (None, row.lineage) and row.decides and self.watch.is_live(now):
+            if standing.generation not in (None, row.generation) and row.decides and self.watch.is_live(now):
                 standing.abandon(now)
             dials = self._dials(row, standing.me, now, with_guests=standing.needs_votes)
             return [*dials, *self._stand_by(standing, now), *self._warn(row, now)]
@@ -340,8 +342,8 @@ class Arbiter:
             standing.ending, standing.may_rejoin = "the store names another lineage of this cluster", False
         return [*self._dials(row, standing.me, now), *self._warn(row, now)]
 
-    def _follow_own(self, state: LineageState, row: Row, now: float) -> list[Effect]:
-        """Act on a row of this node's lineage."""
+    def _follow_own(self, state: GenerationState, row: Row, now: float) -> list[Effect]:
+        """Act on a row of this node's generation."""
         view = state.view
         if is_ahead(row, view):
             is_out = state.me.address not in row.addresses or (state.has_lease(now) and self.watch.is_stale(now))
@@ -358,10 +360,12 @@ class Arbiter:
             effects += state.anchor(self.watch.written_after + min(self._timeout, row.timeout))
         return effects
 
-    def _must_yield(self, state: LineageState, row: Row, now: float) -> bool:
+    def _must_yield(self, state: GenerationState, row: Row, now: float) -> bool:
         if is_decided_by_store(state.view):
-            return row.lineage != state.view.lineage  # even if that one has ended: what this one remembers is outdated
-        # An older write proves nothing: this node may have come from that lineage, in a merge.
+            return (
+                row.generation != state.view.lineage
+            )  # even if that one has ended: what this one remembers is outdated
+        # An older write proves nothing: this node may have come from that generation, in a merge.
         return self.watch.is_live(now) and self.watch.written_after >= state.entered_at and self._binds(row)
 
     def _binds(self, row: Row) -> bool:
@@ -377,7 +381,7 @@ class Arbiter:
 
     def _stand_by(self, joiner: Joiner, now: float) -> list[Effect]:
         has_waited = now >= self._started_at + _STAND_BY_WINDOWS * self._profile.discovery_window
-        if self._has_started or not has_waited or joiner.lineage is not None or not self.holds_back(joiner.me, now):
+        if self._has_started or not has_waited or joiner.generation is not None or not self.holds_back(joiner.me, now):
             return []
         is_slow = self.watch.patience > _START_MAX and not self._is_free(joiner, now)
         if not (self.watch.is_live(now) or is_slow):
@@ -394,7 +398,7 @@ class Arbiter:
     # Other nodes
 
     def holds_back(self, me: Member, now: float) -> bool:
-        """Return whether this node may found a lineage only by taking the row.
+        """Return whether this node may found a generation only by taking the row.
 
         Services with different secrets and durable classes may share a store and a cluster name. The one without the
         row does without it.
@@ -418,25 +422,25 @@ class Arbiter:
         self.hurry()
         return False
 
-    def has_row(self, state: LineageState) -> bool:
-        """Return whether the row named this node's lineage when it was last seen."""
+    def has_row(self, state: GenerationState) -> bool:
+        """Return whether the row named this node's generation when it was last seen."""
         return self._names(state.view)
 
     def heeds(self, meet: Meet, me: Member, now: float) -> bool:
-        """Return whether a node without a lineage may apply to the one that `meet` describes."""
+        """Return whether a node without a generation may apply to the one that `meet` describes."""
         row = self.watch.row
         if meet.is_serving:
             self._served_at = now
         if has_store(me) and self.watch.is_cut_off(now):
             return False
-        if row is None or row.is_foreign or row.lineage == meet.lineage:
+        if row is None or row.is_foreign or row.generation == meet.generation:
             return True
         if row.decides and not meet.is_serving:
             return False
-        return meet.lineage != self._left or (meet.is_serving and not self.watch.is_live(now))
+        return meet.generation != self._left or (meet.is_serving and not self.watch.is_live(now))
 
-    def on_meet(self, meet: Meet, sender: str, state: LineageState, now: float) -> None:
-        """Step aside if a member of this lineage serves without a break, while this one does not reach the store."""
+    def on_meet(self, meet: Meet, sender: str, state: GenerationState, now: float) -> None:
+        """Step aside if a member of this generation serves without a break, while this one does not reach the store."""
         since, last = self._serving.pop(sender, (now, now))
         if not meet.is_serving or not self._lacks_store(state, now):
             return
@@ -445,7 +449,7 @@ class Arbiter:
         if now >= since + _ALONE * self._timeout:
             state.ending, state.may_rejoin = "the other members reach the store, and this one does not", False
 
-    def permits(self, proposed: View, state: LineageState) -> bool:
+    def permits(self, proposed: View, state: GenerationState) -> bool:
         """Return whether a voter may accept the next view. If not, its next swap prepares the row for it."""
         view, row = state.view, self.watch.row
         if proposed.number != view.number + 1 or not is_decided_by_store(view):
@@ -470,26 +474,26 @@ class Arbiter:
     def go_on_closing(self, now: float) -> list[Effect]:
         """Return the next effect of `close`, after an answer or a failure."""
         row = self.watch.row
-        if row is None or row.lineage != self._closing or not row.addresses or self.watch.trouble:
+        if row is None or row.generation != self._closing or not row.addresses or self.watch.trouble:
             self._closing = ""
             return [Depart()]
         return [self._ask(_Request(now, replace(row, addresses=())))]
 
     # For people
 
-    def reason(self, standing: LineageState | Joiner, now: float) -> str:
+    def reason(self, standing: GenerationState | Joiner, now: float) -> str:
         """Return what a node that does not serve waits for, if that is the row; otherwise an empty string."""
         watch, row = self.watch, self.watch.row
-        if isinstance(standing, LineageState):
+        if isinstance(standing, GenerationState):
             if not is_decided_by_store(standing.view):
                 return ""
             if not standing.has_lease(now) and watch.is_current(now):
                 return f"its lease, or for the cluster's row in the store to stay unchanged for {self._timeout:g} s"
-        elif standing.lineage is not None and row is not None and row.decides:
+        elif standing.generation is not None and row is not None and row.decides:
             return "the cluster that it has found to let it in, or for the store to let a node take over from it"
-        elif standing.lineage is not None or not self.holds_back(standing.me, now):
+        elif standing.generation is not None or not self.holds_back(standing.me, now):
             return ""
-        if isinstance(standing, LineageState) or not watch.is_current(now):
+        if isinstance(standing, GenerationState) or not watch.is_current(now):
             return f"its store, which says who may serve: {watch.trouble or 'there is no answer yet'}"
         if row is None or not row.addresses:
             return ""
@@ -503,7 +507,7 @@ class Arbiter:
 
 
 def _subject(row: Row) -> tuple[str, int, bool, bool]:
-    return row.lineage, row.number, row.decides, row.is_announced
+    return row.generation, row.number, row.decides, row.is_announced
 
 
 def _why_foreign(row: Row) -> str:

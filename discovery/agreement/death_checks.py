@@ -41,15 +41,15 @@ class DeathChecks:
         self._accusers.clear()
         self._requests.clear()
 
-    def ask(self, who: Identity, at: str, lineage: str, accuser: str, now: float) -> list[Effect]:
+    def ask(self, who: Identity, at: str, generation: str, accuser: str, now: float) -> list[Effect]:
         """Probe the run `who` at address `at`, on behalf of the node at address `accuser`."""
         self._accusers[who, accuser] = now + _REPLY_TIMEOUT
-        return [Send(at, Proof(lineage, who))]
+        return [Send(at, Proof(generation, who))]
 
     def hold(self, message: Prepare | Accept, address: str, asked: dict[Identity, str], now: float) -> list[Effect]:
         """Hold a ballot's request and probe the runs in `asked`, which the ballot lists as dead."""
         self._requests.append(_HeldRequest(message, address, now + self._profile.probe_timeout))
-        return [Send(at, Proof(message.lineage, who)) for who, at in sorted(asked.items())]
+        return [Send(at, Proof(message.generation, who)) for who, at in sorted(asked.items())]
 
     def on_alive(self, message: Alive, now: float) -> list[Effect]:
         """Forward a run's `Alive` to its accusers, and reject the ballots that list the run as dead."""
@@ -63,7 +63,7 @@ class DeathChecks:
             asked = request.message
             if message.who in asked.dead:
                 self._requests.remove(request)
-                nack = Nack(asked.lineage, asked.number, asked.ballot, None, (message.who,))
+                nack = Nack(asked.generation, asked.number, asked.ballot, None, (message.who,))
                 effects.append(Send(request.address, nack))
         return effects
 

@@ -12,7 +12,7 @@ could decide two views, and two members with one id would own the same partition
   replies and has a higher incarnation (this node's record was rolled back), this node moves to a still higher one.
 
 Each process probes the other for as long as it replies. The reply is an `Exchange` plus a `Meet` that describes the
-lineage. Older releases send only the `Exchange`.
+generation. Older releases send only the `Exchange`.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ _GRACE_LEASES = 3
 """Grace period, in lease durations, for the duplicate to stop or for a reported run to reply."""
 
 
-def _rank(lineage_status: Meet) -> tuple[int, tuple[str, ...]]:
+def _rank(generation_status: Meet) -> tuple[int, tuple[str, ...]]:
     """Return a sort key that is equal for all members of a view. The side with the lower key stays."""
-    return -lineage_status.size, lineage_status.voters if lineage_status.size > 1 else ()
+    return -generation_status.size, generation_status.voters if generation_status.size > 1 else ()
 
 
 @dataclass(slots=True)
@@ -43,7 +43,7 @@ class _Other:
     claim: Claim
     since: float
     heard_at: float
-    lineage_status: Meet | None = None
+    generation_status: Meet | None = None
 
 
 class DuplicateId:
@@ -57,7 +57,7 @@ class DuplicateId:
         self._reported: tuple[Claim, float] | None = None
         self._ask_at = float("inf")
 
-    def hear(self, claim: Claim, lineage_status: Meet | None, now: float) -> bool:
+    def hear(self, claim: Claim, generation_status: Meet | None, now: float) -> bool:
         """Record a message received from a duplicate over TCP; return whether the duplicate is new."""
         other = self._other
         is_new = other is None or other.claim.identity != claim.identity or other.claim.address != claim.address
@@ -65,7 +65,7 @@ class DuplicateId:
             other = self._other = _Other(claim, now, now)
             self._ask_at = now
         other.heard_at = now
-        other.lineage_status = lineage_status or other.lineage_status
+        other.generation_status = generation_status or other.generation_status
         return is_new
 
     def on_report(self, claim: Claim, now: float) -> None:
@@ -81,13 +81,17 @@ class DuplicateId:
 
         Args:
             me: This run.
-            mine: The state of this node's lineage, if it has one.
+            mine: The state of this node's generation, if it has one.
             now: Current time in seconds.
         """
         other = self._other
         if other is None:
             return False
-        theirs = other.lineage_status if other.lineage_status is not None and other.lineage_status.is_serving else None
+        theirs = (
+            other.generation_status
+            if other.generation_status is not None and other.generation_status.is_serving
+            else None
+        )
         their_seniority = other.claim.incarnation, other.claim.address
         if mine is not None and mine.is_serving:
             if theirs is None:
@@ -117,7 +121,7 @@ class DuplicateId:
         to_probe: list[Claim] = []
         if self._other is not None:
             to_probe.append(self._other.claim)
-            self._other.lineage_status = None  # the duplicate may have lost its lineage since
+            self._other.generation_status = None  # the duplicate may have lost its generation since
         to_probe += [self._reported[0]] if self._reported is not None else []
         self._ask_at = now + self._pause if to_probe else float("inf")
         return [Send(address, Exchange(True)) for address in sorted({claim.address for claim in to_probe})]

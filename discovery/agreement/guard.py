@@ -8,7 +8,7 @@ A view is guarded if the store decides, and every quorum has a voter that keeps 
   voters do. It needs its anchor as always.
 * *Carry on.* So no next view has been decided while the row has no announcement. If such a row goes stale, all anchors
   have expired too. A voter then decides the next view by swapping the row, and keeps the members that it still hears.
-  They go on in the same lineage, with their activations.
+  They go on in the same generation, with their activations.
 * *Fall behind.* A row with a later view anchors nobody, and nobody beats it or votes beside it. A member that is not in
   that view ends its run. One that installs a view without an anchor gives up its lease, which the voters that were left
   out may have renewed in ignorance.
@@ -38,10 +38,10 @@ def is_guarded(view: View) -> bool:
 
 
 def announces_next(row: Row, view: View) -> bool:
-    """Return whether a row of the view's lineage lets the voters decide the next view."""
+    """Return whether a row of the view's generation lets the voters decide the next view."""
     return row.is_announced and row.number == view.number + 1
 
 
 def is_ahead(row: Row, view: View) -> bool:
-    """Return whether a row of a guarded view's lineage shows that a later view has been decided."""
+    """Return whether a row of a guarded view's generation shows that a later view has been decided."""
     return row.number > view.number and not announces_next(row, view) and is_guarded(view)

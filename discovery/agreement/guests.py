@@ -3,7 +3,7 @@
 A dump, a branch, a restore and a logical subscriber all keep a store's id, and the last even shows the members' beats.
 So the proof goes the other way: the applicant writes itself into the cluster's row as a *guest*, and a member takes its
 application only after reading that entry. An applicant whose entry does not appear for T is refused. Entries count
-only for the lineage that the row names, and end with it, because a copy of the row has the original's guests.
+only for the generation that the row names, and end with it, because a copy of the row has the original's guests.
 
 No proof is asked where none can be had: of a node that does not follow the row, in a view whose voters do not, and
 while another cluster has the row. A process that has been a member has given its proof. A voter that returns with its
@@ -19,7 +19,7 @@ from dataclasses import replace
 
 from ..cluster_row import DECIDER, ROW, WITHOUT_STORE, Guest, Row, follows_row, guest_of
 from ..member import Member, View
-from .lineage import LineageState
+from .generation import GenerationState
 from .next_view import fits_store
 from .quorum import voters_of
 
@@ -35,7 +35,7 @@ COPY = (
 """The reason for refusing an applicant without proof. It must fit into a message: see `TEXT_MAX`."""
 
 
-def needs_proof(applicant: Member, state: LineageState) -> bool:
+def needs_proof(applicant: Member, state: GenerationState) -> bool:
     """Return whether an applicant must show up among the row's guests. Another store's id is refused without that."""
     view, held = state.view, state.view.member(applicant.id)
     if not follows_row(applicant) or not any(map(follows_row, voters_of(view))):

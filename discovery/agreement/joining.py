@@ -1,14 +1,14 @@
-"""Finds or founds a lineage for a node that has none. No I/O.
+"""Finds or founds a generation for a node that has none. No I/O.
 
-The node sends `Hello` to every peer that SWIM reports. A peer in a lineage replies with `Meet`. The node then applies
-to that lineage until a view includes the node, or the lineage stops replying.
+The node sends `Hello` to every peer that SWIM reports. A peer in a generation replies with `Meet`. The node then applies
+to that generation until a view includes the node, or the generation stops replying.
 
-If no `Meet` arrives for one discovery window, the node may found a lineage. It defers, for at most four windows, to any
+If no `Meet` arrives for one discovery window, the node may found a generation. It defers, for at most four windows, to any
 candidate with a lower id that was seen in the last 1.5 windows. With `expect`, the node first needs votes from a
 majority of the expected nodes. Each node votes for one candidate at a time and keeps that vote for two windows, so a
-cluster that starts during a network partition does not found a lineage on both sides.
+cluster that starts during a network partition does not found a generation on both sides.
 
-Safety does not depend on these rules: two lineages may be founded and merge later. The rules only make that rare.
+Safety does not depend on these rules: two generations may be founded and merge later. The rules only make that rare.
 
 References:
     docs/internals/agreement.md, "Joining and merging".
@@ -33,14 +33,14 @@ _LOWER_ID_WINDOWS = 1.5
 _DEFER_WINDOWS = 4
 _VOTE_WINDOWS = 2
 _SILENCE_LEASES = 3
-"""Lease durations without a reply after which the target lineage is abandoned; sooner if its voters have left."""
+"""Lease durations without a reply after which the target generation is abandoned; sooner if its voters have left."""
 _EARLY_ROUNDS = 8
 """Rounds of requests in one retry interval that a change of target may start. Answers can change it back and forth."""
 
 
 @dataclass(frozen=True, slots=True)
 class Founding:
-    """Whether and when this node may found a lineage.
+    """Whether and when this node may found a generation.
 
     Attributes:
         is_allowed: False for nodes that only ever join.
@@ -72,7 +72,7 @@ class _Heard:
 
 @dataclass(slots=True)
 class _Target:
-    lineage: str
+    generation: str
     voters: tuple[str, ...]
     since: float
     heard_at: float
@@ -86,7 +86,7 @@ class _Target:
 
 
 class Joiner:
-    """The state of a node that is looking for a lineage or applying to one."""
+    """The state of a node that is looking for a generation or applying to one."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class Joiner:
         charter: Charter,
         now: float,
     ) -> None:
-        """Look for a lineage from `now` on."""
+        """Look for a generation from `now` on."""
         self.me = me
         self._profile = profile
         self._rng = rng
@@ -117,23 +117,25 @@ class Joiner:
 
     @property
     def is_candidate(self) -> bool:
-        """Whether this node may found a lineage. A leaving node may not: the lineage would be left empty."""
+        """Whether this node may found a generation. A leaving node may not: the generation would be left empty."""
         return self._founding.is_allowed and not self.me.leaving
 
     @property
     def needs_votes(self) -> bool:
-        """Whether this node cannot found a lineage before it has met others."""
+        """Whether this node cannot found a generation before it has met others."""
         return self._founding.expect > 1
 
     @property
-    def lineage(self) -> str | None:
-        """The name of the target lineage, if one was found."""
-        return self._target.lineage if self._target is not None else None
+    def generation(self) -> str | None:
+        """The name of the target generation, if one was found."""
+        return self._target.generation if self._target is not None else None
 
-    def set_target(self, lineage: str, voters: tuple[str, ...], now: float) -> _Target:
+    def set_target(self, generation: str, voters: tuple[str, ...], now: float) -> _Target:
         """Make `lineage` the target that applications are sent to."""
         # This node counts as having left: if it still had a vote, it would have resumed from its record.
-        target = self._target = _Target(lineage, voters, now, now, left=self._addresses_of(self.me.id, self.me.address))
+        target = self._target = _Target(
+            generation, voters, now, now, left=self._addresses_of(self.me.id, self.me.address)
+        )
         self._retry_early(now)
         return target
 
@@ -148,29 +150,29 @@ class Joiner:
         self._peers = peers
 
     def on_hello(self, hello: Hello, now: float) -> None:
-        """Record the vote of another node that is looking for a lineage."""
+        """Record the vote of another node that is looking for a generation."""
         self._heard[hello.member.id] = _Heard(now, hello.vote, hello.is_candidate)
 
     def on_meet(self, meet: Meet, sender: Claim, now: float) -> None:
-        """Target the announced lineage. An existing target is replaced only after a timeout, by a serving lineage."""
+        """Target the announced generation. An existing target is replaced only after a timeout, by a serving generation."""
         target = self._target
-        if meet.lineage in self._given_up and not meet.is_serving:
+        if meet.generation in self._given_up and not meet.is_serving:
             return
-        if target is not None and target.lineage != meet.lineage:
+        if target is not None and target.generation != meet.generation:
             if not meet.is_serving or now < target.since + _SILENCE_LEASES * self._profile.lease:
                 return
             target = None
         if target is None:
-            target = self.set_target(meet.lineage, meet.voters, now)
+            target = self.set_target(meet.generation, meet.voters, now)
         target.heard_at, target.voters = now, meet.voters
         target.announcers.add(sender.id)
         target.left -= self._addresses_of(sender.id, sender.address)
 
     def on_left(self, sender: Claim, now: float) -> None:
-        """Record that `sender` is not in the target lineage, and search again if no node can admit this one.
+        """Record that `sender` is not in the target generation, and search again if no node can admit this one.
 
         The target is abandoned when every node that announced it has left, or a majority of its voters has. This avoids
-        waiting for nodes that have dissolved a cluster. A lineage abandoned by mistake is announced again.
+        waiting for nodes that have dissolved a cluster. A generation abandoned by mistake is announced again.
         """
         target = self._target
         if target is None:
@@ -182,7 +184,7 @@ class Joiner:
             self.abandon(now)
 
     def abandon(self, now: float) -> None:
-        """Give up the target lineage, and search again."""
+        """Give up the target generation, and search again."""
         self._target, self._since = None, now
         self._retry_early(now)
 
@@ -207,12 +209,12 @@ class Joiner:
         if self._target is None:
             hello = Hello(self.me, self._give_vote(now), self.is_candidate)
             return [Send(address, hello) for address in self._peers]
-        application = Apply(self._target.lineage, 0, self.me, self._charter)
+        application = Apply(self._target.generation, 0, self.me, self._charter)
         at = {*self._peers, *self._target.voters} - {self.me.address}
         return [Send(address, application) for address in sorted(at)]
 
     def is_due(self, now: float) -> bool:
-        """Return whether this node must found a lineage now."""
+        """Return whether this node must found a generation now."""
         founding, window = self._founding, self._profile.discovery_window
         if self._target is not None or not self.is_candidate:
             return False
@@ -250,15 +252,15 @@ class Joiner:
         return WaitingReason(View("", 0, (self.me,)), what)
 
     def dissolve(self, now: float) -> None:
-        """Stop waiting for the target lineage and for the expected nodes, at an operator's request."""
+        """Stop waiting for the target generation and for the expected nodes, at an operator's request."""
         if self._target is not None:
-            self._given_up.add(self._target.lineage)
+            self._given_up.add(self._target.generation)
         self._founding = replace(self._founding, expect=1)
         self.abandon(now)
 
-    def give_up(self, lineage: str, *, is_alone: bool) -> None:
-        """Ignore a lineage unless it serves. A node that `is_alone` has nobody to wait for before it founds another."""
-        self._given_up.add(lineage)
+    def give_up(self, generation: str, *, is_alone: bool) -> None:
+        """Ignore a generation unless it serves. A node that `is_alone` has nobody to wait for before it founds another."""
+        self._given_up.add(generation)
         if is_alone:
             self._since -= self._profile.discovery_window
 
@@ -274,7 +276,7 @@ class Joiner:
         return self._vote
 
     def _candidates(self, now: float) -> list[str]:
-        """Return the ids of the other nodes that have recently offered to found a lineage."""
+        """Return the ids of the other nodes that have recently offered to found a generation."""
         recent = _LOWER_ID_WINDOWS * self._profile.discovery_window
         return [node_id for node_id, heard in self._heard.items() if heard.is_candidate and now < heard.at + recent]
 

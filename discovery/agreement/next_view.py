@@ -51,7 +51,7 @@ def fits_store(member: Member, others: Iterable[Member]) -> bool:
 
 
 class NextViewPlanner:
-    """Tracks a lineage's members and applicants, and derives the members of the next view."""
+    """Tracks a generation's members and applicants, and derives the members of the next view."""
 
     def __init__(self, me: Member, profile: Profile, log: ViewLog, now: float) -> None:
         """Start with the members of the log's last view, none of them suspect."""

@@ -100,7 +100,7 @@ def can_ever_decide(view: View, proven: Collection[Identity], left: Collection[s
     Args:
         view: The current view.
         proven: The runs that are proven dead. A node with a stored record may still restart and vote.
-        left: The ids of voters that reported leaving the lineage.
+        left: The ids of voters that reported leaving the generation.
     """
     possible: list[Identity] = []
     for voter in voters_of(view):

@@ -81,7 +81,7 @@ def callers_of(view: View) -> frozenset[str]:
 
 
 def weight_of(view: View) -> int:
-    """Return the number of members that count when two lineages merge: those that can have actors to lose.
+    """Return the number of members that count when two generations merge: those that can have actors to lose.
 
     All members must give the same number. Beside an older release, which counts everybody but callers, so do they.
     """

@@ -1,7 +1,7 @@
 """Rules for a *stranded* caller, one that has had no lease for long. No I/O.
 
-Callers cannot remove the hosts that vote. If those vanish, the callers' lineage never serves again, and a new host
-that applied to it would wait for good. A stranded caller therefore stops telling hosts of its lineage. They found one
+Callers cannot remove the hosts that vote. If those vanish, the callers' generation never serves again, and a new host
+that applied to it would wait for good. A stranded caller therefore stops telling hosts of its generation. They found one
 exactly as they would if there were no callers, and the caller moves there once it serves.
 
 The caller keeps its view and its votes meanwhile, so it goes on if the old hosts return. It founds nothing itself,
@@ -28,7 +28,7 @@ _STRANDED_LEASES = 15
 
 def is_stranded(me: Member, view: View, seconds_without_lease: float, profile: Profile) -> bool:
     """Return whether this node is a caller that no longer expects its voters back."""
-    if is_storeless(view):  # only a host can take the cluster's row, and it does so for a lineage of its own
+    if is_storeless(view):  # only a host can take the cluster's row, and it does so for a generation of its own
         return True
     return seconds_without_lease >= _STRANDED_LEASES * profile.lease and me.id in callers_of(view)
 
@@ -42,7 +42,7 @@ def is_new_host(request: Hello | Apply) -> bool:
 def stand_aside(me: Member, view: View, expect: int, request: Hello | Apply) -> list[Effect]:
     """Return a stranded caller's answer to a new host: none, or a vote for the founder that the host prefers.
 
-    It votes only if `expect` counts on callers, because the view's hosts alone would be too few to found a lineage.
+    It votes only if `expect` counts on callers, because the view's hosts alone would be too few to found a generation.
     """
     hosts = len(view.members) - len(callers_of(view))
     if isinstance(request, Hello) and hosts <= expect // 2:

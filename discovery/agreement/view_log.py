@@ -1,6 +1,6 @@
-"""The recent views of one lineage, in order. No I/O.
+"""The recent views of one generation, in order. No I/O.
 
-A lineage's views are numbered without gaps. A member installs each in turn, so that it notices if an intermediate view
+A generation's views are numbered without gaps. A member installs each in turn, so that it notices if an intermediate view
 removed it: a removed run may have been replaced and must not continue. The last 128 views are kept, to update lagging
 nodes and to recognise former members, which are never readmitted.
 
@@ -36,7 +36,7 @@ def digest_of(view: View) -> bytes:
 
 
 class ViewLog:
-    """The last `VIEWS_KEPT` views of a lineage."""
+    """The last `VIEWS_KEPT` views of a generation."""
 
     def __init__(self, views: Iterable[View]) -> None:
         """Start with at least one view, in ascending order of number."""

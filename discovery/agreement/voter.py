@@ -41,7 +41,7 @@ class Held:
 
 
 class Voter:
-    """One node's votes and promises in one lineage."""
+    """One node's votes and promises in one generation."""
 
     def __init__(self, profile: Profile, view: View, now: float) -> None:
         """Start with `view` newly installed."""
@@ -124,7 +124,7 @@ class Voter:
         if self.promised is not None and message.ballot < self.promised:
             return self._refusal(message)
         self.promised = message.ballot
-        return Promised(message.lineage, message.number, message.ballot, self.vote)
+        return Promised(message.generation, message.number, message.ballot, self.vote)
 
     def accept(
         self, message: Accept, address: str, excused: Collection[Identity], now: float
@@ -146,7 +146,7 @@ class Voter:
             return None
         self._held = None
         self.vote = Vote(message.ballot, message.view)
-        return Accepted(message.lineage, message.number, message.ballot)
+        return Accepted(message.generation, message.number, message.ballot)
 
     def due(self, excused: Collection[Identity], now: float) -> Held | None:
         """Remove and return the held `Accept` if it can be answered now."""
@@ -166,7 +166,7 @@ class Voter:
         return float("inf") if self._held is None else self._acceptable_at(self._held.message, excused)
 
     def _refusal(self, message: Prepare | Accept) -> Nack:
-        return Nack(message.lineage, message.number, message.ballot, self.promised, ())
+        return Nack(message.generation, message.number, message.ballot, self.promised, ())
 
     def _left_out(self, view: View) -> list[Identity]:
         kept = {member.identity for member in view.members}

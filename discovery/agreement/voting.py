@@ -27,7 +27,7 @@ __all__ = ["Voting"]
 
 
 class Voting:
-    """One node's votes and proposals in one lineage."""
+    """One node's votes and proposals in one generation."""
 
     def __init__(
         self, profile: Profile, rng: random.Random, planner: NextViewPlanner, death_proofs: DeathProofs, now: float
@@ -80,7 +80,7 @@ class Voting:
         """Handle a `Prepare` or `Accept`, first probing any connected run that it lists as dead."""
         self.proposer.saw(message.ballot)
         if self._planner.me.identity in message.dead:
-            nack = Nack(message.lineage, message.number, message.ballot, None, (self._planner.me.identity,))
+            nack = Nack(message.generation, message.number, message.ballot, None, (self._planner.me.identity,))
             return [Send(sender.address, nack)]
         asked = {who: self._planner.address_of_run(who) for who in message.dead if self._is_doubtful(who)}
         if asked:
@@ -129,10 +129,10 @@ class Voting:
 
     def accuse(self, accused: Iterable[Identity]) -> list[Effect]:
         """Report members as dead to all other voters, including accused voters, so that they can object."""
-        lineage = self._planner.view.lineage
+        generation = self._planner.view.lineage
         to = [voter for voter in voters_of(self._planner.view) if voter.id != self._planner.me.id]
         in_view = [who for who in accused if self._planner.is_in_view(who)]
-        return [Send(self._planner.address_of(voter), Proof(lineage, who)) for who in in_view for voter in to]
+        return [Send(self._planner.address_of(voter), Proof(generation, who)) for who in in_view for voter in to]
 
     # Timers
 

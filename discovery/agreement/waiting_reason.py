@@ -49,7 +49,7 @@ class LogThrottle:
         """Log nothing until a wait has lasted `seconds`."""
         self._seconds = seconds
         self._since: float | None = None
-        self._lineage = ""
+        self._generation = ""
         self._logged = ""
         self._logged_at = float("-inf")
 
@@ -59,8 +59,8 @@ class LogThrottle:
         if not what:
             self._since, self._logged = None, ""
             return ""
-        if self._since is None or waiting_reason.view.lineage != self._lineage:
-            self._since, self._lineage = now, waiting_reason.view.lineage
+        if self._since is None or waiting_reason.view.lineage != self._generation:
+            self._since, self._generation = now, waiting_reason.view.lineage
         pause = _REPEATED_AFTER if what == self._logged else _CHANGED_AFTER if self._logged else 0.0
         if now < self._since + self._seconds or now < self._logged_at + pause:
             return ""

@@ -1,6 +1,6 @@
 """Message types for agreeing on views and leases.
 
-Every message except `Hello`, `Meet` and `Unfit` is addressed to one lineage. A node outside that lineage replies only
+Every message except `Hello`, `Meet` and `Unfit` is addressed to one generation. A node outside that generation replies only
 with `Meet` or `Denial.LEFT`. In `Prepare`, `Promised`, `Accept`, `Accepted` and `Nack`, `number` is the number of the
 view being decided. Elsewhere it is the number of the sender's current view.
 
@@ -62,7 +62,7 @@ class Vote:
 
 @dataclass(frozen=True, slots=True)
 class Charter:
-    """Settings that all members of a lineage must share. An applicant with other settings is refused.
+    """Settings that all members of a generation must share. An applicant with other settings is refused.
 
     Attributes:
         config: Digest of the settings that determine ownership: partitions, virtual nodes, hash, `split_brain`.
@@ -104,14 +104,14 @@ class Denial(enum.IntEnum):
     RELEASED = 3
     """The requester has released its lease."""
     LEFT = 4
-    """The replying node is no longer a voter of that lineage."""
+    """The replying node is no longer a voter of that generation."""
 
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """Sent while looking for a lineage.
+    """Sent while looking for a generation.
 
-    `vote` is the id of the sender's preferred founder. `is_candidate` is whether the sender may found a lineage.
+    `vote` is the id of the sender's preferred founder. `is_candidate` is whether the sender may found a generation.
     """
 
     member: Member
@@ -121,9 +121,9 @@ class Hello:
 
 @dataclass(frozen=True, slots=True)
 class Meet:
-    """Describes the sender's lineage. `size` is its weight in a merge, and `voters` are where to send `Apply`."""
+    """Describes the sender's generation. `size` is its weight in a merge, and `voters` are where to send `Apply`."""
 
-    lineage: str
+    generation: str
     number: int
     size: int
     is_serving: bool
@@ -135,7 +135,7 @@ class Meet:
 class Apply:
     """Requests that the next view contain exactly this member record: to join, to change, or to leave."""
 
-    lineage: str
+    generation: str
     number: int
     member: Member
     charter: Charter
@@ -152,7 +152,7 @@ class Unfit:
 class Spent:
     """Tells an applicant that its run was already removed from a view, and must rejoin as a new run."""
 
-    lineage: str
+    generation: str
     who: Identity
 
 
@@ -160,7 +160,7 @@ class Spent:
 class Release:
     """Announces that the sender has released its lease, will not act again, and can be removed."""
 
-    lineage: str
+    generation: str
     number: int
 
 
@@ -168,7 +168,7 @@ class Release:
 class Proof:
     """Reports the run `who` as dead so that voters can object. Sent to that run itself, it is a probe."""
 
-    lineage: str
+    generation: str
     who: Identity
 
 
@@ -176,7 +176,7 @@ class Proof:
 class Alive:
     """Reports that the run `who` is alive: it is the sender, or has just answered the sender."""
 
-    lineage: str
+    generation: str
     who: Identity
 
 
@@ -184,7 +184,7 @@ class Alive:
 class Renew:
     """Requests a lease renewal. `views` carries the current view if the voter may not have it yet."""
 
-    lineage: str
+    generation: str
     number: int
     round: int
     views: tuple[View, ...] = ()
@@ -194,7 +194,7 @@ class Renew:
 class Renewed:
     """Grants a renewal: the voter accepts no view without the member for slightly longer than one lease."""
 
-    lineage: str
+    generation: str
     number: int
     round: int
 
@@ -203,7 +203,7 @@ class Renewed:
 class NotRenewed:
     """Denies a renewal, with the reason."""
 
-    lineage: str
+    generation: str
     number: int
     why: Denial
 
@@ -212,7 +212,7 @@ class NotRenewed:
 class Prepare:
     """Paxos phase 1a: requests a promise to reject lower ballots. `dead` lists runs already proven dead."""
 
-    lineage: str
+    generation: str
     number: int
     ballot: Ballot
     dead: tuple[Identity, ...]
@@ -222,7 +222,7 @@ class Prepare:
 class Promised:
     """Paxos phase 1b: the voter's promise, with its latest vote if it has one."""
 
-    lineage: str
+    generation: str
     number: int
     ballot: Ballot
     vote: Vote | None
@@ -232,7 +232,7 @@ class Promised:
 class Accept:
     """Paxos phase 2a: requests a vote for `view`."""
 
-    lineage: str
+    generation: str
     number: int
     ballot: Ballot
     view: View
@@ -243,7 +243,7 @@ class Accept:
 class Accepted:
     """Paxos phase 2b: the voter has accepted the ballot's view."""
 
-    lineage: str
+    generation: str
     number: int
     ballot: Ballot
 
@@ -252,7 +252,7 @@ class Accepted:
 class Nack:
     """Rejects a ballot: the voter has promised a higher one, or a run listed as dead is alive."""
 
-    lineage: str
+    generation: str
     number: int
     ballot: Ballot
     promised: Ballot | None
@@ -267,7 +267,7 @@ class Decided:
         is_all: True in a reply to `Fetch`: the sender no longer has any requested view older than these.
     """
 
-    lineage: str
+    generation: str
     views: tuple[View, ...]
     is_all: bool = False
 
@@ -276,7 +276,7 @@ class Decided:
 class Fetch:
     """Requests the views whose number is greater than `after`."""
 
-    lineage: str
+    generation: str
     after: int
 
 

@@ -86,7 +86,7 @@ class Record:
 
     Attributes:
         incarnation: The highest incarnation that this node has used.
-        view: The view whose successor is being voted on; None if the node has no lineage.
+        view: The view whose successor is being voted on; None if the node has no generation.
         promised: The highest ballot promised under that view.
         vote: The latest vote under that view.
     """

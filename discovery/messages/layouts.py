@@ -75,8 +75,8 @@ _views: dict[tuple[str, int], tuple[object, View]] = {}
 
 
 def _read_view(value: object) -> View:
-    lineage, view_number, members, lease_ms = array_of(value, 4)
-    name = text_of(lineage), number_of(view_number)
+    generation, view_number, members, lease_ms = array_of(value, 4)
+    name = text_of(generation), number_of(view_number)
     known = _views.get(name)
     if known is not None and known[0] == value:
         return known[1]

@@ -11,7 +11,7 @@ owner in the sender's view, and the sender waited for any owner from an older vi
 
 A partition may also drain while some of its keys stay active here, once all members know them; see `pins`.
 
-Invariant within a lineage, for each key: an effect of an activation opened in view m never follows an effect of an
+Invariant within a generation, for each key: an effect of an activation opened in view m never follows an effect of an
 activation opened in a later view.
 
 The runtime drains the activations, and separately checks the lease before each turn and each effect.
@@ -58,13 +58,13 @@ class Drained:
     """Reports that the sender has installed view `number` and is still draining exactly the partitions in `held`.
 
     Attributes:
-        lineage: The view's lineage.
+        generation: The view's generation.
         number: The view's number.
         seq: Increases with each new report of the sending run. The highest wins.
         held: A bitmask in which bit p stands for partition p.
     """
 
-    lineage: str
+    generation: str
     number: int
     seq: int
     held: int
@@ -145,7 +145,7 @@ class Handoff:
         """Install a view that includes this member, or recompute its partitions under the same view."""
         if me != self._me or self._view is None or view.lineage != self._view.lineage:
             # Keep reports that reached a joining node before its first view, to avoid waiting for their retry.
-            reports = {who: report for who, report in self._reports.items() if report.lineage == view.lineage}
+            reports = {who: report for who, report in self._reports.items() if report.generation == view.lineage}
             self.fence()
             self._me, self._reports = me, reports
         self._view = view
@@ -215,7 +215,7 @@ class Handoff:
             if message.who == self._me:
                 self._seen[sender] = max(message.seq, self._seen.get(sender, 0))
             return []
-        if view is not None and message.lineage != view.lineage:
+        if view is not None and message.generation != view.lineage:
             return []
         known = self._reports.get(sender)
         if known is None or message.seq > known.seq:

@@ -28,7 +28,7 @@ _HIGHEST_MAX = (1 << 31) - (1 << 20)
 def encode_row(row: Row, key: bytes) -> bytes:
     """Return the stored form of a row."""
     fields = {
-        "lineage": row.lineage,
+        "lineage": row.generation,
         "number": row.number,
         "addresses": row.addresses,
         "decides": row.decides,

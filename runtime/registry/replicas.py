@@ -177,7 +177,7 @@ class Replicas:
         self.clear()
 
     def clear(self) -> None:
-        """Drop all state, when this node's incarnation ends or it joins another lineage."""
+        """Drop all state, when this node's incarnation ends or it joins another generation."""
         self.view: View | None = None
         self._discarded += self.partitions.values()
         self.partitions = {}

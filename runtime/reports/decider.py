@@ -1,6 +1,6 @@
 """Who decides which nodes serve, and which losses the cluster would survive.
 
-Each member describes its view with `standing_of`. A view does not say which members may found a lineage, so
+Each member describes its view with `standing_of`. A view does not say which members may found a generation, so
 `decider_of` puts the members' descriptions together.
 """
 
@@ -84,7 +84,7 @@ def _without_store(latest: Mapping[str, Any], telling: list[Mapping[str, Any]], 
     if not not_continuing:
 
         def judged(loss: LossRow) -> LossRow:
-            """Without a majority, a member must remain that may found a lineage."""
+            """Without a majority, a member must remain that may found a generation."""
             return {**loss, "survived": loss["survived"] or bool(founders - set(loss["members"]))}
 
         return {"decides": "continue", "not_asking": [], "losses": [judged(loss) for loss in standing["losses"]]}

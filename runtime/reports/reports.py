@@ -92,7 +92,7 @@ class ReportedOptions(Protocol):
 
     @property
     def may_found(self) -> bool:
-        """Whether the node may found a lineage."""
+        """Whether the node may found a generation."""
         ...
 
 

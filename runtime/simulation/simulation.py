@@ -39,7 +39,7 @@ from typing import Any, Protocol, TypeVar
 
 from ringcast.errors import ConfigError
 
-from ...discovery.agreement.lineage import LineageState
+from ...discovery.agreement.generation import GenerationState
 from ...discovery.agreement.quorum import is_quorum
 from ...discovery.member import View
 from ...discovery.partitions.table import PARTITIONS
@@ -534,7 +534,7 @@ class Simulation:
     # ---- inspection --------------------------------------------------------------------------------
 
     def lineage_of(self, name: str) -> str:
-        """Return the lineage on a node's membership thread, which may be ahead of the application's loop."""
+        """Return the generation on a node's membership thread, which may be ahead of the application's loop."""
         return self._nodes[name]._membership.view.lineage
 
     def watches_all(self, name: str) -> bool:
@@ -545,31 +545,33 @@ class Simulation:
             participant._agreement.death_proofs.is_connected(member.identity) for member in participant.watched
         )
 
-    def lineage_state_of(self, name: str) -> LineageState | None:
-        """Return a node's agreement state for inspection, or None while the node belongs to no lineage."""
+    def lineage_state_of(self, name: str) -> GenerationState | None:
+        """Return a node's agreement state for inspection, or None while the node belongs to no generation."""
         driver = self._nodes[name]._membership._driver
         participant = driver._participant if driver is not None else None
-        return participant._agreement.lineage_state if participant is not None else None
+        return participant._agreement.generation_state if participant is not None else None
 
     council_of = lineage_state_of  # its name in release 0.1.0
 
     def hopeless(self) -> list[str]:
-        """Return the machines whose lineage has permanently lost its quorum, which no node can know.
+        """Return the machines whose generation has permanently lost its quorum, which no node can know.
 
-        The death of the missing voters can no longer be proved, so an operator has to dissolve the lineage.
+        The death of the missing voters can no longer be proved, so an operator has to dissolve the generation.
         """
-        lineage_states = {
-            name: lineage_state for name in self.nodes if (lineage_state := self.lineage_state_of(name)) is not None
+        generation_states = {
+            name: generation_state
+            for name in self.nodes
+            if (generation_state := self.lineage_state_of(name)) is not None
         }
         lost: list[str] = []
-        for name, lineage_state in lineage_states.items():
-            view = lineage_state.view
-            kin = {other: one for other, one in lineage_states.items() if one.view.lineage == view.lineage}
+        for name, generation_state in generation_states.items():
+            view = generation_state.view
+            kin = {other: one for other, one in generation_states.items() if one.view.lineage == view.lineage}
             answering = [
                 (node.id, node._membership.me.incarnation) for other, node in self.nodes.items() if other in kin
             ]
             is_behind = any(one.view.number > view.number for one in kin.values())
-            if not is_behind and not is_quorum(view, answering, lineage_state.voting._death_proofs.proven):
+            if not is_behind and not is_quorum(view, answering, generation_state.voting._death_proofs.proven):
                 lost.append(name)
         return lost
 
@@ -590,8 +592,8 @@ class Simulation:
                 return f"{name} does not have the view of all: {self.views()}"
             if not self.lease_left(name):
                 return f"{name} has no lease under {view.number}"
-            lineage_state = self.lineage_state_of(name)
-            if lineage_state is None or lineage_state.voting.needs_view:
+            generation_state = self.lineage_state_of(name)
+            if generation_state is None or generation_state.voting.needs_view:
                 return f"{name} is sealed or frozen"
             for group, share in list(node._membership.shares.items()):
                 if share.draining:

@@ -5,7 +5,7 @@ increases and serves as the fencing token:
 
 * An activation first *claims* its row, which increments `ver`. Each write names the version it replaces, so no write of
   an older activation can commit after the claim.
-* A claim is refused if a newer view of the same lineage has claimed the row. Claims from different lineages (clusters
+* A claim is refused if a newer view of the same generation has claimed the row. Claims from different generations (clusters
   that do not know of each other) always succeed, and each fences the previous one.
 * Deleting a state clears the payload but keeps the row, because `ver` must never decrease. Only a `RemovingStore` can
   remove a row. It keeps the highest version that it has removed in the row `FLOOR`, and a claim takes a missing row for
@@ -87,7 +87,7 @@ class Claim:
 
     Attributes:
         id: The row's id; at most 1,500 characters, without NUL.
-        lineage: The chain of views that the owner's view belongs to.
+        generation: The chain of views that the owner's view belongs to.
         view: The number of the owner's view; at most 63 bits.
         owner: The owner's node id, and a word that names the indexes which it maintains, if any.
     """
@@ -215,7 +215,7 @@ FENCED = Written(Outcome.FENCED)
 
 
 FLOOR = '["ringcast:floor"]'
-"""The row with the highest version that was removed, and the newest view of the lineage that was removed last."""
+"""The row with the highest version that was removed, and the newest view of the generation that was removed last."""
 
 RECEIPT = "~"
 """Begins the keys of the items that `RemovingStore.leftovers` looks for."""
@@ -317,7 +317,7 @@ class Store(Protocol):
         ...
 
     async def claim(self, claim: Claim) -> Claimed | None:
-        """Claim a row, creating it if needed. Return None if a newer view of the same lineage has claimed it.
+        """Claim a row, creating it if needed. Return None if a newer view of the same generation has claimed it.
 
         Raises:
             StoreError: If the store is unavailable or the outcome is unknown. Claiming again is safe.

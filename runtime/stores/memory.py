@@ -30,7 +30,7 @@ _NO_ITEMS = SortedItems()
 @dataclass(slots=True)
 class _Row:
     ver: int = 0
-    lineage: str = ""
+    generation: str = ""
     view: int = 0
     owner: str = ""
     op_id: bytes | None = None
@@ -83,18 +83,18 @@ class MemoryStore:
         if self._held:
             await self._wait_until_free(claim.id)
         row = self._rows.get(claim.id) or self._new_row()
-        if row.lineage == claim.lineage and row.view > claim.view:
+        if row.generation == claim.lineage and row.view > claim.view:
             return None
         if (removed := self._removed.pop(claim.id, None)) is not None:
             row.replies = removed.replies
         self._rows[claim.id] = row
         row.ver += 1
-        row.lineage, row.view, row.owner = claim.lineage, claim.view, claim.owner
+        row.generation, row.view, row.owner = claim.lineage, claim.view, claim.owner
         return Claimed(row.ver, row.schema, row.payload)
 
     def _new_row(self) -> _Row:
         floor = self._rows.get(FLOOR) or _Row()
-        return _Row(floor.ver, floor.lineage, floor.view)
+        return _Row(floor.ver, floor.generation, floor.view)
 
     async def write(self, write: Write) -> Written:
         """See `Store`."""
@@ -229,8 +229,8 @@ class MemoryStore:
             row = None if self._is_held(id) else self._rows.get(id)  # a held row is about to change
             if row and row.ver == ver and row.payload is None and not self._items.get(id, _NO_ITEMS).page(None, 1):
                 floor = self._rows.setdefault(FLOOR, _Row())
-                floor.view = max(floor.view, row.view) if floor.lineage == row.lineage else row.view
-                floor.ver, floor.lineage = max(floor.ver, ver), row.lineage
+                floor.view = max(floor.view, row.view) if floor.generation == row.generation else row.view
+                floor.ver, floor.generation = max(floor.ver, ver), row.generation
                 del self._rows[id]
                 self._items.pop(id, None)
                 if row.replies and not with_replies:

@@ -97,7 +97,7 @@ return {{now, ver, state[1] or '0', state[2]}}
 """
 """Claim a row. If the script fails, it has at most incremented the version, which is harmless.
 
-`KEYS`: id, clock, row, floor. `ARGV`: store id, highest count seen, lineage, view, owner.
+`KEYS`: id, clock, row, floor. `ARGV`: store id, highest count seen, generation, view, owner.
 """
 
 # Lua numbers are floats, exact up to 2**53, so versions are tested for equality as strings.

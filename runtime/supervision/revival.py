@@ -3,7 +3,7 @@
 A fence ends all of a node's actors and drops its part of the registry. The other members normally carry on with both,
 but on a small network all nodes are often fenced together. So each node notes what it knew, and after it has rejoined:
 
-1. It waits briefly for its former fellow members, so that none of them still runs an actor in the old lineage.
+1. It waits briefly for its former fellow members, so that none of them still runs an actor in the old generation.
 2. It exchanges stops with all members (`stop_exchange`), and drops what was stopped on purpose.
 3. It claims the path of each remaining actor. A path is unique, so the actor starts once, however many nodes claim it,
    and not at all if it runs already. An always-on keyed actor is handed to its one owner instead (`keeper`).
@@ -50,7 +50,7 @@ HEIR_SECONDS = 10.0
 """How long after a takeover by the store a joining node still counts as one of its survivors."""
 
 MERGE_WAIT = 5.0
-"""Seconds that a node which has yielded in a merge waits for the rest of its lineage, which may still be serving."""
+"""Seconds that a node which has yielded in a merge waits for the rest of its generation, which may still be serving."""
 
 REJOIN_WAIT = 0.7
 """Seconds that any other node waits for its former fellow members, which may know of stops."""
@@ -261,7 +261,7 @@ class Revival:
 
         async def revive(row: Row) -> None:
             found = await self._claim(with_inner_marks(row, children))
-            # In its own lineage, a tree that has kept its row has also kept its children.
+            # In its own generation, a tree that has kept its row has also kept its children.
             if found is not None and (view.lineage != absence.left.lineage or found.claim != row.claim):
                 await self._lifecycle.tree_changes.restore(row, children, with_added=knows_all_stops)
             for done in _tree_of(row, children):
@@ -278,7 +278,7 @@ class Revival:
         """Return whether a row is that of an actor under the root which comes back, unless it was stopped."""
         if row.parent is not None or row.is_local or row.restart is TEMPORARY:
             return False
-        # After a takeover by the store the old lineage cannot serve, so even an unnamed actor cannot run twice.
+        # After a takeover by the store the old generation cannot serve, so even an unnamed actor cannot run twice.
         is_takeover = view.lineage != absence.left.lineage and is_decided_by_store(absence.left)
         if is_takeover and self._host.dates.since(founded_at(view.lineage)) < HEIR_SECONDS:
             return True
@@ -290,7 +290,7 @@ class Revival:
     async def _wait_for_fellows(self, absence: _Absence, view: View) -> None:
         """Wait briefly until the members of the last view before the fence have joined too."""
         if is_decided_by_store(absence.left):
-            return  # no other lineage can serve
+            return  # no other generation can serve
         is_merge = absence.was_serving and view.lineage != absence.left.lineage
         end = monotonic() + (MERGE_WAIT if is_merge else REJOIN_WAIT)
         while not absence.fellows <= self._host.kinds.members.keys() and (left := end - monotonic()) > 0:

@@ -40,8 +40,8 @@ PATIENCE = 1.0
 SENDERS = 2
 """The number of members that send their logs to a node that joins."""
 
-_LINEAGE_CHARACTERS = 8
-"""So many of the random characters at the end of a lineage's name tell it from the others."""
+_GENERATION_CHARACTERS = 8
+"""So many of the random characters at the end of a generation's name tell it from the others."""
 
 
 class StopExchange:
@@ -66,7 +66,7 @@ class StopExchange:
 
     def new_origin(self, actor: Target, call: str) -> Origin:
         """Return the origin for a start of an actor that is asked for now."""
-        return Origin(call, self._lineage, self.log.time_for(actor, self.now_ms))
+        return Origin(call, self._generation, self.log.time_for(actor, self.now_ms))
 
     def origin_of(self, cell: Cell) -> Origin | None:
         """Return the origin of a local actor; None if it has none, because it would not come back after a fence."""
@@ -86,9 +86,9 @@ class StopExchange:
         return max([int(self._host.dates.now() * 1000), *starts])
 
     @property
-    def _lineage(self) -> str:
+    def _generation(self) -> str:
         view = self._host.kinds.view
-        return "" if view is None else view.lineage[-_LINEAGE_CHARACTERS:].replace("-", "")
+        return "" if view is None else view.lineage[-_GENERATION_CHARACTERS:].replace("-", "")
 
     # ---- stops on this node ----------------------------------------------------------------------
 
@@ -97,14 +97,14 @@ class StopExchange:
 
         Args:
             actor: The actor that was stopped.
-            origin: Its origin; None if it ran nowhere in this lineage.
+            origin: Its origin; None if it ran nowhere in this generation.
             after_ms: A time at which the actor is known to have been started.
         """
         if self.is_stopped(actor, origin):
             return  # it ends because of an earlier stop, and a new time could cancel a start that came after that
         started_ms = after_ms if origin is None else origin.at_ms
         at_ms = self.log.time_for(actor, max(self.now_ms, started_ms + 1))
-        stop = Stop(actor, "" if origin is None else origin.call, self._lineage, at_ms)
+        stop = Stop(actor, "" if origin is None else origin.call, self._generation, at_ms)
         self._add(stop)
         if self._peers() and self._host.ended is None:
             if not self._unsent:

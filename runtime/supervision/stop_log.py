@@ -2,7 +2,7 @@
 
 Each named spawn, and each request to keep an actor running, gets an `Origin`. It stays with the actor through moves and
 revivals. A `Stop` cancels the origin that it names. Across a network split the two sides may have started one name
-independently, so a stop also cancels the earlier origins of that name from other lineages.
+independently, so a stop also cancels the earlier origins of that name from other generations.
 
 Only that last comparison uses the machines' clocks. Times are chosen to be later than all that the node knows of the
 name, so a wrong clock cannot reorder a stop and a start of which one was made in the knowledge of the other.
@@ -33,17 +33,17 @@ class Origin:
 
     Attributes:
         call: A text that no other start of this actor has.
-        lineage: The short name of the lineage in which the call was made.
+        generation: The short name of the generation in which the call was made.
         at_ms: The Unix time of the call in milliseconds.
     """
 
     call: str
-    lineage: str
+    generation: str
     at_ms: int
 
     def __str__(self) -> str:
         """Encode the origin for fields that earlier releases pass on unchanged, such as a row's claim."""
-        return f"{self.call} @{self.lineage}:{self.at_ms:x}"
+        return f"{self.call} @{self.generation}:{self.at_ms:x}"
 
 
 def origin_in(text: str | None) -> Origin | None:
@@ -59,32 +59,32 @@ class Stop:
     Attributes:
         actor: The actor's class name and key.
         call: The `Origin.call` of the actor that ended. Empty if its name was stopped while it ran nowhere.
-        lineage: The short name of the lineage in which it was stopped.
+        generation: The short name of the generation in which it was stopped.
         at_ms: The Unix time of the stop in milliseconds.
     """
 
     actor: Target
     call: str
-    lineage: str
+    generation: str
     at_ms: int
 
     def cancels(self, origin: Origin) -> bool:
         """Return whether the actor of this name that began at `origin` must stay stopped."""
         if self.call == origin.call:
             return True
-        # Within one lineage a name has one actor at a time, so a stop of another one says nothing about this one.
-        is_about_the_name = not self.call or self.lineage != origin.lineage
+        # Within one generation a name has one actor at a time, so a stop of another one says nothing about this one.
+        is_about_the_name = not self.call or self.generation != origin.generation
         return is_about_the_name and self.at_ms > origin.at_ms
 
     def to_wire(self) -> list[Any]:
         """Encode the stop as plain values."""
-        return [*self.actor, self.call, self.lineage, self.at_ms]
+        return [*self.actor, self.call, self.generation, self.at_ms]
 
 
 def stop_from_wire(parts: list[Any]) -> Stop:
     """Decode a stop from plain values. Further values, which a later release may add, are ignored."""
-    name, key, call, lineage, at_ms, *_ = parts
-    return Stop((name, key), call, lineage, at_ms)
+    name, key, call, generation, at_ms, *_ = parts
+    return Stop((name, key), call, generation, at_ms)
 
 
 class StopLog:
@@ -157,7 +157,7 @@ class _StopsOfActor:
         self.last_ms = 0
         self._by_call: dict[str, set[Stop]] = {}
         self._latest: dict[str | None, Stop] = {}
-        """The latest stop in each lineage, and under None the latest that names no call."""
+        """The latest stop in each generation, and under None the latest that names no call."""
 
     @property
     def is_empty(self) -> bool:
@@ -170,7 +170,7 @@ class _StopsOfActor:
             return False
         of_call.add(stop)
         self.last_ms = max(self.last_ms, stop.at_ms)
-        group = stop.lineage if stop.call else None
+        group = stop.generation if stop.call else None
         if stop.at_ms >= self._latest.get(group, stop).at_ms:
             self._latest[group] = stop
         return True
@@ -186,6 +186,6 @@ class _StopsOfActor:
 
 
 def _digest_of(stop: Stop) -> int:
-    text = f"{stop.call} {stop.lineage} {stop.at_ms} {stop.actor[0]}".encode("utf-8", "surrogatepass")
+    text = f"{stop.call} {stop.generation} {stop.at_ms} {stop.actor[0]}".encode("utf-8", "surrogatepass")
     # The multiplication keeps similar stops from cancelling out, which they would because a CRC is linear.
     return (zlib.crc32(text) * (stop.at_ms | 1)) % (1 << 63)

@@ -68,7 +68,7 @@ class Engine:
 
     def install(self, view: View) -> None:
         """Follow a view."""
-        self._pool.lineage = view.lineage
+        self._pool.generation = view.lineage
         self.roster.install(view)
 
     async def fetch(self, handle: str) -> Any:

@@ -50,11 +50,11 @@ class WorkerPool:
     def __init__(self, node: str, data_dir: str | None) -> None:
         """Start nothing yet. Files go to `data_dir`, or the temporary folder, when shared memory is full."""
         self._node, self._data_dir = node, data_dir
-        self.lineage = ""
-        """The cluster's lineage id, used as the workers' hash seed: it is random, and equal on all members."""
+        self.generation = ""
+        """The cluster's generation id, used as the workers' hash seed: it is random, and equal on all members."""
         self._folders: list[str] = []
         self._folder_locks: list[int] = []
-        self.files = Files(self._folders, lambda: self._serving(_hash_seed(self.lineage)))
+        self.files = Files(self._folders, lambda: self._serving(_hash_seed(self.generation)))
         self._lock = threading.Lock()
         self._servers: dict[int, Starter] = {}
         self._workers: set[ProcessWorker] = set()
@@ -72,12 +72,12 @@ class WorkerPool:
         Up to as many again stay for other scopes, so that two submitters in turn do not replace each other's workers.
 
         Dask's workers have a constant hash seed, as they have without ringcast: Dask groups by `hash`, and a
-        computation can outlast a lineage.
+        computation can outlast a generation.
 
         Raises:
             OSError: If no process can be started.
         """
-        seed = _hash_seed("ringcast" if is_for_dask else self.lineage)
+        seed = _hash_seed("ringcast" if is_for_dask else self.generation)
         for worker in reversed(self._idle):
             if worker.slots == slots and worker.seed == seed and worker.suits(scope):
                 self._idle.pop(worker).cancel()
@@ -150,7 +150,7 @@ class WorkerPool:
 
     def _end_unused_servers(self) -> None:
         """Kill the starters of former seeds. One that was stopped could remove the node's files."""
-        used = {_hash_seed(self.lineage), *(worker.seed for worker in self._workers)}
+        used = {_hash_seed(self.generation), *(worker.seed for worker in self._workers)}
         with self._lock:
             for seed in self._servers.keys() - used:
                 self._servers.pop(seed).kill()

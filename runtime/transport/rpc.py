@@ -200,7 +200,7 @@ WAKE_PARENT: RpcMethod[[str, str], None] = RpcMethod("wake_parent", feature=PARE
 # ---- to a host of a class with indexes: `durable.indexes` -----------------------------------------------------------
 
 IndexStanding: TypeAlias = tuple[str, int, list[str], str]
-"""A node's lineage and view, the tokens that are whole in it, and how far the others are."""
+"""A node's generation and view, the tokens that are whole in it, and how far the others are."""
 
 INDEXES: RpcMethod[[str], IndexStanding] = RpcMethod("indexes")
 QUERY: RpcMethod[[str, str, Key, list[Any], bool], Any] = RpcMethod("query")

@@ -161,7 +161,7 @@ class Child:
 
     def _say_it(self, view: View, at: float) -> None:
         members = [[*member.identity, member.leaving] for member in view.members]
-        say(event="view", at=at, lineage=view.lineage, number=view.number, members=members)
+        say(event="view", at=at, generation=view.lineage, number=view.number, members=members)
 
 
 async def live(given: dict[str, Any]) -> None:

@@ -31,13 +31,13 @@ class Seen:
 
     Attributes:
         at: When the view was installed, on the machine's monotonic clock.
-        lineage: The view's lineage.
+        generation: The view's generation.
         number: The view's number.
         members: Each member's id, incarnation, and whether it is leaving.
     """
 
     at: float
-    lineage: str
+    generation: str
     number: int
     members: tuple[tuple[str, int, bool], ...]
 
@@ -51,7 +51,7 @@ class Seen:
         return not any(leaving for _, _, leaving in self.members)
 
     def same_as(self, other: Seen) -> bool:
-        return (self.lineage, self.number, self.members) == (other.lineage, other.number, other.members)
+        return (self.generation, self.number, self.members) == (other.generation, other.number, other.members)
 
 
 class NodeProcess:
@@ -202,8 +202,8 @@ class NodeProcess:
                 self._ready.set_result(None)
             case {"event": "left", "handled": handled}:
                 self._left.set_result(handled)
-            case {"event": "view", "at": at, "lineage": lineage, "number": number, "members": members}:
-                self.seen.append(Seen(at, lineage, number, tuple((i, n, leaving) for i, n, leaving in members)))
+            case {"event": "view", "at": at, "lineage": generation, "number": number, "members": members}:
+                self.seen.append(Seen(at, generation, number, tuple((i, n, leaving) for i, n, leaving in members)))
                 self.on_view()
             case {"event": _}:
                 self.events.append(said)

@@ -193,12 +193,12 @@ async def strain(how: str, made: Service, seconds: float) -> list[Figure]:
     """The senior one of two replicas is strained for half as long as an outage lasts."""
     running = await made.running(1)
     running += await made.running(1, running)
-    strained, lineage, began = running[0], running[0].lineage, time.monotonic()
+    strained, generation, began = running[0], running[0].generation, time.monotonic()
     strained.strain(how, seconds / 2)
     await asyncio.sleep(seconds / 2)
     await made.until(lambda: "strained" in strained.said, "the strain goes on")
     await made.settled(running)
-    taken = [one.host.address for one in running if one.takeovers or one.lineage != lineage]
+    taken = [one.host.address for one in running if one.takeovers or one.generation != generation]
     what = "a node is overloaded" if how == "overload" else "a node's loop is blocked"
     return [
         _none(f"{what} for {seconds / 2:.0f} s: takeovers", taken),

@@ -131,7 +131,7 @@ class Replica:
 
     Attributes:
         began: When the process was started.
-        lineage: The node's lineage; empty while it is not ready.
+        generation: The node's generation; empty while it is not ready.
         members: The size of its view; 0 while it is not ready.
         takeovers: How often it has taken the cluster's row over.
         said: The kinds of reports that it has made.
@@ -141,7 +141,7 @@ class Replica:
         """Follow the reports of a process that has just been started."""
         self.host, self.pid, self.log = host, process.pid, log
         self.began = time.monotonic()
-        self.lineage, self.members, self.takeovers = "", 0, 0
+        self.generation, self.members, self.takeovers = "", 0, 0
         self.said: set[str] = set()
         self._process = process
         self._reader = asyncio.create_task(self._read(history))
@@ -179,7 +179,7 @@ class Replica:
                 key, sent, count, error = words
                 history.calls.append(Call(at, key, sent, count, error, self.pid))
             elif kind == "state":
-                _, self.lineage, self.members, takeovers = words
+                _, self.generation, self.members, takeovers = words
                 self.takeovers = max(self.takeovers, takeovers)
 
 
@@ -234,10 +234,10 @@ class Service:
         return new
 
     async def settled(self, replicas: Sequence[Replica]) -> None:
-        """Wait until the replicas are the members of one lineage, and each has had new replies of all keys."""
+        """Wait until the replicas are the members of one generation, and each has had new replies of all keys."""
 
         def agree() -> bool:
-            return {(one.lineage, one.members) for one in replicas} == {(replicas[0].lineage, len(replicas))}
+            return {(one.generation, one.members) for one in replicas} == {(replicas[0].generation, len(replicas))}
 
         await self.until(agree, f"{len(replicas)} replicas form no cluster")
         await self.served(time.monotonic(), replicas)

@@ -152,19 +152,19 @@ async def test_a_dissolved_node_starts_over(shop: Shop) -> None:
         ready = await up.ready()
         at = ("--node", ready["address"])
 
-        async def lineage() -> str:
+        async def generation() -> str:
             # Not `tell`: status exits with an error while the node has no lease.
             _, out, _ = await shop.say("status", *at, "--json")
             return str(json.loads(out)["nodes"][0]["view"]["lineage"])
 
-        before = await lineage()
+        before = await generation()
         assert (await shop.say("dissolve", ready["address"], *at))[0] == 1  # not confirmed
-        assert await lineage() == before
+        assert await generation() == before
         code, told, _ = await shop.say("dissolve", ready["address"], "--yes", *at)
         assert code == 0
         assert "starts over" in told
         async with asyncio.timeout(LIMIT):
-            while await lineage() == before:
+            while await generation() == before:
                 pass
 
 

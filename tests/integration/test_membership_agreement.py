@@ -208,7 +208,7 @@ async def test_a_failed_callback_ends_the_membership_and_a_librarys_stray_future
         assert [type(error) for error in one.failures] == [LookupError]
 
 
-async def test_a_dissolved_lineage_is_left_as_a_new_run_after_a_fence() -> None:
+async def test_a_dissolved_generation_is_left_as_a_new_run_after_a_fence() -> None:
     one = Recorder("one")
     async with started(one):
         await one.until(lambda: bool(one.leases))
@@ -295,9 +295,9 @@ async def test_a_second_process_with_the_same_folder_is_refused(tmp_path: Path) 
         assert [member.id for member in again.membership.view.members] == [archive.node_id]
 
 
-async def test_two_killed_nodes_with_records_resume_their_lineage(tmp_path: Path) -> None:
+async def test_two_killed_nodes_with_records_resume_their_generation(tmp_path: Path) -> None:
     addresses = free_addresses(2)
-    lineages: list[str] = []
+    generations: list[str] = []
     for _ in range(2):
         async with contextlib.AsyncExitStack() as stack:
             starting = [
@@ -309,10 +309,10 @@ async def test_two_killed_nodes_with_records_resume_their_lineage(tmp_path: Path
             pair = await asyncio.gather(*starting)
             assert sorted(one.address for one in pair) == sorted(addresses)
             await eventually(lambda: [len(view.members) for view in recorded(tmp_path)] == [2, 2])
-            lineages += {view.lineage for view in recorded(tmp_path)}
+            generations += {view.lineage for view in recorded(tmp_path)}
             await asyncio.gather(*(one.kill() for one in pair))
-    assert len(lineages) == 2
-    assert len(set(lineages)) == 1
+    assert len(generations) == 2
+    assert len(set(generations)) == 1
 
 
 # ---- disks that fail --------------------------------------------------------------------------------

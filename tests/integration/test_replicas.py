@@ -74,12 +74,12 @@ async def test_a_released_cluster_lets_the_store_decide_and_goes_back_node_by_no
         old = {**new, "RINGCAST_SPLIT_BRAIN": "", "PYTHONPATH": released}
 
         async def roll(running: list[Replica], changes: dict[str, str]) -> None:
-            began, lineage = time.monotonic(), running[0].lineage
+            began, generation = time.monotonic(), running[0].generation
             for _ in range(len(running)):
                 await running.pop(0).stop()
                 running += await made.running(1, running, changes)
             assert made.history.failures(began) == []
-            assert running[0].lineage == lineage
+            assert running[0].generation == generation
 
         running = await made.running(1, changes=old)
         running += await made.running(3, running, old)

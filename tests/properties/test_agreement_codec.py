@@ -83,6 +83,6 @@ def test_parts_that_do_not_fit_are_refused() -> None:
 
 @pytest.mark.parametrize("held", ["text", b"\0" * 129], ids=["no bytes", "too many partitions"])
 def test_an_invalid_partition_set_is_refused(held: object) -> None:
-    lineage, number, seq, _ = array_of(LAYOUTS[Drained].write(Drained("l", 1, 2, 1 << 1023)))
+    generation, number, seq, _ = array_of(LAYOUTS[Drained].write(Drained("l", 1, 2, 1 << 1023)))
     with pytest.raises(ValueError, match="set of partitions"):
-        LAYOUTS[Drained].read([lineage, number, seq, held])
+        LAYOUTS[Drained].read([generation, number, seq, held])

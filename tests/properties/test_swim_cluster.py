@@ -139,8 +139,8 @@ class Network:
     Checks as it goes:
 
     * what is sent can be decoded to the same, and datagrams keep their budget;
-    * equal `(lineage, number)` means equal members, and a run installs the views of a lineage one by one;
-    * no two hosts of one lineage hold one partition, each under a lease, at the same time.
+    * equal `(generation, number)` means equal members, and a run installs the views of a generation one by one;
+    * no two hosts of one generation hold one partition, each under a lease, at the same time.
     """
 
     def __init__(self, seed: int) -> None:
@@ -231,18 +231,18 @@ class Network:
 
     def dissolve_the_hopeless(self) -> None:
         """Do what an operator does where all that could prove a death has died, too."""
-        lineage_states = {host.name: host.participant._agreement.lineage_state for host in self.up()}
+        generation_states = {host.name: host.participant._agreement.generation_state for host in self.up()}
         for host in self.up():
-            lineage_state = lineage_states[host.name]
-            if lineage_state is None:
+            generation_state = generation_states[host.name]
+            if generation_state is None:
                 continue
             # Also of a voter that was restarted: it has a view to vote on, and none in force.
             answering = [
                 other.participant.me.identity
                 for other in self.up()
-                if (theirs := lineage_states[other.name]) is not None and theirs.view == lineage_state.view
+                if (theirs := generation_states[other.name]) is not None and theirs.view == generation_state.view
             ]
-            if not is_quorum(lineage_state.view, answering, host.participant._agreement.death_proofs.proven):
+            if not is_quorum(generation_state.view, answering, host.participant._agreement.death_proofs.proven):
                 self.perform(host, host.participant.dissolve("an operator says so", self.now))
                 self._wake(host)
 
@@ -359,7 +359,7 @@ class Network:
         assert known == view.members
 
     def _check_owners(self, host: Host) -> None:
-        """Check that no other host of the lineage holds this host's partitions under a lease, in any view."""
+        """Check that no other host of the generation holds this host's partitions under a lease, in any view."""
         view = host.participant.view
         if view is None or host.lease_until <= self.now:
             return
@@ -646,7 +646,7 @@ def test_a_node_restarted_with_its_record_rejoins_within_three_seconds(
 
 @bounded
 @given(seed=seeds, size=st.integers(1, 5))
-def test_all_that_had_records_come_back_to_their_lineage(seed: int, size: int) -> None:
+def test_all_that_had_records_come_back_to_their_generation(seed: int, size: int) -> None:
     network = cluster(seed, size, has_disk=True)
     names = sorted(network.hosts)
     view = network.hosts["0"].participant.view

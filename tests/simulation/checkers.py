@@ -23,10 +23,10 @@ class Held:
 class Checker:
     """Checks the views and leases of a whole world.
 
-    * Each lineage has one decided view per number.
-    * Once any node has a lease under a view, no node outside that view has a lease under an older view of the lineage.
+    * Each generation has one decided view per number.
+    * Once any node has a lease under a view, no node outside that view has a lease under an older view of the generation.
     * No effect of an activation follows an effect of an activation from a later view.
-    * A member installs every view of its lineage in order, so it cannot miss a view that excludes it.
+    * A member installs every view of its generation in order, so it cannot miss a view that excludes it.
     * A node id never goes back to an older run.
     """
 
@@ -45,10 +45,10 @@ class Checker:
             raise Violation(f"I1: two views {view.number} of one lineage: {_ids(known)} and {_ids(view)}")
         if who not in {member.identity for member in view.members}:
             raise Violation(f"{name} installs a view that does not hold it")
-        lineage, number = self._installed.get(who, (view.lineage, 0))
-        if lineage == view.lineage and number >= view.number:
+        generation, number = self._installed.get(who, (view.lineage, 0))
+        if generation == view.lineage and number >= view.number:
             raise Violation(f"{name} goes back from view {number} to {view.number}")
-        if number and lineage == view.lineage and number + 1 != view.number:
+        if number and generation == view.lineage and number + 1 != view.number:
             raise Violation(f"{name} skips from view {number} to {view.number}")
         self._installed[who] = view.lineage, view.number
         self._check_runs(view)
@@ -56,7 +56,7 @@ class Checker:
         self.views = len(self._views)
 
     def _check_runs(self, view: View) -> None:
-        """Check that no node id goes back to an older run within a lineage."""
+        """Check that no node id goes back to an older run within a generation."""
         for number, step in ((view.number - 1, 1), (view.number + 1, -1)):
             other = self._views.get((view.lineage, number))
             for member in other.members if other is not None else ():
@@ -78,16 +78,16 @@ class Checker:
             if other.view.lineage == view.lineage and other.view.number < view.number:
                 self._compare(other, view, now)
 
-    def on_effect(self, name: str, lineage: str, partition: int, opened_in: int) -> None:
+    def on_effect(self, name: str, generation: str, partition: int, opened_in: int) -> None:
         """Check an effect of an activation that was opened in the given view."""
         self.effects += 1
-        last, by = self._effects.get((lineage, partition), (0, name))
+        last, by = self._effects.get((generation, partition), (0, name))
         if opened_in < last or (opened_in == last and by != name):
             raise Violation(
                 f"I3: {name} acts in partition {partition}, opened in view {opened_in}, "
                 f"after {by} did, opened in view {last}"
             )
-        self._effects[lineage, partition] = opened_in, name
+        self._effects[generation, partition] = opened_in, name
 
     def on_stop(self, name: str) -> None:
         self._leases.pop(name, None)

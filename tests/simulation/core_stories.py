@@ -10,7 +10,7 @@ from ringcast.discovery.agreement.joining import Founding
 from tests.simulation.world import World
 
 RECOVERY_SECONDS = 10.0
-"""Seconds after the last heal within which exactly one lineage must serve."""
+"""Seconds after the last heal within which exactly one generation must serve."""
 
 CALM = 0.15
 
@@ -24,7 +24,7 @@ class Outcome:
 
 
 class Stuck(AssertionError):
-    """The nodes did not recover to one serving lineage after the last fault."""
+    """The nodes did not recover to one serving generation after the last fault."""
 
 
 def run_story(seed: int, prepare: Callable[[World], None] | None = None) -> Outcome:
@@ -58,7 +58,7 @@ def run_story(seed: int, prepare: Callable[[World], None] | None = None) -> Outc
 
 
 def recover(world: World, faults: list[str]) -> None:
-    """Check that one stable lineage serves in time. Act as the operator where the protocol needs one."""
+    """Check that one stable generation serves in time. Act as the operator where the protocol needs one."""
     if world.run(RECOVERY_SECONDS, lambda: not world.trouble()) >= RECOVERY_SECONDS:
         # If all nodes with a proof of death have died, the protocol needs an operator.
         for machine in world.hopeless():

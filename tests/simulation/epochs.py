@@ -1,6 +1,6 @@
 """`Epochs`: checks that an older activation of a key never acts after a newer one.
 
-Each activation has an epoch, which grows from one activation of a key to the next within a lineage. The checks are:
+Each activation has an epoch, which grows from one activation of a key to the next within a generation. The checks are:
 
     on activation   no other node holds both an activation of the key and a lease
     on a turn       no turn of a newer epoch has begun
@@ -9,7 +9,7 @@ Each activation has an epoch, which grows from one activation of a key to the ne
 An effect carries a `mark` that names its activation. The checker searches all unencrypted writes for marks. A mark
 counts only in the process of its activation, so forwarded messages are ignored.
 
-Different lineages are not compared, and code may run without a lease if it has no effect.
+Different generations are not compared, and code may run without a lease if it has no effect.
 """
 
 from __future__ import annotations
@@ -40,10 +40,10 @@ def mark(name: str, key: object, epoch: int) -> str:
 
 @dataclass(slots=True)
 class Activation:
-    """The process, lineage and world time in which an activation was created."""
+    """The process, generation and world time in which an activation was created."""
 
     run: Run
-    lineage: str
+    generation: str
     since: float
 
 
@@ -71,7 +71,7 @@ class Epochs(Checker):
         self.made = self.turns = self.effects = 0
         self._sim = sim
         self._active: dict[tuple[str, Any], dict[Run, Activation]] = {}
-        self._lineages: dict[tuple[Run, Key, int], str] = {}
+        self._generations: dict[tuple[Run, Key, int], str] = {}
         self._turns: dict[tuple[str, Key], Latest] = {}
         self._effects: dict[tuple[str, Key], Latest] = {}
         sim.world.on_write = self._wrote
@@ -85,11 +85,11 @@ class Epochs(Checker):
         self.made += 1
         name = cell.kind.name.rpartition(":")[2]
         view = self._sim.lineage_of(machine)
-        self._lineages[(machine, run), (name, str(cell.key)), cell.epoch] = view
+        self._generations[(machine, run), (name, str(cell.key)), cell.epoch] = view
         places = self._active.setdefault((cell.kind.name, cell.key), {})
         for other, made in places.items():
             left = self._sim.lease_left(other[0]) if other[0] != machine else 0.0
-            if made.lineage == view and left > 0:
+            if made.generation == view and left > 0:
                 self.objections.append(
                     f"{now:.6f}: {cell.name} is made on {machine}, and {other[0]} has it since {made.since:.6f} and a "
                     f"lease for {left:.3f} s"
@@ -133,18 +133,18 @@ class Epochs(Checker):
         self, latest: dict[tuple[str, Key], Latest], loop: VirtualLoop, key: Key, epoch: int, what: str
     ) -> None:
         run = (loop.process.machine.name, loop.process.run)
-        lineage = self._lineages.get((run, key, epoch))
-        if lineage is None:
+        generation = self._generations.get((run, key, epoch))
+        if generation is None:
             return
         now = self._sim.now
-        known = latest.get((lineage, key))
+        known = latest.get((generation, key))
         if known is not None and (epoch < known.epoch or (epoch == known.epoch and run != known.run)):
             self.objections.append(
                 f"{now:.6f}: {key[0]}({key[1]!r}) on {run[0]} {what} of epoch {_shown(epoch)}, after one of epoch "
                 f"{_shown(known.epoch)} on {known.run[0]} at {known.now:.6f}"
             )
         else:
-            latest[lineage, key] = Latest(epoch, run, now)
+            latest[generation, key] = Latest(epoch, run, now)
 
 
 def _shown(epoch: int) -> str:

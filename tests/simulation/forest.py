@@ -139,7 +139,7 @@ class Forest(Checker):
     # ---- final checks --------------------------------------------------------------------------------
 
     def forget(self) -> None:
-        """Reset the expectations for a new lineage, whose registry is empty."""
+        """Reset the expectations for a new generation, whose registry is empty."""
         self.promised.clear()
         self.removed.clear()
         self._kept.clear()

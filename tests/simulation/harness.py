@@ -34,7 +34,7 @@ RECOVERY = 10.0
 """Virtual seconds after the last heal in which there must be one cluster that serves everything."""
 
 BEGIN_AGAIN = 20.0
-"""Like `RECOVERY`, after a lineage is permanently lost: nodes must search for another, time out, and found one."""
+"""Like `RECOVERY`, after a generation is permanently lost: nodes must search for another, time out, and found one."""
 
 
 class Harness:
@@ -45,8 +45,8 @@ class Harness:
         options: Additional node options for each machine.
         coming: Starts in progress.
         going: Leaves in progress.
-        operated: How often an operator had to dissolve a lineage.
-        started_over: How often a lineage was lost, and founding a new one took longer than `RECOVERY`.
+        operated: How often an operator had to dissolve a generation.
+        started_over: How often a generation was lost, and founding a new one took longer than `RECOVERY`.
     """
 
     def __init__(self, sim: Simulation, **options: Any) -> None:
@@ -256,12 +256,12 @@ class Harness:
 
     async def settled(self, lasting: float = 0.0) -> None:
         """Wait until the running nodes are one stable cluster, in which every key answers every node."""
-        before = self._lineages()
+        before = self._generations()
         try:
             await self._serving(RECOVERY)
         except AssertionError:
             hopeless = self.sim.hopeless()
-            begins_again = "none" in self._lineages() or self._lineages() != before
+            begins_again = "none" in self._generations() or self._generations() != before
             if not hopeless and not begins_again:
                 raise
             self.started_over += begins_again
@@ -283,10 +283,13 @@ class Harness:
                     f"{key} does not answer {name}: {self.outcomes.latest}"
                 )
 
-    def _lineages(self) -> set[str]:
-        """Return the nodes' lineages. Nodes that detect a permanently lost quorum found a new one."""
-        lineage_states = [self.sim.lineage_state_of(name) for name in self.sim.nodes]
-        return {lineage_state.view.lineage if lineage_state is not None else "none" for lineage_state in lineage_states}
+    def _generations(self) -> set[str]:
+        """Return the nodes' generations. Nodes that detect a permanently lost quorum found a new one."""
+        generation_states = [self.sim.lineage_state_of(name) for name in self.sim.nodes]
+        return {
+            generation_state.view.lineage if generation_state is not None else "none"
+            for generation_state in generation_states
+        }
 
     async def _serving(self, within: float) -> None:
         begun = self.sim.now

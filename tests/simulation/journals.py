@@ -101,19 +101,19 @@ class Acknowledged(Checker):
 class Safes(Registers):
     """Checks durable registers across activations.
 
-    With two lineages, each may have an activation, and only writes go through the store. A reply that changes nothing
+    With two generations, each may have an activation, and only writes go through the store. A reply that changes nothing
     may then be stale, and is not checked.
     """
 
     def __init__(self) -> None:
         super().__init__()
-        self.lineages: set[str] = set()
+        self.generations: set[str] = set()
 
     def viewed(self, now: float, machine: str, run: int, view: View, node_id: str) -> None:
-        self.lineages.add(view.lineage)
+        self.generations.add(view.lineage)
 
     def check(self, now: float) -> None:
-        if len(self.lineages) > 1:
+        if len(self.generations) > 1:
             saved = {
                 name: [call for call in calls if call.method == "write" or call.answer is True]
                 for name, calls in self.answered.items()

@@ -55,9 +55,9 @@ class Moving(Story):
 
 
 def lineage_of(world: World) -> str | None:
-    """Return the lineage of a world that has one."""
+    """Return the generation of a world that has one."""
     process = world.up()[0].process
-    return process.core.lineage if process is not None else None
+    return process.core.generation if process is not None else None
 
 
 def run_story(seed: int) -> Outcome:

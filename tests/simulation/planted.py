@@ -163,8 +163,8 @@ def orphan_not_finished(patch: Patch) -> None:
     patch.setattr(Voting, "needs_view", property(needs_view))
 
 
-def found_a_lineage(patch: Patch) -> None:
-    """Make each takeover found a lineage, as one beside an earlier release does. This is no bug."""
+def found_a_generation(patch: Patch) -> None:
+    """Make each takeover found a generation, as one beside an earlier release does. This is no bug."""
 
     def may_carry_on(self: Arbiter, state: object) -> bool:
         return False

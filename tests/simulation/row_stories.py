@@ -44,12 +44,12 @@ class Mode(enum.Enum):
     """As `STORE`, with the rules of 973eae86."""
 
 
-class OneLineage(Checker):
-    """Checks, besides the invariants within a lineage, those between lineages.
+class OneGeneration(Checker):
+    """Checks, besides the invariants within a generation, those between generations.
 
-    * Members whose views all ask that the store decide never act in two lineages at once.
-    * After a lineage was taken over, none of its members acts, whatever their settings.
-    * If all nodes ask, a lineage that acts has higher view numbers than all that have acted before.
+    * Members whose views all ask that the store decide never act in two generations at once.
+    * After a generation was taken over, none of its members acts, whatever their settings.
+    * If all nodes ask, a generation that acts has higher view numbers than all that have acted before.
     * No view has members of both the store and its copy. The other invariants are about the store alone.
     """
 
@@ -68,8 +68,8 @@ class OneLineage(Checker):
         if len({member.id.partition(".")[0] in self.on_copy for member in view.members}) > 1:
             raise Violation(f"two stores: view {view.number} has members on the store and on its copy")
 
-    def on_takeover(self, lineage: str, now: float) -> None:
-        self._taken_over.add(lineage)
+    def on_takeover(self, generation: str, now: float) -> None:
+        self._taken_over.add(generation)
         for name, held in self._leases.items():
             self._check_taken(name, held.view, now, held.until)
 
@@ -82,8 +82,8 @@ class OneLineage(Checker):
             is_other = held.view.lineage != view.lineage and held.until > now and other not in self.on_copy
             if is_other and is_decided_by_store(view) and is_decided_by_store(held.view):
                 raise Violation(f"two lineages: {name} acts, and {other} for {held.until - now:.4f} s more")
-        lineage, number = self._highest
-        if self.is_uniform and lineage != view.lineage and view.number <= number:
+        generation, number = self._highest
+        if self.is_uniform and generation != view.lineage and view.number <= number:
             raise Violation(f"epochs fall: {name} acts under view {view.number}, after another lineage's {number}")
         if view.number > number:
             self._highest = view.lineage, view.number
@@ -105,7 +105,7 @@ class RowWorld(World):
 
     def __init__(self, seed: int, *, trusts_refusal: bool = True) -> None:
         super().__init__(seed, trusts_refusal=trusts_refusal)
-        self.checker = self.lineages = OneLineage()
+        self.checker = self.generations = OneGeneration()
         self.row: Row | None = None
         self.copy: Row | None = None
         """The row in the store's copy."""
@@ -146,13 +146,13 @@ class RowWorld(World):
 
     def use_copy(self, name: str) -> None:
         """Give a machine that has not started yet a copy of the store, which all such machines share."""
-        if not self.lineages.on_copy:
+        if not self.generations.on_copy:
             self.copy = self.row
-        self.lineages.on_copy.add(name)
+        self.generations.on_copy.add(name)
 
     def start(self, name: str, founding: Founding | None = None) -> Process:
         mode = self.mode_of(name)
-        self.lineages.is_uniform &= mode in (Mode.STORE, Mode.WITHOUT_STORE, Mode.RELEASED)
+        self.generations.is_uniform &= mode in (Mode.STORE, Mode.WITHOUT_STORE, Mode.RELEASED)
         timeout = self.timeouts.get(name, T) if mode in (Mode.STORE, Mode.MAJORITY, Mode.RELEASED) else None
         return super().start(name, replace(founding or self.founding, row_timeout=timeout))
 
@@ -192,17 +192,17 @@ class RowWorld(World):
         return self.rng.uniform(0, 3 * T) if is_late else self.store_delay * self.rng.uniform(0.2, 1.0)
 
     def _serve(self, machine: Machine, process: Process, request: _Request) -> None:
-        is_on_copy = machine.name in self.lineages.on_copy
+        is_on_copy = machine.name in self.generations.on_copy
         before, new = self.copy if is_on_copy else self.row, request.new
         is_swapped = new is not None and before == request.expected
         if is_swapped and (is_on_copy or self.is_subscribed):
             self.copy = new
         if new is not None and is_swapped and not is_on_copy:
             self.row = new
-            self.note("swap", machine.name, new.lineage, new.number)
-            if before is not None and before.decides and before.lineage != new.lineage:
+            self.note("swap", machine.name, new.generation, new.number)
+            if before is not None and before.decides and before.generation != new.generation:
                 self.takeovers += bool(before.addresses)
-                self.lineages.on_takeover(before.lineage, self.now)
+                self.generations.on_takeover(before.generation, self.now)
             elif before is not None and before.decides and new.number > before.number:
                 self.takeovers += follows_row(process.core.me) and not new.is_announced and _is_own_view(process, new)
         self.on_served(machine.name)
@@ -230,7 +230,7 @@ class RowWorld(World):
     def trouble(self) -> list[str]:
         """Add a fault that outlasts the healing: the late swap of an ended process, until every node has read it.
 
-        It looks like the beat of a live lineage, so a member of another one must yield to it.
+        It looks like the beat of a live generation, so a member of another one must yield to it.
         """
         running = [machine.process for machine in self.machines.values()]
         is_haunted = any(
@@ -256,12 +256,12 @@ _MIXES = (
 
 def _is_own_view(process: Process, row: Row) -> bool:
     """Return whether a swap decides the view that it names, rather than report one."""
-    state = process.core.lineage_state
+    state = process.core.generation_state
     return state is not None and state.view.number + 1 == row.number
 
 
 def run_row_story(seed: int) -> Outcome:
-    """Run one seed's scenario, and raise if an invariant is violated, or the nodes do not end up in one lineage."""
+    """Run one seed's scenario, and raise if an invariant is violated, or the nodes do not end up in one generation."""
     rng = random.Random(seed)
     world = RowWorld(rng.getrandbits(64), trusts_refusal=rng.random() < 0.85)
     modes = rng.choice(_MIXES)
@@ -276,7 +276,7 @@ def run_row_story(seed: int) -> Outcome:
         story.inject()
         world.run(rng.choice((0.0, rng.uniform(0, 0.3), rng.uniform(0, 1.5), rng.uniform(1.0, 6.0))))
     story.end()
-    if not world.lineages.is_uniform:
+    if not world.generations.is_uniform:
         recover(world, faults)
     elif world.run(RECOVERY_SECONDS, lambda: not world.trouble()) >= RECOVERY_SECONDS:
         raise Stuck("; ".join(world.trouble()))
@@ -338,7 +338,7 @@ class RowStory:
             case _:
                 name, mode = rng.choice(names), rng.choice(self._modes)
                 if world.machines[name].has_disk and mode is not world.mode_of(name):
-                    world.lineages.has_changed_voters = True
+                    world.generations.has_changed_voters = True
                     mode = Mode.OLD if mode is Mode.WITHOUT_STORE and Mode.OLD in self._modes else mode
                 if not (world.machines[name].has_disk and mode is Mode.WITHOUT_STORE):
                     world.modes[name] = mode
@@ -347,7 +347,7 @@ class RowStory:
     def end(self) -> None:
         """Heal all faults, and see to it that a node with a store stays."""
         world = self._world
-        for name in sorted(world.lineages.on_copy):
+        for name in sorted(world.generations.on_copy):
             world.kill(name)
             world.machines[name].has_left = True
         self._story.end()

@@ -14,7 +14,7 @@ from tests.simulation.world import World
 
 
 def settled(size: int, seed: int, *, has_disk: bool = False) -> World:
-    """Return a world with one lineage of machines 0, 1, …, by seniority."""
+    """Return a world with one generation of machines 0, 1, …, by seniority."""
     world = World(seed)
     for i in range(size):
         world.add(str(i), has_disk=has_disk)
@@ -57,8 +57,8 @@ def sealed(world: World, name: str) -> bool:
     process = world.machines[name].process
     return (
         process is not None
-        and process.core.lineage_state is not None
-        and process.core.lineage_state.voting.voter.is_sealed
+        and process.core.generation_state is not None
+        and process.core.generation_state.voting.voter.is_sealed
     )
 
 

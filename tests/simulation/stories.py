@@ -128,7 +128,7 @@ async def cold(sim: Simulation) -> None:
             harness.start_soon(name)
         await asyncio.gather(*harness.coming)
         await harness.settled()
-        lineage = sim.nodes[names[0]].view.lineage
+        generation = sim.nodes[names[0]].view.lineage
         for _ in range(2):
             for name in names:
                 rng.choice((sim.kill, sim.power_off))(name)
@@ -137,7 +137,7 @@ async def cold(sim: Simulation) -> None:
                 harness.start_soon(name)
                 await asyncio.sleep(rng.choice((0.0, rng.uniform(0, 1))))
             await harness.settled(lasting=rng.uniform(0, 5))
-            assert sim.nodes[names[0]].view.lineage == lineage, (
+            assert sim.nodes[names[0]].view.lineage == generation, (
                 "a new lineage was founded although all nodes had their records"
             )
         await harness.finish()

@@ -35,7 +35,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + COUNT))
-def test_every_story_ends_in_one_lineage_that_serves(seed: int) -> None:
+def test_every_story_ends_in_one_generation_that_serves(seed: int) -> None:
     try:
         run_story(seed)
     except AssertionError as error:

@@ -25,16 +25,16 @@ def agreement_of(c: Cluster, number: int) -> Agreement:
 
 
 @simulated
-async def test_an_applicant_to_an_abandoned_lineage_looks_for_another_at_once() -> None:
+async def test_an_applicant_to_an_abandoned_generation_looks_for_another_at_once() -> None:
     """Two of three are killed, with their votes; one of them is started again before the third gives up."""
     async with cluster(3) as c:
         lost = c.node(0).node.view.lineage
         await c.kill(1)
         await c.kill(2)
         starting = asyncio.ensure_future(c.start(1))
-        await c.until(lambda: c.node(1).is_running and agreement_of(c, 1).lineage == lost, 5, "an application")
-        await c.until(lambda: agreement_of(c, 0).lineage != lost, 10, "the end of the lost lineage")
-        took = await c.until(lambda: agreement_of(c, 1).lineage != lost, 10, "another look")
+        await c.until(lambda: c.node(1).is_running and agreement_of(c, 1).generation == lost, 5, "an application")
+        await c.until(lambda: agreement_of(c, 0).generation != lost, 10, "the end of the lost lineage")
+        took = await c.until(lambda: agreement_of(c, 1).generation != lost, 10, "another look")
         assert took < 2 * LOCAL.retry
         await starting
         assert await c.settled() < 4 * LOCAL.discovery_window

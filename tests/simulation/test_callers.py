@@ -110,7 +110,7 @@ def test_gateways_that_are_cut_off_found_nothing_and_help_no_expected_host_to() 
             await start(sim, 0, 3)
             await sim.start("gateway", **GATEWAY, expect=3)
             assert await add(sim, "gateway") == 1
-            lineage = sim.lineage_of("gateway")
+            generation = sim.lineage_of("gateway")
             sim.machine("late")
             sim.partition(["gateway", "late"], ["host-0", "host-1", "host-2"])
             late = asyncio.ensure_future(sim.start("late", expect=3))
@@ -120,7 +120,7 @@ def test_gateways_that_are_cut_off_found_nothing_and_help_no_expected_host_to() 
             sim.heal()
             await late
             await sim.until(lambda: sim.agree(5) and not sim.serves(), 60, "one cluster")
-            assert sim.lineage_of("late") == lineage
+            assert sim.lineage_of("late") == generation
             assert await add(sim, "gateway") == 2
 
     run(main, 0)

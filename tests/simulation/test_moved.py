@@ -24,7 +24,7 @@ def test_all_come_back_at_once_with_other_addresses_and_are_the_same_cluster(siz
     world = settled(size, 1, has_disk=True)
     process = world.machines["0"].process
     assert process is not None
-    lineage = process.core.lineage
+    generation = process.core.generation
     names = sorted(world.machines)
     for name in names:
         world.kill(name)
@@ -34,7 +34,7 @@ def test_all_come_back_at_once_with_other_addresses_and_are_the_same_cluster(siz
     for name in names:
         world.start(name)
     recover(world)
-    assert {machine.process.core.lineage for machine in world.up() if machine.process is not None} == {lineage}
+    assert {machine.process.core.generation for machine in world.up() if machine.process is not None} == {generation}
 
 
 def test_a_moved_majority_continues_without_the_missing_members() -> None:

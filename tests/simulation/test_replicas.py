@@ -32,7 +32,7 @@ from ringcast.runtime.stores import MemoryStore
 from ringcast.runtime.stores.registers import RowRegister
 from ringcast.security.secret import Key, Secret
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
-from tests.simulation.planted import found_a_lineage
+from tests.simulation.planted import found_a_generation
 
 KEYS = range(8)
 started: list[object] = []
@@ -130,7 +130,7 @@ async def test_spawned_actors_and_pools_return_after_a_takeover_with_their_refs(
     size: int, carries_on: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if not carries_on:
-        found_a_lineage(monkeypatch)
+        found_a_generation(monkeypatch)
     async with cluster(size, **STORE) as c:
         node = c.node(0)
         stopped, *rooms = [await node.spawn(props(Room), name) for name in ("stopped", "lobby", None, None, None)]
@@ -457,7 +457,7 @@ async def test_a_node_that_stands_by_joins_once_there_is_a_route_or_leaves_at_on
 
 
 @simulated
-async def test_a_majority_goes_on_without_the_store_and_yields_to_a_lineage_that_has_taken_the_row(
+async def test_a_majority_goes_on_without_the_store_and_yields_to_a_generation_that_has_taken_the_row(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with cluster(0) as c:

@@ -10,8 +10,8 @@ import pytest
 
 from ringcast.discovery.agreement import arbiter
 from ringcast.discovery.agreement.arbiter import REQUESTS, Arbiter
+from ringcast.discovery.agreement.generation import GenerationState
 from ringcast.discovery.agreement.joining import Founding, Joiner
-from ringcast.discovery.agreement.lineage import LineageState
 from ringcast.discovery.agreement.row_watch import RowWatch
 from ringcast.discovery.cluster_row import MARGIN, Row
 from ringcast.discovery.messages.agreement import Accept, Decided
@@ -23,7 +23,7 @@ Patch = pytest.MonkeyPatch
 
 
 def settled(*modes: Mode, has_disk: bool = False) -> RowWorld:
-    """Return a world with one lineage of the machines 0, 1, …, whose clocks run the slower the older they are."""
+    """Return a world with one generation of the machines 0, 1, …, whose clocks run the slower the older they are."""
     world = RowWorld(1)
     for number, mode in enumerate(modes):
         add(world, str(number), mode, has_disk=has_disk, drift=0.005 if number else -0.005)
@@ -79,7 +79,7 @@ def majority_without_the_store() -> None:
 
 
 def paused_before_the_answer() -> None:
-    """A member reads the answer to its last beat only after its lineage was taken over."""
+    """A member reads the answer to its last beat only after its generation was taken over."""
     world = settled(Mode.STORE)
     add(world, "new")
     world.cut(["new"])
@@ -99,7 +99,7 @@ def paused_before_the_answer() -> None:
 
 
 def paused_between_two_reads() -> None:
-    """A member learns late of a beat of another, which was the lineage's last."""
+    """A member learns late of a beat of another, which was the generation's last."""
     world = settled(Mode.STORE, Mode.STORE, Mode.STORE)
     world.without_store = {"1", "2"}
     world.run(T / 2)
@@ -157,19 +157,19 @@ def always(value: object) -> Callable[..., object]:
 
 def found_without_the_row(patch: Patch) -> None:
     patch.setattr(Arbiter, "holds_back", always(False))
-    found: Any = LineageState.begin
+    found: Any = GenerationState.begin
 
-    def begin(self: LineageState, now: float) -> object:
+    def begin(self: GenerationState, now: float) -> object:
         self.anchored_until = now + T
         return found(self, now)
 
-    patch.setattr(LineageState, "begin", begin)
+    patch.setattr(GenerationState, "begin", begin)
 
 
 def found_on_a_live_row(patch: Patch) -> None:
     is_free: Any = Arbiter._is_free
 
-    def is_free_for_joiners(self: Arbiter, standing: LineageState | Joiner, now: float) -> bool:
+    def is_free_for_joiners(self: Arbiter, standing: GenerationState | Joiner, now: float) -> bool:
         return (isinstance(standing, Joiner) and self.watch.is_current(now)) or is_free(self, standing, now)
 
     patch.setattr(Arbiter, "_is_free", is_free_for_joiners)
@@ -195,7 +195,7 @@ def anchor_at_the_answer_to_a_read(patch: Patch) -> None:
 
 
 def no_gate(patch: Patch) -> None:
-    patch.setattr(LineageState, "_until", property(lambda self: self._lease.until))
+    patch.setattr(GenerationState, "_until", property(lambda self: self._lease.until))
 
 
 def take_over_early(patch: Patch) -> None:
@@ -210,7 +210,7 @@ def admit_without_opening(patch: Patch) -> None:
 
 
 def vouch_without_an_anchor(patch: Patch) -> None:
-    patch.setattr(LineageState, "_can_vouch_for", always(True))
+    patch.setattr(GenerationState, "_can_vouch_for", always(True))
 
 
 def count_from_one(patch: Patch) -> None:
@@ -243,7 +243,7 @@ def test_a_planted_bug_is_found_by_its_schedule(plant: Callable[[Patch], None], 
 
 
 @pytest.mark.parametrize("seed", [*range(6), 267, 2471, 2678, 4522])
-def test_every_story_ends_in_one_lineage_that_serves(seed: int) -> None:
+def test_every_story_ends_in_one_generation_that_serves(seed: int) -> None:
     run_row_story(seed)
 
 
@@ -260,7 +260,7 @@ def test_a_failover_that_loses_only_beats_is_harmless() -> None:
     world.run(2 * T)
     world.row = old
     assert world.run(3 * T, lambda: len(world.serving()) < 2) == 3 * T
-    assert row_of(world).lineage == old.lineage
+    assert row_of(world).generation == old.generation
 
 
 def test_a_row_that_vanishes_is_not_free_at_once() -> None:
@@ -297,13 +297,13 @@ def test_the_last_member_leaves_although_the_store_is_away() -> None:
     assert row_of(world).addresses
 
 
-def test_a_lone_node_with_its_votes_goes_on_in_its_lineage() -> None:
+def test_a_lone_node_with_its_votes_goes_on_in_its_generation() -> None:
     world = settled(Mode.STORE, has_disk=True)
-    lineage = row_of(world).lineage
+    generation = row_of(world).generation
     world.kill("0")
     world.start("0")
     until(world, lambda: world.serving() == {"0"})
-    assert row_of(world).lineage == lineage
+    assert row_of(world).generation == generation
 
 
 @pytest.mark.parametrize(("mode", "waits"), [(Mode.MAJORITY, False), (Mode.STORE, True)])
@@ -317,10 +317,10 @@ def test_the_end_of_a_lone_process_frees_the_row_unless_the_store_decides(mode: 
 
 def test_a_node_that_leaves_while_it_takes_the_row_founds_nothing() -> None:
     world = settled(Mode.RELEASED, Mode.STORE)
-    lineage = row_of(world).lineage
+    generation = row_of(world).generation
     world.silence("0")
     world.store_delay = 0.2
-    until(world, lambda: row_of(world).lineage != lineage, 3 * T)
+    until(world, lambda: row_of(world).generation != generation, 3 * T)
     world.leave("1")
     world.run(T / 2, lambda: bool(world.serving()))
     assert not world.serving()
@@ -357,13 +357,13 @@ def test_a_row_that_was_opened_in_vain_is_closed_again() -> None:
 @pytest.mark.parametrize("mode", [Mode.STORE, Mode.MAJORITY])
 def test_nodes_that_have_taken_the_row_merge_into_a_larger_cluster_of_an_older_release(mode: Mode) -> None:
     world = settled(Mode.OLD, Mode.OLD, Mode.OLD)
-    [lineage] = {machine.process.core.lineage for machine in world.up() if machine.process is not None}
+    [generation] = {machine.process.core.generation for machine in world.up() if machine.process is not None}
     add(world, "new", mode)
     world.cut(["new"])
     until(world, lambda: "new" in world.serving())
     recover(world)
     assert world.run(2 * T, lambda: bool(world.trouble())) == 2 * T
-    assert row_of(world).lineage == lineage
+    assert row_of(world).generation == generation
 
 
 def test_a_host_does_not_join_callers_that_have_no_store() -> None:
@@ -379,7 +379,7 @@ def test_a_host_does_not_join_callers_that_have_no_store() -> None:
 
 def test_a_cluster_of_an_older_release_gets_the_row_with_its_first_new_node_and_can_go_back() -> None:
     world = settled(Mode.OLD, Mode.OLD, Mode.OLD)
-    lineages: set[str] = set()
+    generations: set[str] = set()
     for mode in (Mode.STORE, Mode.OLD):
         for name in sorted(world.machines):
             world.leave(name)
@@ -389,8 +389,8 @@ def test_a_cluster_of_an_older_release_gets_the_row_with_its_first_new_node_and_
             until(world, lambda: not world.trouble())
             world.run(0.1)
             assert row_of(world).decides == (set(world.modes.values()) == {Mode.STORE})
-            lineages.add(row_of(world).lineage)
-    assert len(lineages) == 1
+            generations.add(row_of(world).generation)
+    assert len(generations) == 1
 
 
 def test_a_member_that_alone_lacks_the_store_steps_aside() -> None:
@@ -436,7 +436,7 @@ def test_a_majority_yields_only_to_a_live_row_of_its_own_cluster() -> None:
 
     def beat(is_foreign: bool) -> None:
         for _ in range(3):
-            world.row = replace(mine, lineage="other", nonce=str(world.now), is_foreign=is_foreign)
+            world.row = replace(mine, generation="other", nonce=str(world.now), is_foreign=is_foreign)
             world.run(T / REQUESTS)
 
     beat(is_foreign=True)
@@ -463,20 +463,20 @@ def test_only_a_signed_row_is_believed_about_its_timeout(is_foreign: bool) -> No
 
 def test_a_damaged_row_is_not_blamed_on_another_secret() -> None:
     world = settled(Mode.MAJORITY)
-    world.row = replace(row_of(world), lineage="", nonce="damaged", is_foreign=True, is_damaged=True)
+    world.row = replace(row_of(world), generation="", nonce="damaged", is_foreign=True, is_damaged=True)
     world.run(3 * T)
     assert ["row is damaged" in warning.what for warning in world.warnings] == [True]
     assert not row_of(world).is_foreign
 
 
-def test_an_applicant_turns_to_the_lineage_that_has_taken_over() -> None:
+def test_an_applicant_turns_to_the_generation_that_has_taken_over() -> None:
     world = settled(Mode.STORE, Mode.RELEASED, Mode.STORE)
     isolate(world, "0")
     world.silence("1")
     world.add("new")
     world.start("new", Founding(is_allowed=False))
     world.blocked |= {("new", "2"), ("2", "new")}
-    until(world, lambda: (process := world.machines["new"].process) is not None and process.core.lineage is not None)
+    until(world, lambda: (process := world.machines["new"].process) is not None and process.core.generation is not None)
     assert "the cluster that it has found" in waits_for(world, "new")
     until(world, lambda: "at host-2:1: none of them answers" in waits_for(world, "new"))
     recover(world)

@@ -10,9 +10,9 @@ import pytest
 
 from ringcast.discovery.agreement import agreement, arbiter
 from ringcast.discovery.agreement.arbiter import Arbiter
+from ringcast.discovery.agreement.generation import GenerationState
 from ringcast.discovery.agreement.guests import GUESTS_MAX
 from ringcast.discovery.agreement.joining import Founding
-from ringcast.discovery.agreement.lineage import LineageState
 from ringcast.discovery.agreement.voter import Voter
 from ringcast.discovery.cluster_row import Guest, Row
 from ringcast.discovery.member import Identity
@@ -60,14 +60,14 @@ def majority_that_returns_to_the_store() -> None:
 def majority_that_decides_as_it_loses_the_store() -> None:
     """The row announces a view, which the others decide. A voter that has missed that must not decide another."""
     world = stores(3)
-    lineage = row_of(world).lineage
+    generation = row_of(world).generation
     world.cut(["2"])
     until(world, lambda: row_of(world).is_announced)
     world.run(T / 4)
     world.without_store = {"0", "1"}
     until(world, lambda: world.takeovers == 1)
     world.run(T)
-    assert (world.serving(), row_of(world).lineage == lineage) == ({"2"}, False)
+    assert (world.serving(), row_of(world).generation == generation) == ({"2"}, False)
     recover(world)
 
 
@@ -144,14 +144,14 @@ def announce_without_a_promise(patch: Patch) -> None:
 def spare_after_the_announcement(patch: Patch) -> None:
     follow_own: Any = Arbiter._follow_own
 
-    def follow_and_spare(self: Arbiter, state: LineageState, row: Row, now: float) -> object:
+    def follow_and_spare(self: Arbiter, state: GenerationState, row: Row, now: float) -> object:
         return follow_own(self, state, row, now) + state.spare(self._sent_at)
 
     patch.setattr(Arbiter, "_follow_own", follow_and_spare)
 
 
 def keep_a_lease_without_an_anchor(patch: Patch) -> None:
-    patch.setattr(LineageState, "_doubt_lease", always(None))
+    patch.setattr(GenerationState, "_doubt_lease", always(None))
 
 
 def carry_on_after_the_announcement(patch: Patch) -> None:
@@ -224,13 +224,13 @@ def test_of_two_halves_with_the_store_one_goes_on_and_the_other_stands_by() -> N
     recover(world)
 
 
-def test_survivors_without_a_voter_found_a_lineage() -> None:
+def test_survivors_without_a_voter_found_a_generation() -> None:
     world = stores(8)
-    lineage = row_of(world).lineage
+    generation = row_of(world).generation
     for name in "0123456":
         world.silence(name)
     until(world, lambda: not world.trouble())
-    assert row_of(world).lineage != lineage
+    assert row_of(world).generation != generation
 
 
 def test_a_survivor_goes_before_a_newcomer() -> None:
@@ -263,14 +263,14 @@ def test_voters_that_were_left_out_start_over_once_the_survivor_has_gone_too() -
 
 
 @pytest.mark.parametrize("modes", [(Mode.RELEASED, Mode.STORE), (Mode.STORE, Mode.RELEASED)])
-def test_beside_the_earlier_release_a_survivor_founds_a_lineage(modes: tuple[Mode, Mode]) -> None:
+def test_beside_the_earlier_release_a_survivor_founds_a_generation(modes: tuple[Mode, Mode]) -> None:
     if released_agreement() is None:
         pytest.skip("the git history is not here")
     world = settled(*modes)
-    lineage = row_of(world).lineage
+    generation = row_of(world).generation
     world.silence("0")
     until(world, lambda: not world.trouble())
-    assert row_of(world).lineage != lineage
+    assert row_of(world).generation != generation
 
 
 def test_beside_another_cluster_s_row_no_proof_is_asked_and_a_node_that_needs_the_row_says_so() -> None:
@@ -280,7 +280,7 @@ def test_beside_another_cluster_s_row_no_proof_is_asked_and_a_node_that_needs_th
     add(world, "apart")
     world.cut(["apart"])
     for _ in range(20):
-        world.row = replace(mine, lineage="other", nonce=str(world.now), is_foreign=True)
+        world.row = replace(mine, generation="other", nonce=str(world.now), is_foreign=True)
         world.run(T / 10)
     assert world.serving() == {"0", "new"}
     assert "another secret" in waits_for(world, "apart")

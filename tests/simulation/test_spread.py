@@ -44,7 +44,7 @@ class Rack(World):
         return super().start(name)
 
     def perform(self, machine: Machine, process: Process, effects: Iterable[Effect]) -> None:
-        state = process.core.lineage_state
+        state = process.core.generation_state
         if self._is_older[machine.name] and state is not None:
             view = state.view
             if all(MACHINE in member.features for member in view.members):
@@ -63,23 +63,25 @@ class Rack(World):
         self.run(RECOVERY_SECONDS, lambda: not self.trouble())
         assert not self.trouble()
 
-    def lineages(self) -> set[str | None]:
-        return {machine.process.core.lineage for machine in self.up() if machine.process is not None}
+    def generations(self) -> set[str | None]:
+        return {machine.process.core.generation for machine in self.up() if machine.process is not None}
 
 
 @pytest.mark.parametrize(
     ("workers", "lost"),
     [((4, 1, 1), "a"), ((4, 1, 1), "c"), ((4, 4, 4), "a"), ((3, 2, 1, 1), "a"), ((3, 3, 1, 1, 1), "ab"), ((4, 4), "b")],
 )
-def test_the_lineage_goes_on_when_a_minority_of_the_machines_falls_silent(workers: tuple[int, ...], lost: str) -> None:
+def test_the_generation_goes_on_when_a_minority_of_the_machines_falls_silent(
+    workers: tuple[int, ...], lost: str
+) -> None:
     world = Rack(0)
     world.fill(workers)
-    before = world.lineages()
+    before = world.generations()
     for name in world.machines:
         if name[0] in lost:
             world.silence(name)
     world.settle()
-    assert world.lineages() == before
+    assert world.generations() == before
 
 
 def test_voters_spread_once_the_last_older_member_is_replaced() -> None:

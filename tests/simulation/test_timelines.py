@@ -169,11 +169,11 @@ def test_two_that_were_parted_continue_in_the_same_view(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("size", [1, 2, 3, 5])
-def test_nodes_restarted_with_their_records_resume_their_lineage(size: int, seed: int) -> None:
+def test_nodes_restarted_with_their_records_resume_their_generation(size: int, seed: int) -> None:
     world = cluster(size, seed, has_disk=True)
     process = world.machines["0"].process
     assert process is not None
-    lineage, before = process.core.lineage, max(numbers(world))
+    generation, before = process.core.generation, max(numbers(world))
     for name in world.machines:
         world.kill(name)
     for name in world.machines:
@@ -181,12 +181,12 @@ def test_nodes_restarted_with_their_records_resume_their_lineage(size: int, seed
     settle(world, 10.0)
     process = world.machines["0"].process
     assert process is not None
-    assert process.core.lineage == lineage
+    assert process.core.generation == generation
     assert min(numbers(world)) > before
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_two_lineages_that_meet_are_one_soon(seed: int) -> None:
+def test_two_generations_that_meet_are_one_soon(seed: int) -> None:
     world = World(seed, profile=LAN)
     world.patience = 2.4, 3.7
     for i in range(5):

@@ -37,7 +37,7 @@ class TreeWorkload:
         self.history: list[str] = []
         self._number = 0
         self._besides: list[asyncio.Task[None]] = []
-        self._lineage = ""
+        self._generation = ""
         sim.observers.append(self.forest)
 
     def in_background(self, work: Any) -> None:
@@ -119,9 +119,9 @@ class TreeWorkload:
         await asyncio.gather(*self._besides, *self.harness.going)
         self._besides.clear()
         await self.harness.settled()
-        lineage = next(iter(self.sim.nodes.values())).view.lineage
-        if lineage != self._lineage:
-            self._lineage = lineage
+        generation = next(iter(self.sim.nodes.values())).view.lineage
+        if generation != self._generation:
+            self._generation = generation
             self.forest.forget()
         begun = self.sim.now
         while trouble := self.forest.missing() or self.forest.look_at_rows():

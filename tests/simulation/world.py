@@ -459,8 +459,8 @@ class World:
         if turn is None or (machine.process is not process and process.run not in self.zombies):
             return
         if self._may_release(machine, process):
-            lineage, opened_in = turn
-            self.checker.on_effect(machine.name, lineage, partition, opened_in)
+            generation, opened_in = turn
+            self.checker.on_effect(machine.name, generation, partition, opened_in)
         if machine.process is process and process.share.leave(partition):
             self.hand_over(machine, process, process.handoff.emptied(self.local(machine)))
             self._wake(machine)
@@ -644,29 +644,29 @@ class World:
         return [machine for machine in self.machines.values() if machine.is_up]
 
     def hopeless(self) -> list[Machine]:
-        """Return the machines whose lineage has permanently lost its quorum, which only an operator can know."""
+        """Return the machines whose generation has permanently lost its quorum, which only an operator can know."""
         lost: list[Machine] = []
-        lineage_states = {m.name: m.process.core.lineage_state for m in self.up() if m.process is not None}
+        generation_states = {m.name: m.process.core.generation_state for m in self.up() if m.process is not None}
         for machine in self.up():
-            lineage_state = lineage_states[machine.name]
-            if lineage_state is None or machine.process is None:
+            generation_state = generation_states[machine.name]
+            if generation_state is None or machine.process is None:
                 continue
-            view = lineage_state.view
+            view = generation_state.view
             answering = [
                 other.me.identity
-                for other in lineage_states.values()
+                for other in generation_states.values()
                 if other is not None and other.view.lineage == view.lineage
             ]
             ahead = any(
                 other is not None and other.view.lineage == view.lineage and other.view.number > view.number
-                for other in lineage_states.values()
+                for other in generation_states.values()
             )
             if not ahead and not is_quorum(view, answering, machine.process.core.death_proofs.proven):
                 lost.append(machine)
         return lost
 
     def dissolve(self, machine: Machine) -> None:
-        """Dissolve the lineage, as an operator would."""
+        """Dissolve the generation, as an operator would."""
         process = machine.process
         assert process is not None
         self.note("dissolve", machine.name)
@@ -675,7 +675,7 @@ class World:
         self._wake(machine)
 
     def trouble(self) -> list[str]:
-        """Return why the running nodes are not exactly one serving lineage."""
+        """Return why the running nodes are not exactly one serving generation."""
         found: list[str] = []
         running = [(machine, machine.process) for machine in self.machines.values() if machine.process is not None]
         members = sorted(process.core.me.identity for _, process in running)
@@ -688,14 +688,14 @@ class World:
         if unopened:
             found.append(f"partitions {sorted(unopened)} are open nowhere")
         for machine, process in running:
-            lineage_state = process.core.lineage_state
-            if lineage_state is None:
+            generation_state = process.core.generation_state
+            if generation_state is None:
                 found.append(f"{machine.name} belongs to no lineage")
-            elif sorted(member.identity for member in lineage_state.view.members) != members:
-                view = lineage_state.view
+            elif sorted(member.identity for member in generation_state.view.members) != members:
+                view = generation_state.view
                 found.append(f"{machine.name} has view {view.number} of {[m.id for m in view.members]}")
-            elif lineage_state.voting.needs_view:
+            elif generation_state.voting.needs_view:
                 found.append(f"{machine.name} is sealed or frozen")
-            elif not lineage_state.is_serving(self.local(machine)):
+            elif not generation_state.is_serving(self.local(machine)):
                 found.append(f"{machine.name} has no lease")
         return found

@@ -432,7 +432,7 @@ class Record:
 
         self.faults: list[Fault] = []
         self.views: list[float] = []
-        self.lineages: set[str] = set()
+        self.generations: set[str] = set()
         self.most_lost = 0
         """The most members that one view has removed."""
         self.leaving: dict[str, float] = {}
@@ -520,8 +520,8 @@ class Record:
 
     @property
     def was_taken_over(self) -> bool:
-        """Whether the store has let a second lineage begin, or one go on without an actor's node and both backups."""
-        return "arbiter" in self.on and (len(self.lineages) > 1 or self.most_lost > 2)
+        """Whether the store has let a second generation begin, or one go on without an actor's node and both backups."""
+        return "arbiter" in self.on and (len(self.generations) > 1 or self.most_lost > 2)
 
     def was_frozen(
         self, process: str, since: float, until: float, by: tuple[str, ...] = ("pause", "suspend", "block")

@@ -302,13 +302,13 @@ def test_the_plugin_runs_each_test_with_many_seeds_and_says_how_to_replay(pytest
 @simulated
 async def test_nodes_that_lose_their_power_come_back_with_their_records() -> None:
     async with cluster(3, data_dir="/var/lib/ringcast") as c:
-        ids, lineage = [node.id for node in c.nodes], c.node(0).node.view.lineage
+        ids, generation = [node.id for node in c.nodes], c.node(0).node.view.lineage
         for node in c.nodes:
             await c.power_off(node)
         await asyncio.gather(*(c.start(node) for node in c.nodes))
         assert await c.settled() < 10
         assert [node.id for node in c.nodes] == ids
-        assert c.node(0).node.view.lineage == lineage
+        assert c.node(0).node.view.lineage == generation
         assert await c.ref(Cart, "ann").add("apple") == 1
 
 

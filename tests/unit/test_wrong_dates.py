@@ -16,7 +16,7 @@ from ringcast.runtime.simulation.simulation import SECRET
 from ringcast.security.credential import issue
 from ringcast.security.secret import Secret
 from ringcast.testing import Cluster, cluster, simulated
-from tests.simulation.planted import found_a_lineage
+from tests.simulation.planted import found_a_generation
 
 DAY = 86_400
 ticks: list[str] = []
@@ -295,7 +295,7 @@ async def test_a_client_that_came_while_the_date_was_behind_is_dismissed_in_time
 async def test_a_step_after_a_takeover_does_not_change_who_survived_it(
     step: float, seconds: float, starts: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    found_a_lineage(monkeypatch)
+    found_a_generation(monkeypatch)
 
     async def spawn(node: Node) -> None:
         await node.spawn(props(Spawned), "one")
@@ -303,15 +303,15 @@ async def test_a_step_after_a_takeover_does_not_change_who_survived_it(
     async def stop(node: Node) -> None:
         await node.stop(await node.spawn(props(Spawned), "one"))
 
-    async def lineage(node: Node) -> str | None:
+    async def generation(node: Node) -> str | None:
         return node.view.lineage
 
     async with cluster(2, split_brain="store") as c:
         await c.node(1).run(spawn)
-        before = await c.node(0).run(lineage)
+        before = await c.node(0).run(generation)
         await c.cut_store(1)
         await c.partition([0], [1])
-        while await c.node(0).run(lineage) in (before, None):  # noqa: ASYNC110
+        while await c.node(0).run(generation) in (before, None):  # noqa: ASYNC110
             await asyncio.sleep(0.2)
         await asyncio.sleep(0.5)
         await c.node(0).run(stop)  # only a survivor brings it back

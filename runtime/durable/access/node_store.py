@@ -356,26 +356,26 @@ class NodeStore:
         is_text = await RowMarks(store, self._host.node_id).of(row_id(name, written)) == AS_TEXT
         return written if is_text else self._former_keys.now(written)
 
-    async def claim(self, actor: ActorType, row: str, lineage: str, view: int) -> Claimed | None:
+    async def claim(self, actor: ActorType, row: str, generation: str, view: int) -> Claimed | None:
         """Call `Store.claim`; see `_store_for` for further errors."""
         name = self._known(actor)[0]
         store = await self._store_for(name if traits_of(name).has_own_rows else None)  # others call `register`
         owner = self.owner_name(actor)
         with self.failures:
-            claimed = await store.claim(Claim(row, lineage, view, owner))
+            claimed = await store.claim(Claim(row, generation, view, owner))
         self.failures.conflicts += claimed is None
         self._counts["state_claims" if claimed is not None else "state_fenced"] += 1
         return claimed
 
     async def claim_actor(
-        self, actor: ActorType, key: Any, lineage: str, view: int, *, marks_row: bool = True
+        self, actor: ActorType, key: Any, generation: str, view: int, *, marks_row: bool = True
     ) -> tuple[str, Claimed | None]:
         """Claim an actor's row, and return its name too. That is a former name if only such a row was ever written.
 
         With `marks_row`, a row whose name could stand for two keys becomes this actor's; see `RowMarks`.
         """
         row = self.row_of(actor, key)
-        claimed = await self.claim(actor, row, lineage, view)
+        claimed = await self.claim(actor, row, generation, view)
         if claimed is None or not traits_of(actor.name).has_own_rows:
             return row, claimed
         assert self._made is not None, "a claim has opened the store"
@@ -388,7 +388,7 @@ class NodeStore:
             former_row = self.row_of(actor, former)
             if await marks.of(former_row) == AS_TEXT:  # before the claim, which would fence that actor
                 continue
-            found = await self.claim(actor, former_row, lineage, view)
+            found = await self.claim(actor, former_row, generation, view)
             if found is None:
                 return former_row, None
             if found.schema and (not marks_row or await marks.settle(former_row, AS_MEMBER) == AS_MEMBER):

@@ -153,7 +153,7 @@ class ServerUse:
 
     async def _claim(self) -> Claimed:
         found = await self._store.claim(Claim(self._row, uuid.uuid4().hex, 0, self._user().node))
-        assert found is not None, "each claim is of a lineage of its own"
+        assert found is not None, "each claim is of a generation of its own"
         return found
 
     async def _write(

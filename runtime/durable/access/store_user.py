@@ -1,6 +1,6 @@
 """The rules for which nodes may use a store together: current or future members of one cluster.
 
-A store's users need not all be members at the same moment. A new node has its own lineage until it finds the others,
+A store's users need not all be members at the same moment. A new node has its own generation until it finds the others,
 and both halves of a split cluster keep running; claims separate them row by row. But claims do not stop an unrelated
 node, such as a test on a production machine, from overwriting the service's data. So each node records a description
 (`StoreUser`), which new nodes check. `file_locks` and `server_use` determine which of the described nodes are alive.

@@ -134,7 +134,7 @@ class ClassIndexes:
         if not self._known.is_settled:
             await self._wait(PAUSE)
         known = self._known
-        return known.lineage, known.view, sorted(known.whole), self._why_not(next(iter(self._tokens)))[:200]
+        return known.generation, known.view, sorted(known.whole), self._why_not(next(iter(self._tokens)))[:200]
 
     async def _settle(self) -> None:
         while not self._known.is_settled:
@@ -152,11 +152,11 @@ class ClassIndexes:
     async def _ask(self) -> None:
         builder, known = self._builder, self._known
         try:
-            lineage, view, whole, self._progress = await self._store.call(builder, rpc.INDEXES(self.actor.name))
+            generation, view, whole, self._progress = await self._store.call(builder, rpc.INDEXES(self.actor.name))
         except NotAllowed:  # this node is limited
             self._builder = self._host.node_id
             return
-        known.told(lineage, view, whole)
+        known.told(generation, view, whole)
         self._wake()
         if not known.is_settled:
             await self._wait(PAUSE if known.run is None else SOON)

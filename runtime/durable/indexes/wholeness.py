@@ -27,17 +27,17 @@ class Wholeness:
 
     def __init__(self, of_set: str, of_indexes: Collection[str]) -> None:
         """Start without a view."""
-        self.lineage, self.view = "", 0
+        self.generation, self.view = "", 0
         self.whole: set[str] = set()
         self.since: dict[str, int] = {}
         self.lacking: dict[str, list[str]] = {}
         self._of_set, self._tokens = of_set, (of_set, *of_indexes)
 
-    def install(self, lineage: str, view: int, hosts: Mapping[str, Collection[str]]) -> None:
+    def install(self, generation: str, view: int, hosts: Mapping[str, Collection[str]]) -> None:
         """Follow a view, given the tokens of each member that may own the class's actors."""
-        if lineage != self.lineage or view not in (self.view, self.view + 1):
+        if generation != self.generation or view not in (self.view, self.view + 1):
             self.since, self.whole = {}, set()
-        self.lineage, self.view = lineage, view
+        self.generation, self.view = generation, view
         self.lacking = {token: [host for host in hosts if token not in hosts[host]] for token in self._tokens}
         self.since = {token: self.since.get(token, view) for token in self._tokens if view and not self.lacking[token]}
         self.whole &= self.since.keys()
@@ -50,16 +50,16 @@ class Wholeness:
     @property
     def run(self) -> tuple[str, int] | None:
         """Names the views since which a build may go on; None if none may."""
-        return (self.lineage, self.since[self._of_set]) if self._of_set in self.since else None
+        return (self.generation, self.since[self._of_set]) if self._of_set in self.since else None
 
     def built(self, run: tuple[str, int]) -> None:
         """Note the end of a build that began in `run`."""
         if run == self.run:
             self.whole = set(self._tokens)
 
-    def told(self, lineage: str, view: int, whole: Collection[str]) -> None:
+    def told(self, generation: str, view: int, whole: Collection[str]) -> None:
         """Learn which tokens another node has known to be whole in a view."""
-        if lineage == self.lineage:
+        if generation == self.generation:
             self.whole |= {
                 token for token, since in self.since.items() if token in whole and since <= view <= self.view
             }

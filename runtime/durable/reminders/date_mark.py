@@ -63,7 +63,7 @@ class DateMark:
         if not (peak or self._is_spent or (dates.has_stepped and not self._seen)):  # this date may still be wrong
             return
         claimed = await store.claim(Claim(ROW, uuid.uuid4().hex, 0, self._node))
-        assert claimed is not None, "each claim is of a lineage of its own"
+        assert claimed is not None, "each claim is of a generation of its own"
         date = float(claimed.payload or 0.0)
         if self._is_spent and date == self._seen:
             date = 0.0

@@ -57,7 +57,7 @@ class RowMarks:
         """Give a row a mark unless it has one, and return the one that it has."""
         while (found := await self.of(row)) is None:
             claimed = await self._store.claim(Claim(name := mark_row(row), uuid.uuid4().hex, 0, self._node))
-            assert claimed is not None, "each claim is of a lineage of its own"
+            assert claimed is not None, "each claim is of a generation of its own"
             first = claimed.payload or mark
             write = Write(name, claimed.ver, uuid.uuid4().bytes, 1, first, None, (Reply(_MARK, first, _FOREVER),))
             if (await self._store.write(write)).outcome is Outcome.COMMITTED:

@@ -171,7 +171,7 @@ class Pools(Service):
         return self.balancers[key]
 
     def fenced(self) -> None:
-        """Have the rosters fetched again: in another lineage, a pool has other actors."""
+        """Have the rosters fetched again: in another generation, a pool has other actors."""
         self.balancers.clear()
 
     async def _survey(self, key: Any, roster: list[Any], actors: list[ActorRef]) -> list[Any]:

@@ -36,7 +36,7 @@ class Checker:
 
 
 class OneViewPerNumber(Checker):
-    """Checks that views with the same lineage and number have the same members.
+    """Checks that views with the same generation and number have the same members.
 
     Also checks that each node installs views in order without gaps, and that no two processes share an incarnation.
     """
@@ -59,8 +59,8 @@ class OneViewPerNumber(Checker):
         me = member.identity if member is not None else None
         if me is not None and self._runs.setdefault(me, (machine, run)) != (machine, run):
             self.objections.append(f"{now:.6f}: {machine} is {me}, as {self._runs[me]} was before")
-        lineage, before, was = self._latest.get((machine, run), (view.lineage, -1, None))
-        if lineage == view.lineage and (
+        generation, before, was = self._latest.get((machine, run), (view.lineage, -1, None))
+        if generation == view.lineage and (
             view.number <= before or (was == me and before >= 0 and view.number > before + 1)
         ):
             self.objections.append(f"{now:.6f}: {machine} has installed view {number} after {before}")

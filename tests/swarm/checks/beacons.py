@@ -14,7 +14,7 @@ def kept_actors_run() -> Iterator[Violation]:
         is_running = last > record.now - 2 * BEAT
         if key not in KEPT and is_running:
             yield Violation("kept-too-long", f"{cls} {key} still runs at {last:.3f}")
-        # A second lineage knows nothing that was only in the memory of the first.
+        # A second generation knows nothing that was only in the memory of the first.
         elif key in KEPT and not is_running and not (cls == "Beacon" and record.was_taken_over):
             yield Violation(f"kept-stopped:{cls}", f"{cls} {key} last ran at {last:.3f}")
 

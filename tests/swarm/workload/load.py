@@ -116,14 +116,14 @@ class Load:
             record.surprises.append((f"{activity.__name__} on {self._process} at {record.now:.4f}", error))
 
     async def _follow(self, node: Node, standing: dict[asyncio.Task[None], Activity]) -> None:
-        record.lineages.add(node.view.lineage)
+        record.generations.add(node.view.lineage)
         members = {member.identity for member in node.members}
         async for event in node.events():
             if isinstance(event, ViewChanged):
                 before, members = members, {member.identity for member in event.view.members}
                 record.most_lost = max(record.most_lost, len(before - members))
                 record.views.append(record.now)
-                record.lineages.add(event.view.lineage)
+                record.generations.add(event.view.lineage)
         self._has_left = True
         await asyncio.sleep(AFTER_LEAVE)
         for task, activity in standing.items():

@@ -9,10 +9,10 @@ from typing import TypeVar
 
 import pytest
 
-from ringcast.discovery.agreement.agreement import Agreement, new_lineage
+from ringcast.discovery.agreement.agreement import Agreement, new_generation
+from ringcast.discovery.agreement.generation import GenerationState
 from ringcast.discovery.agreement.joining import Founding
 from ringcast.discovery.agreement.lease import promise_seconds
-from ringcast.discovery.agreement.lineage import LineageState
 from ringcast.discovery.member import Member, MemberJoined, MemberLeft, MemberLost, View, ViewChanged
 from ringcast.discovery.messages.agreement import (
     Accept,
@@ -80,9 +80,9 @@ class Bench:
         self.core = Agreement(me, LOCAL, random.Random(1), NOW, founding=founding, record=record)
 
     @property
-    def lineage_state(self) -> LineageState:
-        assert self.core.lineage_state is not None
-        return self.core.lineage_state
+    def generation_state(self) -> GenerationState:
+        assert self.core.generation_state is not None
+        return self.core.generation_state
 
     def local(self, effects: Iterable[Effect]) -> list[Effect]:
         """Carry out self-addressed messages and disk writes; return the remaining effects."""
@@ -143,19 +143,19 @@ def alone(me: Member = ME) -> Bench:
 # Founding and joining
 
 
-def test_lineages_born_earlier_are_lower() -> None:
+def test_generations_born_earlier_are_lower() -> None:
     rng = random.Random(1)
-    earlier, later = new_lineage(1_700_000_000_000, rng), new_lineage(1_700_000_000_001, rng)
+    earlier, later = new_generation(1_700_000_000_000, rng), new_generation(1_700_000_000_001, rng)
     assert len(earlier) == 32
     assert earlier < later
 
 
-def test_a_single_node_founds_a_lineage_and_serves() -> None:
+def test_a_single_node_founds_a_generation_and_serves() -> None:
     bench = Bench(founding=Founding(has_discovery=False))
-    assert bench.core.lineage is None
+    assert bench.core.generation is None
     effects = bench.run(0)
     assert bench.core.view is not None
-    assert bench.core.view == View(bench.core.lineage or "", 1, (ME,), lease_ms=1000)
+    assert bench.core.view == View(bench.core.generation or "", 1, (ME,), lease_ms=1000)
     assert of(Notify, effects) == [Notify(MemberJoined(ME)), Notify(ViewChanged(bench.core.view))]
     assert of(LeaseUntil, effects)[-1].until == NOW + 1e-9 + LOCAL.lease
     bench.run(10.0)
@@ -173,7 +173,7 @@ def test_a_new_node_greets_applies_and_joins() -> None:
     bench.believe(claim(B), claim(C, Status.DEAD))
     assert bench.told(0) == [("b:1", Hello(ME, "m", True))]
     bench.hear(B, Meet(X, 4, 1, True, True, ("b:1",)))
-    assert bench.core.lineage == X
+    assert bench.core.generation == X
     assert bench.told(0) == [("b:1", Apply(X, 0, ME, CHARTER))]
     assert bench.hear(B, Decided(X, ())) == []
     assert bench.hear(B, Decided(X, (view(4, B),))) == []
@@ -194,8 +194,8 @@ def test_a_nodes_record_can_change_before_it_joins() -> None:
 
 def test_an_incompatible_applicant_is_refused_and_reports_it() -> None:
     bench = alone()
-    lineage = bench.core.lineage or ""
-    [(address, answer)] = bench.said(B, Apply(lineage, 0, B, replace(CHARTER, config="other")))
+    generation = bench.core.generation or ""
+    [(address, answer)] = bench.said(B, Apply(generation, 0, B, replace(CHARTER, config="other")))
     assert address == "b:1"
     assert isinstance(answer, Unfit)
     assert of(Excluded, Bench().hear(B, answer)) == [Excluded(answer.why, B.id, "b:1")]
@@ -203,14 +203,14 @@ def test_an_incompatible_applicant_is_refused_and_reports_it() -> None:
 
 def test_an_applicant_with_another_store_is_refused() -> None:
     bench = alone(replace(ME, store="one"))
-    lineage = bench.core.lineage or ""
-    [(address, answer)] = bench.said(B, Apply(lineage, 0, replace(B, store="two"), CHARTER))
+    generation = bench.core.generation or ""
+    [(address, answer)] = bench.said(B, Apply(generation, 0, replace(B, store="two"), CHARTER))
     assert address == "b:1"
     assert isinstance(answer, Unfit)
     assert len(answer.why) + 80 <= TEXT_MAX  # with real ids
     assert "its store is two, theirs is one: give all nodes the same Node(store=…)" in answer.why
     for fitting in (replace(C, store="one"), D):
-        assert all(isinstance(said, Meet) for _, said in bench.said(fitting, Apply(lineage, 0, fitting, CHARTER)))
+        assert all(isinstance(said, Meet) for _, said in bench.said(fitting, Apply(generation, 0, fitting, CHARTER)))
 
 
 @pytest.mark.parametrize(
@@ -224,7 +224,7 @@ def test_a_charter_mismatch_names_the_setting(charter: Charter, says: str) -> No
     assert says in charter.differs_from(CHARTER)
 
 
-def test_a_newcomer_takes_over_the_lease_of_the_lineage() -> None:
+def test_a_newcomer_takes_over_the_lease_of_the_generation() -> None:
     bench = Bench()
     bench.hear(B, Meet(X, 4, 1, True, True, ("b:1",)))
     effects = bench.hear(B, Decided(X, (View(X, 4, (B, ME), lease_ms=4000),)))
@@ -238,17 +238,17 @@ def test_a_run_that_was_admitted_and_removed_takes_a_new_incarnation() -> None:
     assert bench.hear(B, Spent(X, ("m", 0))) == []
     [fence] = of(SelfFence, bench.hear(B, Spent(X, ME.identity)))
     assert fence.me.incarnation > ME.incarnation
-    assert bench.core.lineage == X
+    assert bench.core.generation == X
 
 
-def test_an_applicant_searches_again_when_its_contacts_have_left_the_lineage() -> None:
+def test_an_applicant_searches_again_when_its_contacts_have_left_the_generation() -> None:
     bench = Bench()
     bench.believe(claim(B))
     bench.hear(B, Meet(X, 4, 1, True, True, ("b:1",)))
     assert bench.hear(B, NotRenewed("another", 0, Denial.LEFT)) == []
-    assert bench.core.lineage == X
+    assert bench.core.generation == X
     assert bench.hear(B, NotRenewed(X, 0, Denial.LEFT)) == []
-    assert bench.core.lineage is None
+    assert bench.core.generation is None
     assert bench.told(0) == [("b:1", Hello(ME, "m", True))]
 
 
@@ -379,7 +379,7 @@ def test_views_are_installed_only_in_order() -> None:
     assert bench.said(B, Decided(X, (view(8, ME, B, C),))) == [("b:1", Fetch(X, 5))]
     [fence] = of(SelfFence, bench.hear(B, Decided(X, (view(8, ME, B, C),), True)))
     assert "no view as old" in fence.why
-    assert bench.core.lineage == X
+    assert bench.core.generation == X
     bench = member(B, C)
     effects = bench.hear(B, Decided(X, (view(6, B, C), view(7, ME, B, C))))
     assert of(InstallView, effects) == []
@@ -391,7 +391,7 @@ def test_a_fork_is_reported_and_the_smaller_side_yields() -> None:
     assert bench.hear(B, Decided(X, (view(5, ME, B, C),))) == []
     [warning] = of(Warn, bench.hear(B, Decided(X, (view(5, ME),))))
     assert "two views have the number 5" in warning.what
-    assert bench.lineage_state.forks == 1
+    assert bench.generation_state.forks == 1
     effects = bench.hear(B, Decided(X, (view(5, ME, B, C, D),)))
     assert of(SelfFence, effects) != []
 
@@ -526,11 +526,11 @@ def test_an_objection_withdraws_the_proof() -> None:
 # Restarts
 
 
-def test_a_restarted_voter_goes_back_to_its_lineage() -> None:
+def test_a_restarted_voter_goes_back_to_its_generation() -> None:
     again = replace(ME, has_record=True, incarnation=9)
     record = Record(1, view(5, ME, B, C), Ballot(4, "b", 2), None)
     bench = Bench(again, record)
-    assert bench.core.lineage == X
+    assert bench.core.generation == X
     assert ("b:1", Apply(X, 5, again, CHARTER)) in bench.told(0)
     assert bench.said(B, Prepare(X, 6, Ballot(3, "b", 2), ())) == [
         ("b:1", Apply(X, 5, again, CHARTER)),
@@ -539,7 +539,7 @@ def test_a_restarted_voter_goes_back_to_its_lineage() -> None:
     assert bench.said(B, Renew(X, 5, 3)) == [("b:1", Renewed(X, 5, 3))]
     # A restarted voter may skip views, having held nothing under them. It votes while its id is in the view.
     bench.hear(B, Decided(X, (view(8, ME, C),)))
-    assert (bench.lineage_state.view.number, bench.core.view) == (8, None)
+    assert (bench.generation_state.view.number, bench.core.view) == (8, None)
     effects = bench.hear(B, Decided(X, (view(9, B, C, again),)))
     assert of(InstallView, effects) == [InstallView(view(9, B, C, again))]
 
@@ -555,11 +555,11 @@ def test_a_restarted_voter_that_was_replaced_applies_as_a_new_run() -> None:
 
 
 def test_a_record_without_this_node_is_ignored() -> None:
-    assert Bench(ME, Record(1, view(5, B, C))).core.lineage_state is None
-    assert Bench(ME, Record(1)).core.lineage_state is None
+    assert Bench(ME, Record(1, view(5, B, C))).core.generation_state is None
+    assert Bench(ME, Record(1)).core.generation_state is None
 
 
-# The end of a lineage
+# The end of a generation
 
 
 def test_a_node_starts_over_when_no_quorum_is_possible() -> None:
@@ -567,10 +567,10 @@ def test_a_node_starts_over_when_no_quorum_is_possible() -> None:
     for other in (B, C):
         bench.core.death_proofs.prove(other.identity, bench.now)
     bench.run(2 * P - 0.1)
-    assert bench.core.lineage == X
+    assert bench.core.generation == X
     [fence] = of(SelfFence, bench.run(0.4))
     assert fence.why == "no quorum of the voters is left"
-    assert bench.core.lineage is None
+    assert bench.core.generation is None
 
 
 def test_departed_voters_do_not_count_towards_a_possible_quorum() -> None:
@@ -581,7 +581,7 @@ def test_departed_voters_do_not_count_towards_a_possible_quorum() -> None:
     assert of(SelfFence, bench.run(2 * P + 0.5)) != []
 
 
-def test_an_operator_may_give_a_lineage_up() -> None:
+def test_an_operator_may_give_a_generation_up() -> None:
     bench = member(B, C)
     [fence] = of(SelfFence, bench.core.dissolve("told to", bench.now))
     assert fence.why == "told to"
@@ -591,27 +591,27 @@ def test_an_operator_may_give_a_lineage_up() -> None:
     assert Depart() in bench.core.dissolve("told to", bench.now)
 
 
-def test_start_over_takes_a_new_incarnation_and_keeps_the_lineage() -> None:
+def test_start_over_takes_a_new_incarnation_and_keeps_the_generation() -> None:
     bench = member(B, C)
     [fence] = of(SelfFence, bench.core.start_over("SWIM buried it", bench.now))
     assert fence.me.incarnation > ME.incarnation
-    assert bench.core.lineage == X
+    assert bench.core.generation == X
     [again] = of(SelfFence, bench.core.start_over("and once more", bench.now))
     assert again.me.incarnation > fence.me.incarnation
-    assert bench.core.lineage == X
+    assert bench.core.generation == X
     seeking = Bench()
     assert of(SelfFence, seeking.core.start_over("early", NOW)) != []
-    assert seeking.core.lineage is None
+    assert seeking.core.generation is None
 
 
-# Lineages that meet
+# Generations that meet
 
 
-def meet(lineage: str, size: int, *, is_serving: bool = True, is_reply: bool = False, number: int = 3) -> Meet:
-    return Meet(lineage, number, size, is_serving, is_reply, ("d:1",))
+def meet(generation: str, size: int, *, is_serving: bool = True, is_reply: bool = False, number: int = 3) -> Meet:
+    return Meet(generation, number, size, is_serving, is_reply, ("d:1",))
 
 
-def test_the_smaller_lineage_dissolves_into_one_that_serves() -> None:
+def test_the_smaller_generation_dissolves_into_one_that_serves() -> None:
     older, younger = "00" + X[2:], "f" + X[1:]
     for other, moves in (
         (meet(younger, 9), True),
@@ -623,7 +623,7 @@ def test_the_smaller_lineage_dissolves_into_one_that_serves() -> None:
         bench = member(B, C)
         effects = bench.hear(D, other)
         assert bool(of(SelfFence, effects)) is moves
-        assert bench.core.lineage == (other.lineage if moves else X)
+        assert bench.core.generation == (other.generation if moves else X)
         if not moves:
             [answer] = [effect.message for effect in of(Send, effects)]
             assert isinstance(answer, Meet)
@@ -631,32 +631,32 @@ def test_the_smaller_lineage_dissolves_into_one_that_serves() -> None:
             assert bench.hear(D, replace(other, is_reply=True)) == []
 
 
-def test_a_long_stalled_lineage_yields_to_any_serving_one() -> None:
+def test_a_long_stalled_generation_yields_to_any_serving_one() -> None:
     bench = member(B, C)
     bench.run(3 * LOCAL.lease)
     assert of(SelfFence, bench.hear(D, meet("f" + X[1:], 1))) != []
 
 
-def test_a_released_node_departs_instead_of_changing_lineage() -> None:
+def test_a_released_node_departs_instead_of_changing_generation() -> None:
     bench = member(B, C)
     bench.local(bench.core.release(bench.now))
     assert Depart() in bench.hear(D, meet("f" + X[1:], 9))
 
 
-def test_a_lagging_node_of_the_same_lineage_catches_up() -> None:
+def test_a_lagging_node_of_the_same_generation_catches_up() -> None:
     bench = member(B, C)
     assert bench.said(D, meet(X, 3, number=5)) == []
     assert bench.said(D, meet(X, 3, number=9)) == [("d:1", Fetch(X, 5))]
 
 
-def test_strangers_are_told_of_the_lineage() -> None:
+def test_strangers_are_told_of_the_generation() -> None:
     bench = member(B, C)
     bench.believe(claim(B), claim(C), claim(D), claim(Member("e", "e:1"), Status.DEAD))
     meets = {address for address, sent in bench.told(1.0) if isinstance(sent, Meet)}
     assert meets == {"d:1"}
 
 
-def test_messages_of_another_lineage_are_answered_with_meet() -> None:
+def test_messages_of_another_generation_are_answered_with_meet() -> None:
     bench = member(B, C)
     [left, answer] = bench.said(D, Renew("other", 4, 1))
     assert left == ("d:1", NotRenewed("other", 4, Denial.LEFT))

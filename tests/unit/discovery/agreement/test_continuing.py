@@ -1,4 +1,4 @@
-"""How soon a node that goes on without its majority founds a lineage."""
+"""How soon a node that goes on without its majority founds a generation."""
 
 import random
 
@@ -12,7 +12,7 @@ from ringcast.discovery.profile import LAN
 
 
 @pytest.mark.parametrize("is_alone", [True, False])
-def test_only_a_node_with_peers_waits_for_them_and_none_for_the_old_lineage(is_alone: bool) -> None:
+def test_only_a_node_with_peers_waits_for_them_and_none_for_the_old_generation(is_alone: bool) -> None:
     joiner = Joiner(Member("a", "a:1"), LAN, random.Random(1), Founding(), Charter(), 100.0)
     joiner.give_up("old", is_alone=is_alone)
     joiner.on_meet(Meet("old", 3, 4, False, True, ("b:1",)), Claim("b", "b:1", 1), 100.0)

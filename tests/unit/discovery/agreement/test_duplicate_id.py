@@ -39,7 +39,7 @@ def meet(size: int, *, is_serving: bool = True) -> Meet:
         (LATER, None, None, False, False),
     ],
 )
-def test_duplicates_are_ranked_by_lineage_size_age_and_serving_state(
+def test_duplicates_are_ranked_by_generation_size_age_and_serving_state(
     other: Claim, theirs: Meet | None, mine: Meet | None, at_once: bool, in_the_end: bool
 ) -> None:
     one = DuplicateId(LOCAL)
@@ -67,7 +67,7 @@ def test_a_duplicate_is_probed_as_long_as_it_answers() -> None:
     one.hear(OLDER, meet(3), NOW)
     assert one.next_deadline() == NOW
     assert one.tick(NOW) == [Send("m:4", Exchange(True))]
-    assert not one.outranks(ME, meet(1), NOW)  # the duplicate's lineage state must be fetched again
+    assert not one.outranks(ME, meet(1), NOW)  # the duplicate's generation state must be fetched again
     assert one.tick(NOW) == []
     assert one.tick(NOW + 2 * PATIENCE) == []
     assert one.next_deadline() == float("inf")

@@ -27,8 +27,8 @@ def said(effects: list[Effect]) -> list[tuple[str, AgreementMessage]]:
     return [(effect.address, effect.message) for effect in effects if isinstance(effect, Send)]  # type: ignore[misc]
 
 
-def meet(lineage: str, *, is_serving: bool = True) -> Meet:
-    return Meet(lineage, 3, 2, is_serving, True, ("a:1", "b:1", "m:1"))
+def meet(generation: str, *, is_serving: bool = True) -> Meet:
+    return Meet(generation, 3, 2, is_serving, True, ("a:1", "b:1", "m:1"))
 
 
 def hello(member: Member, vote: str = "", *, is_candidate: bool = True) -> Hello:
@@ -86,55 +86,55 @@ def test_a_vote_is_kept_for_two_windows() -> None:
     assert said(only_joins.tick(NOW))[0][1] == hello(ME, "", is_candidate=False)
 
 
-def test_any_answer_of_a_lineage_is_enough_to_apply_there() -> None:
+def test_any_answer_of_a_generation_is_enough_to_apply_there() -> None:
     made = applicant()
     made.on_meet(meet("x", is_serving=False), A, NOW)
-    assert made.lineage == "x"
+    assert made.generation == "x"
     application = Apply("x", 0, ME, Charter())
     assert said(made.tick(NOW)) == [(address, application) for address in ("a:1", "b:1", "z:1")]
     assert not made.is_due(NOW + 9)
 
 
-def test_an_applicant_switches_only_to_a_serving_lineage_and_after_a_timeout() -> None:
+def test_an_applicant_switches_only_to_a_serving_generation_and_after_a_timeout() -> None:
     made = applicant()
     made.on_meet(meet("x", is_serving=False), A, NOW)
     made.on_meet(meet("y"), A, NOW + 1)
-    assert made.lineage == "x"
+    assert made.generation == "x"
     made.on_meet(meet("y", is_serving=False), A, NOW + 3 * LOCAL.lease)
-    assert made.lineage == "x"
+    assert made.generation == "x"
     made.on_meet(meet("y"), A, NOW + 3 * LOCAL.lease)
-    assert made.lineage == "y"
+    assert made.generation == "y"
 
 
-def test_a_lineage_that_falls_silent_is_given_up() -> None:
+def test_a_generation_that_falls_silent_is_given_up() -> None:
     made = applicant()
     made.on_meet(meet("x"), A, NOW)
     made.on_meet(meet("x"), A, NOW + 2)
     made.tick(NOW + 2 + 3 * LOCAL.lease - 0.01)
-    assert made.lineage == "x"
+    assert made.generation == "x"
     made.tick(NOW + 2 + 3 * LOCAL.lease)
-    assert made.lineage is None
+    assert made.generation is None
     assert not made.is_due(NOW + 2 + 3 * LOCAL.lease)
 
 
-def test_a_lineage_that_more_than_half_of_its_voters_have_left_is_given_up() -> None:
+def test_a_generation_that_more_than_half_of_its_voters_have_left_is_given_up() -> None:
     made = applicant()
     made.set_target("x", ("a:1", "b:1", "y:1", "z:1"), NOW)
     for gone in (A, Claim("c", "c:1", 6), B, B):
         made.on_left(gone, NOW)
-    assert made.lineage == "x"  # half of them could decide, with a proof
+    assert made.generation == "x"  # half of them could decide, with a proof
     made.on_left(Z, NOW + 1)
-    assert made.lineage is None
+    assert made.generation is None
     assert not made.is_due(NOW + 1 + WINDOW - 0.01)
     assert said(made.tick(NOW + 1))[0][1] == hello(ME, "m")
-    made.on_left(Z, NOW + 1)  # there is no target lineage
+    made.on_left(Z, NOW + 1)  # there is no target generation
 
 
-def test_an_applicant_is_not_counted_as_a_voter_of_the_lineage() -> None:
+def test_an_applicant_is_not_counted_as_a_voter_of_the_generation() -> None:
     made = applicant()
     made.set_target("x", ("a:1", "m:1"), NOW)
     made.on_left(A, NOW)
-    assert made.lineage is None
+    assert made.generation is None
 
 
 def test_answers_that_contradict_each_other_start_no_flood() -> None:
@@ -153,17 +153,17 @@ def test_answers_that_contradict_each_other_start_no_flood() -> None:
     assert rounds(NOW + 2 * LOCAL.retry) == 8
 
 
-def test_a_lineage_is_abandoned_when_all_its_contacts_have_left() -> None:
+def test_a_generation_is_abandoned_when_all_its_contacts_have_left() -> None:
     made = applicant()
     made.on_meet(meet("x"), B, NOW)
     made.on_meet(meet("x"), Z, NOW)
     made.on_left(B, NOW)
     made.on_meet(meet("x"), B, NOW)
     made.on_left(Z, NOW)
-    assert made.lineage == "x"
+    assert made.generation == "x"
     made.on_left(B, NOW)
-    assert made.lineage is None
+    assert made.generation is None
 
 
-def test_a_leaving_node_founds_no_lineage() -> None:
+def test_a_leaving_node_founds_no_generation() -> None:
     assert not applicant(me=Member("m", "m:1", {}, 5, leaving=True)).is_due(NOW + WINDOW)

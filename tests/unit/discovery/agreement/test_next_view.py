@@ -213,7 +213,7 @@ def test_only_proven_deaths_and_releases_are_departures() -> None:
         (("c",), ("c", "b"), False),
     ],
 )
-def test_a_lineage_is_kept_while_a_quorum_is_possible(
+def test_a_generation_is_kept_while_a_quorum_is_possible(
     proven: tuple[str, ...], left: tuple[str, ...], hope: bool
 ) -> None:
     members = (A, B, replace(C, has_record=True))

@@ -29,13 +29,13 @@ def caller(leases: float, expect: int = 1) -> Bench:
 
 
 @pytest.mark.parametrize(("leases", "is_told"), [(14, True), (16, False)])
-def test_a_new_host_hears_of_the_lineage_only_until_the_caller_is_stranded(leases: int, is_told: bool) -> None:
+def test_a_new_host_hears_of_the_generation_only_until_the_caller_is_stranded(leases: int, is_told: bool) -> None:
     bench = caller(leases)
     assert bool(bench.said(NEW, Hello(NEW, NEW.id, True))) is is_told
     assert bool(bench.said(NEW, Apply(X, 0, NEW, CHARTER))) is is_told
     bench.core.believe([claim(NEW)], bench.now)
     assert any(send.address == NEW.address for send in of(Send, bench.run(0.9))) is is_told
-    assert bench.core.lineage == X
+    assert bench.core.generation == X
 
 
 def test_new_callers_and_returning_voters_are_still_answered() -> None:

@@ -31,7 +31,7 @@ def core(record: Record | None = None, founding: Founding | None = None) -> Agre
 
 
 def founds(one: Agreement, until: float) -> bool:
-    """Return whether the node founds a lineage by `until`."""
+    """Return whether the node founds a generation by `until`."""
     effects: list[Effect] = []
     now = NOW
     while now < until:
@@ -90,13 +90,13 @@ def test_an_operator_ends_the_wait_for_a_cluster_without_a_majority() -> None:
     one = core()
     silent, serving = (Meet(VIEW.lineage, 5, 3, is_serving, True, ("b:1", "c:1")) for is_serving in (False, True))
     one.receive(silent, claim(B), NOW)
-    assert one.lineage == VIEW.lineage
+    assert one.generation == VIEW.lineage
     assert "b:1, c:1" in one.waiting_reason(NOW).waits_for
     one.dissolve("they are gone", NOW)
     one.receive(silent, claim(B), NOW)
-    assert one.lineage is None
+    assert one.generation is None
     one.receive(serving, claim(B), NOW)
-    assert one.lineage == VIEW.lineage
+    assert one.generation == VIEW.lineage
 
 
 def test_a_wait_is_logged_after_a_delay_and_rarely_repeated() -> None:
@@ -107,4 +107,4 @@ def test_a_wait_is_logged_after_a_delay_and_rarely_repeated() -> None:
     assert [throttle.due(other, at) for at in (70.0, 634.0, 635.0)] == ["", "", "b and c"]
     assert throttle.due(WaitingReason(VIEW), 640.0) == ""
     assert [throttle.due(waits, at) for at in (641.0, 646.0, 665.0)] == ["", "b", ""]
-    assert throttle.due(replace(waits, view=replace(VIEW, lineage="another")), 700.0) == ""
+    assert throttle.due(replace(waits, view=replace(VIEW, generation="another")), 700.0) == ""

@@ -28,8 +28,8 @@ def shares_of(view: View, node_id: str) -> dict[str, int]:
     return {"Cart": sum(1 << i for i in mine)}
 
 
-def view(number: int, *members: Member, lineage: str = "x") -> View:
-    return View(lineage, number, members)
+def view(number: int, *members: Member, generation: str = "x") -> View:
+    return View(generation, number, members)
 
 
 def handoff() -> Handoff:
@@ -171,7 +171,7 @@ def test_an_early_report_is_kept_for_the_view_with_its_sender() -> None:
     assert opened(drained(core, B, 2, seq=2)) == [3]
 
 
-def test_reports_of_other_lineages_and_before_the_first_view_are_ignored() -> None:
+def test_reports_of_other_generations_and_before_the_first_view_are_ignored() -> None:
     assert drained(handoff(), B, 1) == []
     core = settled()
     assert core.receive(Drained("other", 9, 9, 0), B.identity) == []
@@ -187,13 +187,13 @@ def test_a_newcomer_keeps_a_report_that_precedes_its_first_view() -> None:
     assert opened(core.install(view(2, ME, C), ME.identity, NOW)) == []
 
 
-def test_a_new_run_and_a_new_lineage_begin_with_nothing() -> None:
+def test_a_new_run_and_a_new_generation_begin_with_nothing() -> None:
     again = Member("m", "m:1", {}, 9)
     core = settled()
     core.install(view(2, again, B), again.identity, NOW)
     assert places(core) == [Place.OPENING, Place.REMOTE, Place.OPENING, Place.REMOTE]
     core = settled()
-    core.install(view(2, ME, B, lineage="y"), ME.identity, NOW)
+    core.install(view(2, ME, B, generation="y"), ME.identity, NOW)
     assert core.held == 0
     core.fence()
     assert core.emptied(NOW) == []

@@ -329,8 +329,8 @@ async def test_an_unknown_write_that_was_fenced_meanwhile_stays_unknown(book: Bo
 
 
 async def test_a_newer_view_keeps_this_node_out(book: Book, place: Place, store: TroubledStore) -> None:
-    lineage = place.owner.view.lineage
-    assert await store.claim(Claim(BOOK, lineage, 1000, "x")) is not None
+    generation = place.owner.view.lineage
+    assert await store.claim(Claim(BOOK, generation, 1000, "x")) is not None
     with pytest.raises(StaleActivation, match="newer than view"):
         await book.add(1)
 

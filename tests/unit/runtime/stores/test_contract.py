@@ -31,8 +31,8 @@ STALE = 10_000
 """Writes of stale activations, none of which may commit."""
 
 
-async def claimed(store: Store, id: str = "a", lineage: str = "one", view: int = 1) -> Claimed:
-    found = await store.claim(Claim(id, lineage, view, "node"))
+async def claimed(store: Store, id: str = "a", generation: str = "one", view: int = 1) -> Claimed:
+    found = await store.claim(Claim(id, generation, view, "node"))
     assert found is not None
     return found
 
@@ -69,7 +69,7 @@ async def test_a_claim_fences_whatever_was_before(store: Store) -> None:
     assert (await claimed(store)).payload == b"new"
 
 
-async def test_a_newer_view_of_the_lineage_keeps_older_ones_out(store: Store) -> None:
+async def test_a_newer_view_of_the_generation_keeps_older_ones_out(store: Store) -> None:
     newer = await claimed(store, view=2)
     assert await store.claim(Claim("a", "one", 1, "node")) is None
     assert (await store.write(write(newer.ver))).outcome is Outcome.COMMITTED, "a refused claim changes nothing"
@@ -77,9 +77,9 @@ async def test_a_newer_view_of_the_lineage_keeps_older_ones_out(store: Store) ->
     await claimed(store, view=(1 << 62) + 1)
 
 
-async def test_another_lineage_may_claim_whatever_its_view(store: Store) -> None:
-    there = await claimed(store, lineage="one", view=9)
-    here = await claimed(store, lineage="two", view=1)
+async def test_another_generation_may_claim_whatever_its_view(store: Store) -> None:
+    there = await claimed(store, generation="one", view=9)
+    here = await claimed(store, generation="two", view=1)
     assert here.ver > there.ver
     assert (await store.write(write(there.ver))).outcome is Outcome.FENCED
 

@@ -9,8 +9,8 @@ import time
 from ringcast.stores import Claim, Outcome, Reply, Store, Write, with_removal
 
 
-async def claimed(store: Store, row: str, view: int = 1, lineage: str = "one") -> int:
-    found = await store.claim(Claim(row, lineage, view, "node"))
+async def claimed(store: Store, row: str, view: int = 1, generation: str = "one") -> int:
+    found = await store.claim(Claim(row, generation, view, "node"))
     assert found is not None
     return found.ver
 
@@ -30,7 +30,7 @@ async def test_an_older_view_cannot_claim_a_removed_row(store: Store) -> None:
     await with_removal(store).remove_rows([("kept", kept + 1), ("other", await claimed(store, "other", view=5))])
     assert await store.claim(Claim("row", "one", 4, "node")) is None
     assert await claimed(store, "kept", view=4) == kept + 1
-    assert await claimed(store, "row", view=1, lineage="two") > 1
+    assert await claimed(store, "row", view=1, generation="two") > 1
 
 
 async def test_only_an_empty_row_of_the_given_version_goes_and_its_replies_stay(store: Store) -> None:

@@ -275,9 +275,9 @@ async def test_trees_return_after_a_merge_unless_they_were_stopped() -> None:
         await small.supervise(Tree, "kept")
         await small.stop(await small.supervise(Tree, "stopped"))
         await c.until(lambda: seen.running == ["first"], 5, "one tree runs")
-        lineage = small.view.lineage
+        generation = small.view.lineage
         await c.heal()
         await c.settled(120)
         await asyncio.sleep(5)
-        assert small.view.lineage != lineage
+        assert small.view.lineage != generation
         assert seen.running == ["first"]

@@ -293,12 +293,12 @@ async def test_a_node_waits_for_takeover_after_and_not_for_the_expected_nodes() 
 @simulated
 async def test_a_brief_sleep_of_both_machines_ends_no_actor() -> None:
     async with cluster(2, **CONTINUE) as c:
-        lineage = c.node(0).view.lineage
+        generation = c.node(0).view.lineage
         for step in (c.suspend, c.resume):
             for node in c.nodes:
                 await step(node)
             await asyncio.sleep(8)
-        assert [node.view.lineage for node in c.nodes] == [lineage, lineage]
+        assert [node.view.lineage for node in c.nodes] == [generation, generation]
 
 
 @simulated

@@ -25,9 +25,9 @@ ORIGIN = Origin("node 1 0", "aaaa", 1000)
     ],
 )
 def test_a_stop_cancels_its_own_start_and_earlier_ones_elsewhere(
-    call: str, lineage: str, at_ms: int, cancels: bool
+    call: str, generation: str, at_ms: int, cancels: bool
 ) -> None:
-    stop, log = Stop(ACTOR, call, lineage, at_ms), StopLog()
+    stop, log = Stop(ACTOR, call, generation, at_ms), StopLog()
     log.add(stop_from_wire(stop.to_wire()))
     assert stop.cancels(ORIGIN) == log.cancels(ACTOR, ORIGIN) == cancels
     assert log.knows(ACTOR)

@@ -326,13 +326,13 @@ async def test_the_loop_runs_functions_in_the_executor_which_outlives_a_lost_wor
 
 @pytest.mark.slow
 @pytest.mark.smoke
-async def test_workers_share_the_hash_seed_of_their_lineage(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_workers_share_the_hash_seed_of_their_generation(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     near, workers = node.tasks(on=Local()), node._parts.tasks._started()._pool
     kept = await node.put("text")
     before = await near.submit(hash, kept)
     assert await node.tasks(on=FAR).submit(hash, kept) == before
-    assert workers.lineage == node._membership.view.lineage
-    monkeypatch.setattr(workers, "lineage", "after a merge")
+    assert workers.generation == node._membership.view.lineage
+    monkeypatch.setattr(workers, "generation", "after a merge")
     assert await near.submit(hash, kept) != before
     await until(lambda: len(workers._workers) == 1)
     with pytest.raises(WorkerLost):

@@ -133,17 +133,17 @@ def test_a_host_without_an_index_ends_only_that_one_and_its_leaving_mends_nothin
 
 
 @pytest.mark.parametrize(("lineage", "view", "whole"), [("L", 2, set(ALL)), ("L", 3, set[str]()), ("M", 2, set[str]())])
-def test_a_missed_view_ends_all(lineage: str, view: int, whole: set[str]) -> None:
+def test_a_missed_view_ends_all(generation: str, view: int, whole: set[str]) -> None:
     known = built()
-    known.install(lineage, view, {})
+    known.install(generation, view, {})
     assert known.whole == whole
 
 
 def test_a_node_believes_only_what_is_said_of_views_that_it_has_seen() -> None:
     known = Wholeness("set", ["a"])
     known.install("L", 5, {})
-    for lineage, view in (("L", 4), ("L", 6), ("M", 5)):
-        known.told(lineage, view, ["a"])
+    for generation, view in (("L", 4), ("L", 6), ("M", 5)):
+        known.told(generation, view, ["a"])
     assert not known.whole
     known.told("L", 5, ["a", "unknown"])
     assert known.whole == {"a"}

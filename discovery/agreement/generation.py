@@ -1,6 +1,6 @@
-"""One node's state in one lineage, as a member or as a restarted voter. No I/O.
+"""One node's state in one generation, as a member or as a restarted voter. No I/O.
 
-This module dispatches the lineage's messages to the view log, voting, the next-view planner, the death proofs and the
+This module dispatches the generation's messages to the view log, voting, the next-view planner, the death proofs and the
 node's lease. It also installs decided views and detects a permanently lost quorum.
 
 A *member* is in the view with its current incarnation. It holds a lease, and votes if it is a voter. A *restarted* node
@@ -60,14 +60,14 @@ from .view_log import ViewLog, digest_of
 from .voting import Voting
 from .waiting_reason import WaitingReason, format_members
 
-__all__ = ["LineageState"]
+__all__ = ["GenerationState"]
 
 _LEAVE_LIMIT = 10.0
 """Seconds, in addition to `Profile.drain`, that a node waits for its removal after releasing its lease."""
 
 
-class LineageState:
-    """One node's views, votes and lease in one lineage."""
+class GenerationState:
+    """One node's views, votes and lease in one generation."""
 
     def __init__(
         self,
@@ -254,7 +254,7 @@ class LineageState:
     # Incoming messages
 
     def receive(self, message: AgreementMessage, sender: Claim, now: float) -> list[Effect]:
-        """Handle a message for this lineage."""
+        """Handle a message for this generation."""
         if not self._planner.heard(sender, now):
             return []
         effects = self._react(message, sender, now)
@@ -290,8 +290,8 @@ class LineageState:
                 return self._on_answer(message, sender, now)
             case Decided(_, views, is_all):
                 return self._learn(views, sender, now, is_all=is_all)
-            case Fetch(lineage, after):
-                return [Send(sender.address, Decided(lineage, self.log.after(after), True))]
+            case Fetch(generation, after):
+                return [Send(sender.address, Decided(generation, self.log.after(after), True))]
             case Apply():
                 return self._on_application(message, sender, now)
             case Release(_, number):
@@ -517,7 +517,7 @@ class LineageState:
         return [Send(self._planner.address_of(other), message) for other in view.members if other.id != self.me.id]
 
     def _has_lost_quorum(self, now: float) -> bool:
-        """Return whether this lineage has lost its quorum permanently, and so can never serve again."""
+        """Return whether this generation has lost its quorum permanently, and so can never serve again."""
         # Other proofs may be withdrawn, so they must have lasted. A node that has moved has said so itself.
         moved = {node_id for node_id, _ in self._moved}
         is_certain = bool(moved) and not self.has_lease(now) and not can_ever_decide(self.view, self._moved, moved)
@@ -530,7 +530,7 @@ class LineageState:
     # Helpers
 
     def meet(self, now: float, *, is_reply: bool) -> Meet:
-        """Return the `Meet` message that describes this lineage to other nodes."""
+        """Return the `Meet` message that describes this generation to other nodes."""
         view = self.view
         at = tuple(self._planner.address_of(voter) for voter in voters_of(view))
         return Meet(view.lineage, view.number, weight_of(view), self.is_serving(now), is_reply, at)
