@@ -86,6 +86,7 @@ class Kind:
         "name",
         "owners",
         "pages",
+        "remote_messages",
         "share",
         "supervises",
         "traits",
@@ -110,6 +111,8 @@ class Kind:
         """The turns of its ended activations, not counting their starts, and how often its actors have failed."""
         self.handler_errors = 0
         """The number of turns whose handler raised."""
+        self.remote_messages = 0
+        """The number of asks and tells that have arrived from other nodes. `ringcast plan` reads it."""
         self.call_errors: dict[str, int] = {}
         self._know(name, actor)
 

@@ -408,6 +408,7 @@ class Link(Outbound):
                 if cell is None or message.function is None or number in self.cancelled:
                     self.incoming.message(self, kind, message, frame)
                 else:
+                    kind.remote_messages += 1
                     weight = self.weigh() if self._size else account.light
                     self.deliver(cell, Envelope(message, frame[6:], None, self, number, deadline, (), None, weight))
             elif code == TELL:
@@ -416,6 +417,7 @@ class Link(Outbound):
                 if cell is None or message.function is None:
                     self.incoming.message(self, kind, message, frame)
                 else:
+                    kind.remote_messages += 1
                     weight = self.weigh() if self._size else account.light
                     envelope = Envelope(message, frame[4:], None, None, 0, _FOREVER, (), None, weight)
                     envelope.teller = self.packed_peer
