@@ -21,7 +21,7 @@ def awaited(method: F) -> F:
     def call(*args: Any, **kwargs: Any) -> Any:
         running, turn = method(*args, **kwargs), current_turn.get()
         if turn is not None and (transaction := turn.cell.transaction) is not None and turn.is_same(transaction.turn):
-            transaction.expect(running)
+            transaction.require_await(running)
         return running
 
     if sys.version_info >= (3, 12):  # mocks with a spec look for this mark

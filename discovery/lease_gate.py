@@ -4,9 +4,9 @@ The membership thread writes the lease's expiry time. The actors' loop reads it 
 flush, just before the turn's effects are written. Reads take no lock: a renewal only extends the lease, so a stale
 value is safe.
 
-When an incarnation ends (the node was declared lost, or moves to another generation), the gate is *shut*. A lease of the
-next incarnation opens the gate only after the actors' loop has confirmed that all old work has stopped (`passed`). A
-loop that is blocked by a handler cannot confirm, so that handler's later messages are suppressed.
+When an incarnation ends (the node was declared lost, or moves to another generation), the gate is *shut*. A lease of
+the next incarnation opens the gate only after the actors' loop has confirmed that all old work has stopped (`passed`).
+A loop that is blocked by a handler cannot confirm, so that handler's later messages are suppressed.
 
 Times are seconds of `boot_time`, which advances while the machine sleeps. The monotonic clock and the loop's timers do
 not, so neither can tell that a lease still runs. Check `is_open`, or on a hot path compare `boot_time()` with `until`.

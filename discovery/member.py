@@ -180,8 +180,8 @@ class View:
         generation: Id of the sequence of views that this view belongs to.
         number: Increases with each change, and never decreases on any node.
         members: The members, in order of seniority.
-        lease_ms: The lease duration L in milliseconds, equal in all views of a generation, because a voter's promise must
-            outlast the lease that it renews. 0 means that each node uses its own setting.
+        lease_ms: The lease duration L in milliseconds, equal in all views of a generation, because a voter's promise
+            must outlast the lease that it renews. 0 means that each node uses its own setting.
     """
 
     lineage: str

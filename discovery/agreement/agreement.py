@@ -1,16 +1,18 @@
 """Entry point of view agreement: moves a node into and out of generations. No I/O.
 
-A *view* is a numbered list of members. A *generation* is a chain of views, each decided by the voters of the previous one.
-A *run* is one incarnation of a node, identified by `(id, incarnation)`.
+A *view* is a numbered list of members. A *generation* is a chain of views, each decided by the voters of the previous
+one. A *run* is one incarnation of a node, identified by `(id, incarnation)`.
 
 A node is either looking for a generation (`joining.py`) or takes part in one (`generation.py`). The transitions are:
 
-* The node joins a generation or founds one. A generation's name starts with its creation time, so a lower name is older.
+* The node joins a generation or founds one. A generation's name starts with its creation time, so a lower name is
+  older.
 * When the node cannot continue (removed from the view, quorum lost permanently, a fork), it fences itself and continues
   as a new incarnation.
-* When two generations of one cluster meet, one *dissolves* node by node: the generation that is not serving, otherwise the
-  one with fewer members that host actors, otherwise the younger. The remaining members see each departure as a proven
-  crash. This needs no consensus. With stale sizes nodes may move both ways, but they still end up in one generation.
+* When two generations of one cluster meet, one *dissolves* node by node: the generation that is not serving, otherwise
+  the one with fewer members that host actors, otherwise the younger. The remaining members see each departure as a
+  proven crash. This needs no consensus. With stale sizes nodes may move both ways, but they still end up in one
+  generation.
 * With ``split_brain="continue"``, a node that has long had no majority leaves its generation too (`continuing.py`).
 * If the node uses the cluster's row in the store, `arbiter.py` has a say in founding, serving and leaving.
 

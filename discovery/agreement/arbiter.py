@@ -9,7 +9,8 @@ is a read too. With any row:
 * *Stand by.* A node that sees a live row and reaches none of its addresses waits, and says why. So does one that must
   wait long for a row to go stale.
 * *Yield.* A member that sees a live row of another generation ends its run, and joins that generation or stands by.
-* *Knock.* A node without a generation enters itself among the row's guests (`guests.py`), and leaves the nonce as it is.
+* *Knock.* A node without a generation enters itself among the row's guests (`guests.py`), and leaves the nonce as it
+  is.
 * *Count on.* A new generation's view numbers lie above all that the row has had.
 
 While all members ask that the store decide:

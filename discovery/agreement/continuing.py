@@ -1,8 +1,8 @@
 """The rule of ``split_brain="continue"``: when a node gives up waiting for a majority. No I/O.
 
-A node that has had no lease for ``takeover_after`` seconds leaves its generation, as it would after `ringcast dissolve`,
-and founds a new one with the nodes that it still reaches. The other side of a split does the same, or still has the
-majority, so both serve. When they meet again, the ordinary rules for two generations make one of them yield.
+A node that has had no lease for ``takeover_after`` seconds leaves its generation, as it would after `ringcast
+dissolve`, and founds a new one with the nodes that it still reaches. The other side of a split does the same, or still
+has the majority, so both serve. When they meet again, the ordinary rules for two generations make one of them yield.
 
 The rule applies only under a view whose members all have the setting, because any other member relies on being the only
 one that runs its actors.

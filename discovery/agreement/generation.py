@@ -1,7 +1,7 @@
 """One node's state in one generation, as a member or as a restarted voter. No I/O.
 
-This module dispatches the generation's messages to the view log, voting, the next-view planner, the death proofs and the
-node's lease. It also installs decided views and detects a permanently lost quorum.
+This module dispatches the generation's messages to the view log, voting, the next-view planner, the death proofs and
+the node's lease. It also installs decided views and detects a permanently lost quorum.
 
 A *member* is in the view with its current incarnation. It holds a lease, and votes if it is a voter. A *restarted* node
 that kept its record is in the view with an older incarnation. It votes, and applies to become a member again. When a

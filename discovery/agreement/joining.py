@@ -1,10 +1,10 @@
 """Finds or founds a generation for a node that has none. No I/O.
 
-The node sends `Hello` to every peer that SWIM reports. A peer in a generation replies with `Meet`. The node then applies
-to that generation until a view includes the node, or the generation stops replying.
+The node sends `Hello` to every peer that SWIM reports. A peer in a generation replies with `Meet`. The node then
+applies to that generation until a view includes the node, or the generation stops replying.
 
-If no `Meet` arrives for one discovery window, the node may found a generation. It defers, for at most four windows, to any
-candidate with a lower id that was seen in the last 1.5 windows. With `expect`, the node first needs votes from a
+If no `Meet` arrives for one discovery window, the node may found a generation. It defers, for at most four windows, to
+any candidate with a lower id that was seen in the last 1.5 windows. With `expect`, the node first needs votes from a
 majority of the expected nodes. Each node votes for one candidate at a time and keeps that vote for two windows, so a
 cluster that starts during a network partition does not found a generation on both sides.
 

@@ -1,8 +1,8 @@
 """Rules for a *stranded* caller, one that has had no lease for long. No I/O.
 
 Callers cannot remove the hosts that vote. If those vanish, the callers' generation never serves again, and a new host
-that applied to it would wait for good. A stranded caller therefore stops telling hosts of its generation. They found one
-exactly as they would if there were no callers, and the caller moves there once it serves.
+that applied to it would wait for good. A stranded caller therefore stops telling hosts of its generation. They found
+one exactly as they would if there were no callers, and the caller moves there once it serves.
 
 The caller keeps its view and its votes meanwhile, so it goes on if the old hosts return. It founds nothing itself,
 because they may only be cut off.

@@ -1,8 +1,8 @@
 """The recent views of one generation, in order. No I/O.
 
-A generation's views are numbered without gaps. A member installs each in turn, so that it notices if an intermediate view
-removed it: a removed run may have been replaced and must not continue. The last 128 views are kept, to update lagging
-nodes and to recognise former members, which are never readmitted.
+A generation's views are numbered without gaps. A member installs each in turn, so that it notices if an intermediate
+view removed it: a removed run may have been replaced and must not continue. The last 128 views are kept, to update
+lagging nodes and to recognise former members, which are never readmitted.
 
 Two different views with the same number are a *fork*, which breaks the protocol's main invariant. The cause is a voter
 record that was rolled back or copied, or a false proof of death. The log detects forks by comparing views.

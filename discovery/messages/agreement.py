@@ -1,8 +1,8 @@
 """Message types for agreeing on views and leases.
 
-Every message except `Hello`, `Meet` and `Unfit` is addressed to one generation. A node outside that generation replies only
-with `Meet` or `Denial.LEFT`. In `Prepare`, `Promised`, `Accept`, `Accepted` and `Nack`, `number` is the number of the
-view being decided. Elsewhere it is the number of the sender's current view.
+Every message except `Hello`, `Meet` and `Unfit` is addressed to one generation. A node outside that generation replies
+only with `Meet` or `Denial.LEFT`. In `Prepare`, `Promised`, `Accept`, `Accepted` and `Nack`, `number` is the number of
+the view being decided. Elsewhere it is the number of the sender's current view.
 
 References:
     docs/internals/agreement.md, "Views" and "Joining and merging".

@@ -210,7 +210,7 @@ class ActivationContext:
         """Start a task whose exception fails the actor. A rollback of the running turn cancels it."""
         task = create_supervised(self._cell, coroutine, name)
         if (transaction := open_transaction()) is not None and transaction is self._cell.transaction:
-            transaction.keep(lambda: None, task.cancel)
+            transaction.defer(lambda: None, task.cancel)
         return task
 
     async def keep_running(self, is_wanted: bool) -> None:

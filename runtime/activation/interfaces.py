@@ -70,7 +70,7 @@ class Transaction(Protocol):
     is_over: bool
     has_failed_save: bool
 
-    def keep(self, effect: Callable[[], Awaitable[None] | None], undo: Callable[[], object] | None = None) -> None:
+    def defer(self, effect: Callable[[], Awaitable[None] | None], undo: Callable[[], object] | None = None) -> None:
         """Defer an effect until the turn is saved."""
         ...
 

@@ -152,7 +152,7 @@ class CellTimer(Timer):
         transaction = cell.transaction
         if when is not None and transaction is not None and transaction.turn.is_same(turn):
             names = [name for name, value in getattr(cell.actor, "__dict__", {}).items() if self._is_handle(value)]
-            transaction.keep(lambda: None, partial(self._resume, transaction, when, names))
+            transaction.defer(lambda: None, partial(self._resume, transaction, when, names))
 
     def withdraw_tick(self) -> None:
         """Take the last tick out of the mailbox of an activation that is ending, if it still waits there."""

@@ -23,12 +23,12 @@ from ..activation.idempotency import Remembered
 from ..activation.life import STOPPED_REASONS
 from ..stores import Claimed
 from .durable_context import DurableContext
-from .outbox.inbox import look_for_receipts, run_sent
+from .outbox.inbox import prefetch_receipts, run_sent_message
 from .outbox.outbox import Outbox
 from .reminders.reminders import KEEP_RUNNING, Reminders
 from .rows.row_format import with_reminders
-from .turn.cell import RETRY, TransactionalCell
-from .turn.keyed_calls import look_for_replies, run_keyed
+from .turn.cell import CLAIM_RETRY_DELAY, TransactionalCell
+from .turn.keyed_calls import prefetch_replies, run_keyed
 from .workflows.actor_workflows import ActorWorkflows
 from .workflows.lifecycle.hung_up_requests import keep_without_caller
 from .workflows.lifecycle.waiting_callers import withdraw_early
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from .collections.stored_collections import Collections
     from .outbox.relay import Relay
     from .reminders.alarms import Alarms
-    from .turn.participant import Feature
+    from .turn.participant import DurableFeature
     from .workflows.node_workflows import NodeWorkflows
 
 
@@ -48,7 +48,7 @@ class CellServices(NamedTuple):
     """The parts of a node that its durable cells use. `features` has all that load with a row, in that order."""
 
     store: NodeStore
-    features: Sequence[Feature]
+    features: Sequence[DurableFeature]
     alarms: Alarms
     relay: Relay
     runs: NodeWorkflows
@@ -100,7 +100,7 @@ class DurableCell(TransactionalCell):
         for participant in self.participants:
             participant.start()
         if self.items is not None and self.items.has_garbage:
-            self.maintenance.soon()
+            self.maintenance.check_soon()
         if self.host.lifecycle.keeper.has_ended(self):
             self._stay_stopped()
         else:
@@ -146,7 +146,7 @@ class DurableCell(TransactionalCell):
     def _recorded_turn(self, envelope: Envelope) -> Awaitable[Any] | None:
         sink = envelope.sink
         if isinstance(sink, Delivery):
-            return run_sent(self.services.relay, self, sink, envelope)
+            return run_sent_message(self.services.relay, self, sink, envelope)
         if self.reminders.ticks and (name := self.reminders.name_of(envelope)) is not None:
             return self.reminders.run_tick(name, envelope)
         if envelope.message.options.resumable:
@@ -165,10 +165,10 @@ class DurableCell(TransactionalCell):
         """Return whether a message may share a commit. A reminder's tick has its own."""
         return envelope.message.is_shared and not (self.reminders.ticks and self.reminders.name_of(envelope))
 
-    async def look_ahead(self, envelopes: list[Envelope]) -> None:
+    async def prefetch(self, envelopes: list[Envelope]) -> None:
         """Read the stored replies and the receipts of several turns at once."""
-        await look_for_replies(self, envelopes)
-        await look_for_receipts(self.services.relay, self, envelopes)
+        await prefetch_replies(self, envelopes)
+        await prefetch_receipts(self.services.relay, self, envelopes)
 
     def invoke(self, envelope: Envelope) -> Awaitable[Any]:
         """Return the work of a transaction: its handler, or for a resumable one the start of a run.
@@ -210,7 +210,7 @@ class DurableCell(TransactionalCell):
 
     def collection(self, declared: Stored[Any]) -> object:
         """Return a stored collection; see `stored_list`."""
-        self.state.note_collection_use()
+        self.state.record_collection_use()
         return self.services.collections.open(self, declared)
 
     def open_runs(self) -> ActorWorkflows:
@@ -224,7 +224,7 @@ class DurableCell(TransactionalCell):
         stored = with_reminders(self.state.last_saved, self.reminders.known.committed()) if self.row.is_stored else None
         if self.items is not None:
             stored = self.items.committed_payload(stored)
-        return Claimed(self.row.version, self.state.form.schema, stored)
+        return Claimed(self.row.version, self.state.row_format.schema, stored)
 
     # ---- failing and ending ----------------------------------------------------------------------
 
@@ -286,7 +286,7 @@ class DurableCell(TransactionalCell):
 
     def refuse_rest(self, make: Callable[[Envelope], RingcastError], limit: int | None = None) -> None:
         """Fail waiting messages like `Mailbox.refuse_rest`. Reminder ticks are fired again later instead."""
-        self.reminders.postpone(RETRY)
+        self.reminders.postpone(CLAIM_RETRY_DELAY)
         super().refuse_rest(make, limit)
 
     def take_rest(self) -> list[Envelope]:
@@ -313,10 +313,10 @@ class DurableCell(TransactionalCell):
         if self.runs is not None:
             self.runs.close()
         if self.items is not None and (self.items.has_work or self.row.is_stale):
-            due = time.time() + RETRY
+            due = time.time() + CLAIM_RETRY_DELAY
         if self.runs is not None:
             other = math.inf if due is None else due
-            due = min(other, max(self.runs.next_activation(other), time.time() + RETRY))
+            due = min(other, max(self.runs.next_activation(other), time.time() + CLAIM_RETRY_DELAY))
         if due is not None and self.spawn_state is None and not self.host.is_leaving:
             self.services.alarms.expect(self.kind, self.key, due)
         for feature in self.features:

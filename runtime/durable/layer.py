@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from ..stores import Store
     from .access.node_store import NodeStore
     from .outbox.relay import Locate, NodeCalls
-    from .turn.participant import Feature
+    from .turn.participant import DurableFeature
 
 
 class DurableLayer:
@@ -41,7 +41,7 @@ class DurableLayer:
         self._orphans = Orphans(host, store)
         self._poll = Poll(host, store, self.runs, self.retention, self._orphans, self.enqueuing.poll_if_used)
         # A row is loaded in this order. Indexes come first, because they may need the row claimed again.
-        self._features: list[Feature] = [
+        self._features: list[DurableFeature] = [
             self.indexing,
             self.enqueuing,
             self.relay,

@@ -385,7 +385,7 @@ class Router:
 
     def _defer(self, transaction: Transaction, send: Callable[[], None]) -> None:
         """Send a tell once its turn has been saved, with the carried variables and the span that are current now."""
-        transaction.keep(send if self.carry is None and self.tracer is None else partial(copy_context().run, send))
+        transaction.defer(send if self.carry is None and self.tracer is None else partial(copy_context().run, send))
 
     def _tell_kept(
         self, turn: Turn, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]

@@ -5,8 +5,8 @@ increases and serves as the fencing token:
 
 * An activation first *claims* its row, which increments `ver`. Each write names the version it replaces, so no write of
   an older activation can commit after the claim.
-* A claim is refused if a newer view of the same generation has claimed the row. Claims from different generations (clusters
-  that do not know of each other) always succeed, and each fences the previous one.
+* A claim is refused if a newer view of the same generation has claimed the row. Claims from different generations
+  (clusters that do not know of each other) always succeed, and each fences the previous one.
 * Deleting a state clears the payload but keeps the row, because `ver` must never decrease. Only a `RemovingStore` can
   remove a row. It keeps the highest version that it has removed in the row `FLOOR`, and a claim takes a missing row for
   a copy of that one.

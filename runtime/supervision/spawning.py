@@ -163,7 +163,7 @@ class Spawner:
         bare = Declaration(kind.name, restart, terms)
         begin = partial(self._begin, ref, props, bare, on, parent, found, is_named=name is not None, wait=wait)
         if transaction is not None:
-            transaction.keep(partial(self._begin_deferred, begin, ref), partial(self._finish, ref, found))
+            transaction.defer(partial(self._begin_deferred, begin, ref), partial(self._finish, ref, found))
             return ref
         if stands_by:  # a lifespan must not wait: the platform ends the old replica only once this one listens
             self._registry.postpone((kind.name, key[1]), self._begin_as_member(begin, ref))

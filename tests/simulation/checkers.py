@@ -24,7 +24,8 @@ class Checker:
     """Checks the views and leases of a whole world.
 
     * Each generation has one decided view per number.
-    * Once any node has a lease under a view, no node outside that view has a lease under an older view of the generation.
+    * Once any node has a lease under a view, no node outside that view has a lease under an older view of the
+      generation.
     * No effect of an activation follows an effect of an activation from a later view.
     * A member installs every view of its generation in order, so it cannot miss a view that excludes it.
     * A node id never goes back to an older run.

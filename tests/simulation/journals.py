@@ -101,8 +101,8 @@ class Acknowledged(Checker):
 class Safes(Registers):
     """Checks durable registers across activations.
 
-    With two generations, each may have an activation, and only writes go through the store. A reply that changes nothing
-    may then be stale, and is not checked.
+    With two generations, each may have an activation, and only writes go through the store. A reply that changes
+    nothing may then be stale, and is not checked.
     """
 
     def __init__(self) -> None:

@@ -25,7 +25,7 @@ from ...stores.opting_in import not_own, unfitted
 from ...stores.versions import versions_of
 from ...transport import rpc
 from ..rows.class_names import classes_below
-from ..turn.participant import Feature
+from ..turn.participant import DurableFeature
 from .backlog import Backlog, Survey
 from .commit_hooks import on_commit
 from .connections import is_instance
@@ -71,7 +71,7 @@ def _has_sql_handler(cls: type) -> bool:
     return any(hasattr(function, "__handler_from_sql__") for function in functions)
 
 
-class Enqueuing(Feature):
+class Enqueuing(DurableFeature):
     """Transactional enqueue on one node.
 
     Attributes:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import ConfigError
 
 from ....actors.index_tokens import has_indexes
-from ..turn.participant import Feature
+from ..turn.participant import DurableFeature
 from .stamps import stamped_owner
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from .node_indexes import Expiry, NodeIndexes
 
 
-class Indexing(Feature):
+class Indexing(DurableFeature):
     """The indexes of one node."""
 
     def __init__(self, host: Host, store: NodeStore, patience: float) -> None:

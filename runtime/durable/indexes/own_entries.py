@@ -18,7 +18,7 @@ from ...stores import Claimed, Write
 from ...stores.sql_views import JSON_ITEM
 from ..rows.row_format import split_head
 from ..rows.row_names import actor_of_row
-from ..turn.participant import Participant, Stage
+from ..turn.participant import TurnParticipant, WriteStage
 from . import stamps
 from .entries import Entries, Keys, listed_in, with_entries
 from .keys import LIST, key_part
@@ -27,12 +27,12 @@ if TYPE_CHECKING:
     from ..turn.cell import TransactionalCell
 
 
-class OwnEntries(Participant):
+class OwnEntries(TurnParticipant):
     """The entries of one claimed row."""
 
     __slots__ = ("_cell", "_end", "_entries", "_has_written", "_planned", "_saved")
 
-    stage = Stage.DERIVED
+    stage = WriteStage.DERIVED
 
     def __init__(self, cell: TransactionalCell, entries: Entries) -> None:
         """Start with none."""

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from .relay import Relay
 
 
-async def run_sent(relay: Relay, cell: TransactionalCell, delivery: Delivery, envelope: Envelope) -> None:
+async def run_sent_message(relay: Relay, cell: TransactionalCell, delivery: Delivery, envelope: Envelope) -> None:
     """Run a sent message unless it was handled before, and save the new receipt with its effect."""
     if delivery.is_held_up():
         delivery.end_with(("the message before it has not taken effect", False))
@@ -39,7 +39,7 @@ async def run_sent(relay: Relay, cell: TransactionalCell, delivery: Delivery, en
     delivery.has_receipt, delivery.is_giving_up = True, receipt == (delivery.number, True)
 
 
-async def look_for_receipts(relay: Relay, cell: TransactionalCell, envelopes: list[Envelope]) -> None:
+async def prefetch_receipts(relay: Relay, cell: TransactionalCell, envelopes: list[Envelope]) -> None:
     """Read the receipts of several messages that share a commit."""
     if senders := [one.sink.sender for one in envelopes if isinstance(one.sink, Delivery)]:
         await cell.open_items().load_receipts(senders)

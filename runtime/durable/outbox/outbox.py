@@ -42,7 +42,7 @@ from ...activation.context import ActivationContext
 from ...activation.delivery import Delivery
 from ..rows.row_items import OUTBOX, Extent, RowItems, decode, encode
 from ..rows.row_names import row_id
-from ..turn.participant import Participant
+from ..turn.participant import TurnParticipant
 from .batches import RECENT, Outcome, Report, Target, Try
 
 if TYPE_CHECKING:
@@ -187,7 +187,7 @@ class _Line(OrderedDict[int, Sent]):
         return batch
 
 
-class Outbox(Participant):
+class Outbox(TurnParticipant):
     """The unsent messages of one activation.
 
     Attributes:
@@ -517,7 +517,7 @@ class Outbox(Participant):
             self._turn_to(line, sent.number)
             self._note_failure(line, sent, report)
             if self._mark(sent.number, line.lost):
-                cell.maintenance.soon()
+                cell.maintenance.check_soon()
             if report.outcome is Outcome.FAILED:
                 await self._pause(line, cell.kind.actor.options.supervision.backoff.delay(line.tries, host.rng))
             elif report.outcome is Outcome.WAITS or not await self._put_aside(sent, line.error or ""):
@@ -569,7 +569,7 @@ class Outbox(Participant):
                 self._delivered.append(sent.number)
                 self._relay.delivered += 1
         if delivered and not self._is_closed:
-            self._cell.maintenance.soon()
+            self._cell.maintenance.check_soon()
 
     def _note_failure(self, line: _Line, sent: Sent, report: Report) -> None:
         is_news = report.why and (report.outcome is Outcome.FAILED or line.error is None)

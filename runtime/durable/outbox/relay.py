@@ -29,7 +29,7 @@ from ...transport import rpc
 from ..rows.class_names import by_value_class, stored_name
 from ..rows.row_items import OUTBOX, decode
 from ..rows.row_names import row_id
-from ..turn.participant import Feature
+from ..turn.participant import DurableFeature
 from ..turn.write_carrier import is_interruption
 from .batches import FROM_SQL, RECENT, Origin, Outcome, Report, Try
 from .from_sql import JsonReader, RejectedError, checked_call, takes_sql
@@ -99,7 +99,7 @@ class Locate(Protocol):
         ...
 
 
-class Relay(Feature):
+class Relay(DurableFeature):
     """The sent messages of one node.
 
     Attributes:

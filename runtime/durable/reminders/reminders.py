@@ -31,7 +31,7 @@ from ...activation.timers import require_arguments
 from ..rows.agenda import Agenda
 from ..rows.reminder_table import NO_REMINDERS, Reminder, ReminderTable
 from ..rows.row_format import pages_of, with_pages, with_reminders
-from ..turn.participant import Participant
+from ..turn.participant import TurnParticipant
 from ..turn.transaction import transact
 from .reminder_pages import IN_ROW_MAX, ReminderPages
 
@@ -64,7 +64,7 @@ class Failure(NamedTuple):
     why: str
 
 
-class Reminders(Participant):
+class Reminders(TurnParticipant):
     """The reminders of one activation.
 
     Attributes:

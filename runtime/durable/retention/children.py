@@ -15,7 +15,7 @@ from ringcast.errors import ConfigError, StoreError
 
 from ..access import scan
 from ..rows.row_names import actor_of_row
-from ..turn.participant import Participant, Stage
+from ..turn.participant import TurnParticipant, WriteStage
 from .rules import SPAN
 
 if TYPE_CHECKING:
@@ -48,12 +48,12 @@ async def children_of(store: ItemStore, path: str) -> AsyncIterator[tuple[str, s
                 yield key, row
 
 
-class ChildEntry(Participant):
+class ChildEntry(TurnParticipant):
     """The entry of one spawned actor's row."""
 
     __slots__ = ("_cell", "_is_listed", "_is_planned", "_key")
 
-    stage = Stage.DERIVED
+    stage = WriteStage.DERIVED
 
     def __init__(self, cell: TransactionalCell, key: str, *, is_listed: bool) -> None:
         self._cell, self._key = cell, key

@@ -9,7 +9,7 @@ from ringcast.clock import unix_time
 from ringcast.errors import ConfigError
 
 from ...stores import with_removal
-from ..turn.participant import Feature
+from ..turn.participant import DurableFeature
 
 if TYPE_CHECKING:
     from ....actors.ref import ActorRef
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from .expiry import Expiry
 
 
-class Retention(Feature):
+class Retention(DurableFeature):
     """The end of one node's data. A deletion also removes index entries and runs, and so it needs those features.
 
     Attributes:

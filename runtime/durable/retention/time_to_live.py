@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from ...activation.cell import UPKEEP
 from ..rows.row_items import RUNS
-from ..turn.participant import Participant, Stage
+from ..turn.participant import TurnParticipant, WriteStage
 from .rules import SPAN
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from .expiry import Expiry
 
 
-class TimeToLive(Participant):
+class TimeToLive(TurnParticipant):
     """The expiry of one activation's row.
 
     Attributes:
@@ -30,7 +30,7 @@ class TimeToLive(Participant):
 
     __slots__ = ("_cell", "_due", "_expiry", "_is_deleting", "_planned", "_span", "has_span")
 
-    stage = Stage.DERIVED
+    stage = WriteStage.DERIVED
 
     def __init__(self, expiry: Expiry, cell: TransactionalCell, span: float, due: float | None) -> None:
         """Start with a state that expires at the Unix time `due`, or with none that does."""

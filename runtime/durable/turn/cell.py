@@ -24,12 +24,12 @@ from ...activation.envelope import Envelope
 from ...activation.handler_tasks import GuardedCoroutine
 from ...stores import Claimed
 from ..rows.row_items import RowItems
-from .kept_state import KeptState
-from .maintenance import Maintenance
-from .participant import Feature, Participant
+from .maintenance import MaintenanceTurns
+from .participant import DurableFeature, TurnParticipant
 from .read_guard import ReadGuard
 from .row_claim import RowClaim
 from .shared_commit import SharedCommit
+from .state_tracker import StateTracker
 from .transaction import Transaction, transact
 
 if TYPE_CHECKING:
@@ -37,9 +37,9 @@ if TYPE_CHECKING:
     from ...activation.kinds import Kind
     from ..access.node_store import NodeStore
 
-P = TypeVar("P", bound=Participant)
+P = TypeVar("P", bound=TurnParticipant)
 
-RETRY = 0.25
+CLAIM_RETRY_DELAY = 0.25
 """Seconds before a failed claim is retried."""
 
 
@@ -78,20 +78,20 @@ class TransactionalCell(Cell):
         "transaction",
     )
 
-    def __init__(self, store: NodeStore, features: Sequence[Feature], host: Host, kind: Kind, key: Any) -> None:
+    def __init__(self, store: NodeStore, features: Sequence[DurableFeature], host: Host, kind: Kind, key: Any) -> None:
         super().__init__(host, kind, key)
         self.transaction = None  # pyright: ignore[reportIncompatibleVariableOverride]
         self.shared = None  # pyright: ignore[reportIncompatibleVariableOverride]
         self.store, self.features = store, features
         self.row = RowClaim(self)
-        self.state = KeptState(self)
+        self.state = StateTracker(self)
         self.items: RowItems | None = None
-        self.participants: tuple[Participant, ...] = ()
+        self.participants: tuple[TurnParticipant, ...] = ()
         self.guard_start: Callable[[], bool] | None = None
         self.is_saving = self.is_dormant = self._is_renewed = False
         self._claimed: Claimed | None = None
         self._read_guard: ReadGuard | None = None
-        self._maintenance: Maintenance | None = None
+        self._maintenance: MaintenanceTurns | None = None
 
     # ---- participants ----------------------------------------------------------------------------
 
@@ -101,7 +101,7 @@ class TransactionalCell(Cell):
             self.participants = tuple(sorted((*self.participants, participant), key=attrgetter("stage")))
         return participant
 
-    def leave(self, participant: Participant) -> None:
+    def leave(self, participant: TurnParticipant) -> None:
         """Have a participant take no further part."""
         self.participants = tuple(one for one in self.participants if one is not participant)
 
@@ -125,7 +125,7 @@ class TransactionalCell(Cell):
     async def _prepare(self) -> bool:
         """Claim the row; return False if the actor cannot start now."""
         self.row.is_stale = self._is_renewed = False
-        self.state, self.items, self.participants = KeptState(self), None, ()
+        self.state, self.items, self.participants = StateTracker(self), None, ()
         if self.host.is_leaving and self.spawn_state is None and not self.queue:
             self.retire("leaving")  # only a reminder woke the actor; it stays in the store for the next owner
             return False
@@ -139,12 +139,12 @@ class TransactionalCell(Cell):
                 refusal = self.failure(f"{what}. Nothing was done: the call can be made again", type(error))
                 refusal.is_transient = True
             self.refuse_rest(lambda envelope: refusal)
-            self.life.start_at(monotonic() + RETRY)
+            self.life.start_at(monotonic() + CLAIM_RETRY_DELAY)
             return False
         return self._claimed is not None
 
     async def load(self, claimed: Claimed) -> Claimed | None:
-        """Call `Feature.load` of each feature."""
+        """Call `DurableFeature.load` of each feature."""
         for feature in self.features:
             if (loaded := await feature.load(self, claimed)) is None:
                 return None
@@ -201,7 +201,7 @@ class TransactionalCell(Cell):
             if message.streams and message.name in self.kind.actor.verbs:  # it runs none of the actor's code
                 return self.invoke(envelope)
             return self.read_guard.run(super().run_handler, envelope)
-        if isinstance(sink, Delivery) and not sink.sender:  # the work of `Maintenance.run`
+        if isinstance(sink, Delivery) and not sink.sender:  # the work of `MaintenanceTurns.run`
             return _run_work(self, envelope)
         return self._recorded_turn(envelope) or transact(self, super().run_handler(envelope), envelope)
 
@@ -224,7 +224,7 @@ class TransactionalCell(Cell):
         """Return whether a message may share a commit."""
         return envelope.message.is_shared
 
-    async def look_ahead(self, envelopes: list[Envelope]) -> None:
+    async def prefetch(self, envelopes: list[Envelope]) -> None:
         """Read at once what several turns that share a commit would each read. It may raise `StoreError`."""
 
     def _can_share(self, envelope: Envelope, following: Envelope) -> bool:
@@ -276,10 +276,10 @@ class TransactionalCell(Cell):
     # ---- the parts that are made when first needed -----------------------------------------------
 
     @property
-    def maintenance(self) -> Maintenance:
+    def maintenance(self) -> MaintenanceTurns:
         """Plans the turns that no message asks for."""
         if self._maintenance is None:
-            self._maintenance = Maintenance(self)
+            self._maintenance = MaintenanceTurns(self)
         return self._maintenance
 
     @property

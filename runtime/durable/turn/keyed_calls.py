@@ -71,7 +71,7 @@ async def run_keyed(cell: TransactionalCell, sink: Remembered, envelope: Envelop
     return await transact(cell, handling, envelope, encode_reply)
 
 
-async def look_for_replies(cell: TransactionalCell, envelopes: list[Envelope]) -> None:
+async def prefetch_replies(cell: TransactionalCell, envelopes: list[Envelope]) -> None:
     """Read the stored replies and receipts for all calls that share one commit, instead of once for each call.
 
     They go into ``cell.shared.stored_replies``, where None says that the store has none.

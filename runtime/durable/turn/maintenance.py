@@ -32,7 +32,7 @@ LATER, CHECKED_BYTES_PER_SECOND = 1.0, 2 << 20
 USE_A_TURN = "change the state in a handler, or inside `async with self.context.turn():`"
 
 
-class Maintenance:
+class MaintenanceTurns:
     """Plans and runs such turns for one cell."""
 
     __slots__ = ("_cell", "_due", "_is_running", "_timer", "_version")
@@ -46,17 +46,17 @@ class Maintenance:
         self._version = 0
         """The row's version when the next look was planned."""
 
-    def soon(self, seconds: float = SOON) -> None:
+    def check_soon(self, seconds: float = SOON) -> None:
         """Look for work within `seconds`."""
         if (due := monotonic() + seconds) < self._due and not self._cell.life.is_ending:
             self.cancel()
             self._due, self._version = due, self._cell.row.version
             self._timer = self._cell.host.loop.call_later(seconds, self._look, context=Context())
 
-    def later(self) -> None:
+    def check_later(self) -> None:
         """Check the state for changes, rarely enough that a busy task costs little."""
         if self._timer is None:
-            self.soon(LATER + len(self._cell.state.last_saved) / CHECKED_BYTES_PER_SECOND)
+            self.check_soon(LATER + len(self._cell.state.last_saved) / CHECKED_BYTES_PER_SECOND)
 
     def cancel(self) -> None:
         """Drop the plan."""
@@ -97,9 +97,9 @@ class Maintenance:
         if cell.actor is None or cell.life.is_ending or cell.host.ended is not None:
             return
         if self._is_running or (cell.transaction is not None and not self._has_garbage):
-            self.later()
+            self.check_later()
         elif cell.row.version != self._version and self._has_garbage and not (cell.items and cell.items.has_garbage):
-            self.soon()  # the actor is busy, and its own writes delete what was delivered
+            self.check_soon()  # the actor is busy, and its own writes delete what was delivered
         elif self._has_garbage or cell.state.has_stray_change():  # an empty turn would keep the actor from going idle
             self._is_running = True
             cell.host.background(self._take_turn())
@@ -108,7 +108,7 @@ class Maintenance:
         error, items = await self.run(self._tidy), self._cell.items
         self._is_running = False
         if self._has_garbage:
-            self.soon(LATER if error is not None else 0.0 if items and items.has_garbage else SOON)
+            self.check_soon(LATER if error is not None else 0.0 if items and items.has_garbage else SOON)
 
     async def _tidy(self) -> None:
         """Delete garbage and save the state, as the work of a transaction."""

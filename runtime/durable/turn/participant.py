@@ -1,7 +1,7 @@
 """The two ports by which a feature takes part in durable turns, which know no feature by name.
 
-A `Feature` exists once on a node. When an activation has claimed its row, each feature may give the cell a
-`Participant`, and it may also do so later, at its first use. A participant holds the feature's changes for one
+A `DurableFeature` exists once on a node. When an activation has claimed its row, each feature may give the cell a
+`TurnParticipant`, and it may also do so later, at its first use. A participant holds the feature's changes for one
 activation. They are written with the state, in one write, or are undone with it.
 
 Every method has a default that does nothing, so a feature overrides only what it needs.
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from .cell import TransactionalCell
 
 
-class Stage(enum.IntEnum):
+class WriteStage(enum.IntEnum):
     """The order in which participants add to a write. Within one stage it does not matter."""
 
     CONTENT = 0
@@ -28,12 +28,12 @@ class Stage(enum.IntEnum):
     """Adds what follows from the rest of the write."""
 
 
-class Participant:
+class TurnParticipant:
     """One feature's share in the transactions of one activation."""
 
     __slots__ = ()
 
-    stage: ClassVar[Stage] = Stage.CONTENT
+    stage: ClassVar[WriteStage] = WriteStage.CONTENT
 
     def __init_subclass__(cls) -> None:
         own = {"draft", "restore", "roll_back"}.intersection(vars(cls))
@@ -100,7 +100,7 @@ class Participant:
         """Take a `draft` that was written out of the present changes, which had begun with it."""
 
 
-class Feature:
+class DurableFeature:
     """One node's share of a feature."""
 
     async def load(self, cell: TransactionalCell, claimed: Claimed) -> Claimed | None:

@@ -68,7 +68,7 @@ class ReadGuard:
             return False
         actor: Any = self.cell.actor
         try:
-            has_removed = actor is not None and state.form.remove_cached_since(
+            has_removed = actor is not None and state.row_format.remove_cached_since(
                 actor.state, partial(state.decoded, snapshot)
             )
         except (StoreError, CodecError, TypeError):  # the snapshot does not decode, which undoing the change reports

@@ -194,7 +194,7 @@ class RowClaim:
         is_stored = is_stored or (row_items is not None and row_items.has_collections)  # they may depend on it too
         self.operation += 1
         op_id, payload = self.operation.to_bytes(16, "big"), packed if is_stored else None
-        write = Write(self.name, self.version, op_id, state.form.schema, payload, None, replies, keep, items)
+        write = Write(self.name, self.version, op_id, state.row_format.schema, payload, None, replies, keep, items)
         for participant in cell.participants:
             write = participant.add_to(write, packed)
         if (row_items := cell.items) is None:
@@ -202,7 +202,7 @@ class RowClaim:
         due, items = AT_ONCE if row_items.has_work else write.due, (*write.items, *row_items.changes.items())
         return write._replace(payload=row_items.payload(write.payload), due=due, items=items)
 
-    def like(self, last: Write, items: ItemChanges) -> Write:
+    def next_write_like(self, last: Write, items: ItemChanges) -> Write:
         """Return a write that repeats the payload and the due time of the last, with other items."""
         self.operation += 1
         op_id = self.operation.to_bytes(16, "big")

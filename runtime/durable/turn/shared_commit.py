@@ -170,7 +170,7 @@ class SharedCommit:
         try:
             if look_up is not None:
                 with contextlib.suppress(StoreError):  # after a failure, each turn reads its own
-                    await cell.look_ahead(look_up)
+                    await cell.prefetch(look_up)
             value = await cell.run_transaction(envelope)
         except asyncio.CancelledError as cancelled:
             self.is_closed = True
@@ -220,7 +220,7 @@ class SharedCommit:
             whole.replies += turn.replies
             whole.has_company |= turn.has_company
             for effect in turn.effects or ():
-                whole.keep(*effect)
+                whole.defer(*effect)
         whole.has_changed |= has_changed
         self._state, self._point, state.parts = packed, Savepoint.of(cell), None
         return True

@@ -1,9 +1,9 @@
 """The path of a durable turn: load, run, save, release.
 
-1. **Load.** An activation claims its row and decodes the state, once (`row_claim`, `kept_state`).
+1. **Load.** An activation claims its row and decodes the state, once (`row_claim`, `state_tracker`).
 2. **Run.** A `Transaction` is open while the handler runs. It holds back the turn's *effects*: tells, spawns and
    timers. They are validated and copied when the handler requests them.
-3. **Save.** If the state, an item or a `Participant` has changed, one write stores them all, on condition that the
+3. **Save.** If the state, an item or a `TurnParticipant` has changed, one write stores them all, on condition that the
    row's version is unchanged.
 4. **Release.** Only then do the effects run, in order, and the caller gets the reply. If the process dies in between,
    the effects are lost, as any told message may be.
@@ -29,8 +29,8 @@ from ...activation.envelope import Envelope
 from ...stores import Reply, Write, Written
 from .awaited_calls import AwaitedCalls
 from .inline_save import InlineSave
-from .kept_state import SLICED_STATE
 from .row_claim import ItemChanges
+from .state_tracker import SLICED_STATE
 from .write_carrier import WriteCarrier
 
 if TYPE_CHECKING:
@@ -122,7 +122,7 @@ class Transaction:
         self.before = cell.state.mark() if marks else None
         cell.transaction = self
 
-    def keep(self, effect: Effect, undo: Callable[[], object] | None = None) -> None:
+    def defer(self, effect: Effect, undo: Callable[[], object] | None = None) -> None:
         """Defer an effect until the turn is saved. `undo` reverts any bookkeeping for it on rollback."""
         if self.effects is None:
             self.effects = []
@@ -133,9 +133,9 @@ class Transaction:
         if self.timers is None:
             self.timers = []
         self.timers.append(timer)
-        self.keep(timer.start)
+        self.defer(timer.start)
 
-    def expect(self, call: Coroutine[Any, Any, Any]) -> None:
+    def require_await(self, call: Coroutine[Any, Any, Any]) -> None:
         """Note a call that the handler must await."""
         if self._calls is None:
             self._calls = AwaitedCalls()
@@ -230,7 +230,7 @@ class Transaction:
         packed = packed or state.pack()
         has_changed = packed != state.last_saved or self.has_changed
         if len(packed) > SLICED_STATE:
-            state.form.writers[self.method] = has_changed
+            state.row_format.writers[self.method] = has_changed
         if is_deletion := packed == self.deleted:
             has_changed = cell.row.is_stored
         has_records = False
@@ -294,7 +294,7 @@ class Transaction:
         if (items := cell.items) is not None:
             items.commit()
             if items.has_garbage:
-                cell.maintenance.soon()
+                cell.maintenance.check_soon()
         for participant in cell.participants:
             participant.commit()
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from ringcast.errors import StoreError
 
-from .participant import Participant
+from .participant import TurnParticipant
 
 if TYPE_CHECKING:
     from ...stores import Write, Written
@@ -21,7 +21,7 @@ class NotCommitted(Exception):
     """
 
 
-class WriteCarrier(Participant, abc.ABC):
+class WriteCarrier(TurnParticipant, abc.ABC):
     """Holds something outside the store, which commits with the turn's write or is rolled back with the turn.
 
     It takes part in one turn only. For that time it is the `RowClaim.writer` of its cell.

@@ -10,7 +10,7 @@ from ringcast.errors import NOT_SENT, CallError
 from ....actors.ref import display
 from ..rows.row_items import RUNS
 from ..rows.row_names import actor_of_row
-from ..turn.participant import Feature
+from ..turn.participant import DurableFeature
 from .actor_workflows import ActorWorkflows
 from .handles.approval_listing import ApprovalListing
 from .handles.listing import RunIndex
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from .lifecycle.run import WorkflowRun
 
 
-class NodeWorkflows(Feature):
+class NodeWorkflows(DurableFeature):
     """The workflows of one node.
 
     Attributes:

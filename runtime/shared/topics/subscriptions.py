@@ -232,7 +232,7 @@ class Subscriptions:
                 replaced.cancel()
             subscription = Subscription(cell, topic, terms, is_resumed=False)
             if (transaction := open_transaction()) is not None:
-                transaction.keep(lambda: None, subscription.cancel)
+                transaction.defer(lambda: None, subscription.cancel)
             try:
                 await subscription.established()
             except BaseException:
@@ -252,7 +252,7 @@ class Subscriptions:
             subscription.cancel()  # after a rollback, the restored reminder resumes it
             if subscription.own_cursor is not None:
                 if (transaction := open_transaction()) is not None:
-                    transaction.keep(subscription.delete_own_cursor)
+                    transaction.defer(subscription.delete_own_cursor)
                 else:
                     await subscription.delete_own_cursor()
         await self._record(topic.name, name, None)

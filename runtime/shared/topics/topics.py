@@ -316,7 +316,7 @@ class LiveTopic(Topic[T]):
         if turn is not None:
             check_not_fenced(turn.cell)
             if (transaction := open_transaction()) is not None:
-                transaction.keep(partial(topics.publish, self.name, packed))
+                transaction.defer(partial(topics.publish, self.name, packed))
                 return
             if turn.cell.holds(turn.envelope):  # a task that has outlived its turn has no deadline
                 deadline = turn.envelope.deadline

@@ -358,7 +358,7 @@ class RunFinisher:
         assert cell.transaction is not None
         self._table.stage_end(run)
         self._queues.stage_next(run.header.method)
-        cell.transaction.keep(tell_callers)  # called only if the transaction is saved
+        cell.transaction.defer(tell_callers)  # called only if the transaction is saved
 
     # ---- the end of the activation ----
 

@@ -16,7 +16,7 @@ from ringcast.clock import monotonic
 from ....activation.cell import NOT_NOW
 from ....activation.envelope import Envelope
 from ...turn.inline_save import InlineSave
-from ...turn.kept_state import SLICED_STATE
+from ...turn.state_tracker import SLICED_STATE
 from ...turn.transaction import Transaction
 
 if TYPE_CHECKING:
@@ -87,7 +87,7 @@ def _write_like_last(cell: TransactionalCell, table: RunTable) -> Write | None:
     changes_wakeup = table.staged_wakeup is not None or not table.will_have_runs
     if has_other_features or changes_wakeup:
         return None
-    return table.with_entries(cell.row.like(last, tuple(items.changes.items())))
+    return table.with_entries(cell.row.next_write_like(last, tuple(items.changes.items())))
 
 
 class _ItemTurn(Transaction):

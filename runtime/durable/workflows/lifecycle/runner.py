@@ -28,7 +28,7 @@ from ....activation.delivery import Unanswered
 from ....activation.envelope import Envelope
 from ...rows.printable import printable
 from ...rows.row_items import AT_ONCE
-from ...turn.participant import Participant, Stage
+from ...turn.participant import TurnParticipant, WriteStage
 from ..history.keys import IndexEntry, id_of
 from ..history.records import NEEDS_STRICT, Cancellation, RunHeader
 from ..history.status import RunEvent, RunStatus
@@ -61,7 +61,7 @@ OUTLINE_SLICE = 512
 """How many records are prepared for a replay before the event loop may do other work."""
 
 
-class WorkflowRunner(Participant):
+class WorkflowRunner(TurnParticipant):
     """The runs of one activation, and the parts that work on them.
 
     Attributes:
@@ -77,7 +77,7 @@ class WorkflowRunner(Participant):
         is_closed: Whether the activation is ending, so that no run gets an execution any more.
     """
 
-    stage = Stage.SCHEDULE
+    stage = WriteStage.SCHEDULE
 
     def __init__(self, node: NodeServices, cell: TransactionalCell, index_id: str | None) -> None:
         """Start with no run, or raise `ConfigError` if the store cannot hold any.

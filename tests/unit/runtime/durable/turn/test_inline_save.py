@@ -210,7 +210,7 @@ async def test_an_effect_during_a_save_is_released_with_the_save(
     (found,) = kept(place)
     transaction = found._transaction
     assert transaction is not None
-    transaction.keep(lambda: gates.seen.append("let go"))
+    transaction.defer(lambda: gates.seen.append("let go"))
     assert "let go" not in gates.seen
     store.gate.set()
     assert await asked == 6

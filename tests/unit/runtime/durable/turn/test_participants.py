@@ -12,14 +12,14 @@ import pytest
 from ringcast import DurableActor, StoreError, handler
 from ringcast.runtime.activation.context import cell_of
 from ringcast.runtime.durable.turn.cell import TransactionalCell
-from ringcast.runtime.durable.turn.participant import Feature, Participant
+from ringcast.runtime.durable.turn.participant import DurableFeature, TurnParticipant
 from ringcast.runtime.stores import Claimed, Write
 from ringcast.testing import cluster, simulated
 
 KEY = "@tally"
 
 
-class Tally(Participant):
+class Tally(TurnParticipant):
     def __init__(self, saved: int) -> None:
         self.saved = self.count = saved
 
@@ -39,7 +39,7 @@ class Tally(Participant):
         self.count = self.saved if draft is None else draft
 
 
-class Tallies(Feature):
+class Tallies(DurableFeature):
     async def load(self, cell: TransactionalCell, claimed: Claimed) -> Claimed:
         cell.join(Tally(int((await cell.store.find_items(cell.row.name, [KEY])).get(KEY, 0))))
         return claimed

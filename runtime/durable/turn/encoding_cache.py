@@ -1,4 +1,4 @@
-"""`BusyState`: keeps the packed records of a state for as long as it is packed often; see `codec.reuse`.
+"""`EncodingCache`: keeps the packed records of a state for as long as it is packed often; see `codec.reuse`.
 
 They take about as much memory as the state, and keeping them takes about as long as packing it. So an actor that is
 seldom called keeps none, and one that has fallen idle drops them.
@@ -18,7 +18,7 @@ PERIOD, PACKINGS = 10.0, 3
 """Records are kept after so many packings, until so many seconds have passed without one. It may take twice that."""
 
 
-class BusyState:
+class EncodingCache:
     """The recent packings of one state."""
 
     __slots__ = ("_count", "_is_used", "_kept", "_loop", "_timer")

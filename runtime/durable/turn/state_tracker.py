@@ -17,7 +17,7 @@ from ...codec.unknown_fields import carrying
 from ...stores import Claimed
 from ..rows.reminder_table import NO_REMINDERS, ReminderTable
 from .built_attributes import BuiltAttributes
-from .busy_state import LEAST_BYTES, BusyState
+from .encoding_cache import LEAST_BYTES, EncodingCache
 from .maintenance import USE_A_TURN
 from .start_reads import StartReads
 from .state_parts import NOTED_MAX, StateParts
@@ -30,11 +30,11 @@ SLICED_STATE = 128 << 10
 """The encoded size in bytes above which a state is checked for changes in slices."""
 
 
-class KeptState:
+class StateTracker:
     """The state of one cell's actor.
 
     Attributes:
-        form: Encodes the states of the class.
+        row_format: Encodes the states of the class.
         last_saved: The encoded state, without reminders, as of the last save, or of the start.
         parts: The objects that the state consisted of before the running turn.
         has_unchecked_reads: Whether a `read_only` handler may have left a change in the state; see `read_guard`.
@@ -48,22 +48,22 @@ class KeptState:
         "_may_have_strayed",
         "_start_reads",
         "_unknown",
-        "form",
         "has_unchecked_reads",
         "last_saved",
         "parts",
+        "row_format",
     )
 
     def __init__(self, cell: TransactionalCell) -> None:
         """Start with no state."""
         self._cell = cell
-        self.form = cell.store.form_of(cell.kind.actor)
+        self.row_format = cell.store.form_of(cell.kind.actor)
         self.last_saved = b""
         self.parts: StateParts | None = None
         self.has_unchecked_reads = False
         self._unknown: dict[str, Any] = {}
         """The stored state's fields that only newer code has. They outlive a replacement of the state."""
-        self._busy: BusyState | None = None
+        self._busy: EncodingCache | None = None
         self._built: BuiltAttributes | None = None
         self._start_reads: StartReads | None = None
         self._may_have_strayed = False
@@ -91,7 +91,7 @@ class KeptState:
             self._start_reads = StartReads.watch(actor)
         return in_row
 
-    def note_collection_use(self) -> None:
+    def record_collection_use(self) -> None:
         """Record that the actor uses a stored collection, which matters only while it starts."""
         if self._start_reads is not None:
             self._start_reads.has_any = True
@@ -114,10 +114,10 @@ class KeptState:
         state = owner.state
         kept = None
         if len(self.last_saved) >= LEAST_BYTES and not self._cell.life.is_ending:
-            self._busy = self._busy or BusyState(self._cell.host.loop)
+            self._busy = self._busy or EncodingCache(self._cell.host.loop)
             kept = self._busy.records()
         try:
-            return self.form.pack(carrying(state, self._unknown) if self._unknown else state, NO_REMINDERS, kept)
+            return self.row_format.pack(carrying(state, self._unknown) if self._unknown else state, NO_REMINDERS, kept)
         except (CodecError, TypeError) as error:
             raise type(error)(f"{self._cell.name}: its state cannot be stored: {error}") from error
 
@@ -135,17 +135,19 @@ class KeptState:
 
     def initial(self) -> bytes:
         """Encode a new initial state."""
-        return self.form.pack(self._actor.initial_state())
+        return self.row_format.pack(self._actor.initial_state())
 
     async def is_unchanged(self, method: str) -> bool:
         """Compare a large state with the last save, unless the handler `method` has probably changed it."""
-        return not self.form.writers.get(method) and await self.form.packs_to(self._actor.state, self.last_saved)
+        return not self.row_format.writers.get(method) and await self.row_format.packs_to(
+            self._actor.state, self.last_saved
+        )
 
     def _unpack(self, payload: bytes, schema: int, actor: DurableActor[Any]) -> tuple[Any, ReminderTable]:
         """Decode the state and the reminders, or raise a `StoreError` that names the actor."""
         try:
-            stored = self.form.unpack(payload, schema, actor)
-            self._unknown = self.form.unknown_fields(stored[0])
+            stored = self.row_format.unpack(payload, schema, actor)
+            self._unknown = self.row_format.unknown_fields(stored[0])
             return stored
         except StoreError as error:
             raise self._cell.failure(f"{self._cell.name}: {error.args[0]}") from error
@@ -159,7 +161,7 @@ class KeptState:
         cell = self._cell
         self._background_ver = cell.row.version + cell.is_saving
         self._may_have_strayed = True
-        cell.maintenance.later()
+        cell.maintenance.check_later()
 
     @property
     def has_background_work(self) -> bool:
@@ -169,7 +171,7 @@ class KeptState:
     def note_stray_change(self) -> None:
         """Have a stray change saved at once."""
         self._may_have_strayed = True
-        self._cell.maintenance.soon(0.0)
+        self._cell.maintenance.check_soon(0.0)
 
     def has_stray_change(self) -> bool:
         """Return whether the state differs from the last save. Call it only between transactions."""
@@ -213,7 +215,7 @@ class KeptState:
 
     def decoded(self, payload: bytes) -> Any:
         """Return a new state from a `snapshot`."""
-        return self.form.unpack(payload, self.form.schema, self._actor)[0]
+        return self.row_format.unpack(payload, self.row_format.schema, self._actor)[0]
 
     def restore(self, payload: bytes) -> None:
         """Go back to `last_saved`, or to a later `snapshot`: one from outside a transaction, or a savepoint."""
@@ -221,7 +223,7 @@ class KeptState:
         if cell.actor is None or cell.row.is_stale:
             return  # the actor never started, or is about to end
         try:
-            saved, _ = self._unpack(payload, self.form.schema, actor)
+            saved, _ = self._unpack(payload, self.row_format.schema, actor)
             parts, self.parts = self.parts or StateParts(None, 1), None
             if not cell.kind.traits.is_guarded:
                 actor.state = saved  # by a new object the owner of a queue knows that its memory is outdated
