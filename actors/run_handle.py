@@ -50,7 +50,7 @@ ID_MAX = 1024
 HEARTBEAT = 10.0
 """Seconds after which a quiet run's node shows its followers that it is still there. They wait three times as long."""
 
-PATIENCE = 30.0
+RETRY_WINDOW = 30.0
 """Seconds for which a question is repeated while the actor is away, unless its ref has a timeout."""
 
 FINAL = "is_final"
@@ -59,7 +59,7 @@ FINAL = "is_final"
 ACTOR_IS_BUSY = "is_actor_busy"
 """The attribute that marks the `CallTimeout` of a cancellation which has arrived, and waits for the end of a turn."""
 
-BUSY_PATIENCE = 600.0
+BUSY_RETRY_WINDOW = 600.0
 """Seconds for which a cancellation is repeated while it only waits for that, unless its ref has a timeout."""
 
 AT_ONCE = "at once"
@@ -276,15 +276,15 @@ class RunHandle(Generic[Result_co]):
         vars(other).update(vars(self), _ref=ref)
         return other
 
-    async def _ask(self, verb: RunVerb, *args: object, patience: float | None = None) -> Any:
+    async def _ask(self, verb: RunVerb, *args: object, retry_window: float | None = None) -> Any:
         ref: ActorRef = self._ref
         began, pauses = monotonic(), _pauses()
-        given = patience or (ref._options and ref._options.timeout)
+        given = retry_window or (ref._options and ref._options.timeout)
         while True:
             try:
                 return await getattr(ref, verb_name(self._handler, verb))(self._unique_id or self.id, *args)
             except _AWAY as error:
-                limit = given or (BUSY_PATIENCE if ACTOR_IS_BUSY in vars(error) else PATIENCE)
+                limit = given or (BUSY_RETRY_WINDOW if ACTOR_IS_BUSY in vars(error) else RETRY_WINDOW)
                 if not _is_passing(error, ref) or monotonic() + (pause := next(pauses)) >= began + limit:
                     raise
             await asyncio.sleep(pause)
@@ -328,7 +328,7 @@ def handle_of(method: Callable[..., Awaitable[R]], id: str, unique_id: str | Non
 
 async def cancel_child(method: Callable[..., Any], key: str, token: str) -> None:
     """Cancel the run of a key with its children, however long its actor is away. One `token` counts once."""
-    await RunHandle(method, key)._ask("cancel", True, token, patience=math.inf)
+    await RunHandle(method, key)._ask("cancel", True, token, retry_window=math.inf)
 
 
 def _resumable(method: object, verb: str) -> tuple[ActorRef, Message]:

@@ -39,8 +39,8 @@ def heeding_cancellation() -> Generator[Callable[[], None]]:
     check()
 
 
-async def wait_for_cancelled(tasks: Sequence[asyncio.Task[T]], patience: float) -> list[T | BaseException]:
-    """Return the outcomes of cancelled tasks. They get `patience` seconds to clean up, and are then cancelled again."""
+async def wait_for_cancelled(tasks: Sequence[asyncio.Task[T]], max_wait: float) -> list[T | BaseException]:
+    """Return the outcomes of cancelled tasks. They get `max_wait` seconds to clean up, and are then cancelled again."""
     loop = asyncio.get_running_loop()
     timer: asyncio.TimerHandle
 
@@ -50,7 +50,7 @@ async def wait_for_cancelled(tasks: Sequence[asyncio.Task[T]], patience: float) 
             task.cancel()
         timer = loop.call_later(REPEAT, cancel_again)
 
-    timer = loop.call_later(patience + REPEAT, cancel_again)
+    timer = loop.call_later(max_wait + REPEAT, cancel_again)
     try:
         return await asyncio.gather(*tasks, return_exceptions=True)
     finally:

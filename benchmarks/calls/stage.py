@@ -25,7 +25,7 @@ from .rows import COMMITS, KEYS, MEMORY, STREAMS, Cost, Work
 
 SECONDS = {"local": 0.05, "new": 0.03, "remote": 0.1, "web": 0.4, "saved": 0.5}
 """The length of one load's round, in each setting. With ``-far`` after its name, the database is 1 ms away."""
-PATIENCE = 300.0
+WAIT_LIMIT = 300.0
 PACKAGES = ("ringcast", "actors", "discovery", "runtime", "security")
 
 
@@ -43,9 +43,9 @@ class Process:
     async def answer(self) -> Any:
         assert self.process.stdout
         try:
-            line = await asyncio.wait_for(self.process.stdout.readline(), PATIENCE)
+            line = await asyncio.wait_for(self.process.stdout.readline(), WAIT_LIMIT)
         except TimeoutError:
-            raise RuntimeError(f"{self.program} gave no answer within {PATIENCE:.0f} s") from None
+            raise RuntimeError(f"{self.program} gave no answer within {WAIT_LIMIT:.0f} s") from None
         if not line:
             raise RuntimeError(f"{self.program} ended, with the error above")
         return json.loads(line)

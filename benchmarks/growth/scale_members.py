@@ -22,7 +22,7 @@ STEADY_S = 5.0
 SIMULATED_S = 2.0
 SETTLED_S = 2.0
 """Virtual seconds for the gossip, hand-offs and connections that follow a view change."""
-PATIENCE_S = 90.0
+WAIT_LIMIT = 90.0
 PLACED_FROM = 50
 CHECKED_EACH_S = 0.001
 """Virtual seconds between checks, which would be slow after each step."""
@@ -89,7 +89,7 @@ class Member:
         assert self.process.stdin is not None
         self._counts = asyncio.get_running_loop().create_future()
         self.process.stdin.write(b"\n")
-        return await asyncio.wait_for(self._counts, PATIENCE_S)
+        return await asyncio.wait_for(self._counts, WAIT_LIMIT)
 
     async def end(self) -> None:
         if self.process.returncode is None:
@@ -100,7 +100,7 @@ class Member:
 
 async def _all_see(members: list[Member], count: int) -> float:
     """Wait until all nodes have a view of the given size, and return when the last installed it."""
-    until = time.monotonic() + PATIENCE_S
+    until = time.monotonic() + WAIT_LIMIT
     while any(member.members != count for member in members):
         if time.monotonic() > until:
             raise RuntimeError(f"views of {sorted({member.members for member in members})} members, not of {count}")
@@ -172,19 +172,19 @@ def simulated(nodes: int) -> Cost:
         network.place(nodes - 1)
     else:
         network.start("0", has_discovery=False)
-        network.run(PATIENCE_S, see(1))
+        network.run(WAIT_LIMIT, see(1))
         for number in range(1, nodes - 1):
             network.start(str(number), ["0"])
-    network.run(PATIENCE_S, see(nodes - 1))
+    network.run(WAIT_LIMIT, see(nodes - 1))
     network.run(SETTLED_S)
     network.start(str(nodes - 1), ["0"])
-    network.run(PATIENCE_S, see(nodes, any))
-    view_s = network.run(PATIENCE_S, see(nodes))
+    network.run(WAIT_LIMIT, see(nodes, any))
+    view_s = network.run(WAIT_LIMIT, see(nodes))
     network.run(SETTLED_S)
     sent, size = network.sent.copy(), network.size
     network.run(SIMULATED_S)
     rates = [(network.sent[name] - sent[name]) / SIMULATED_S for name in network.hosts]
     size = network.size - size
     network.kill(str(nodes // 2))
-    known_s = network.run(PATIENCE_S, see(nodes - 1))
+    known_s = network.run(WAIT_LIMIT, see(nodes - 1))
     return Cost(nodes, statistics.mean(rates), size / SIMULATED_S / nodes, view_s, known_s, max(rates))

@@ -384,7 +384,7 @@ class Arbiter:
         has_waited = now >= self._started_at + _STAND_BY_WINDOWS * self._profile.discovery_window
         if self._has_started or not has_waited or joiner.generation is not None or not self.holds_back(joiner.me, now):
             return []
-        is_slow = self.watch.patience > _START_MAX and not self._is_free(joiner, now)
+        is_slow = self.watch.takeover_delay > _START_MAX and not self._is_free(joiner, now)
         if not (self.watch.is_live(now) or is_slow):
             return []
         self._has_started = True
@@ -499,9 +499,7 @@ class Arbiter:
         if row is None or not row.addresses:
             return ""
         if not watch.is_live(now):
-            return (
-                f"the cluster's row in the store to stay unchanged for {watch.patience:g} s, in case its members live"
-            )
+            return f"the cluster's row in the store to stay unchanged for {watch.takeover_delay:g} s, in case its members live"
         if row.is_foreign:
             return f"the cluster's row in the store: {_why_foreign(row)}"
         return _unreached(row, standing.me) + _NO_ROUTE * (now >= self._member_at + _LONG)

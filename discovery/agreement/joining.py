@@ -154,7 +154,7 @@ class Joiner:
         self._heard[hello.member.id] = _Heard(now, hello.vote, hello.is_candidate)
 
     def on_meet(self, meet: Meet, sender: Claim, now: float) -> None:
-        """Target the announced generation. An existing target is replaced only after a timeout, by a serving generation."""
+        """Target the announced generation. Only one that serves replaces an existing target, after a timeout."""
         target = self._target
         if meet.generation in self._given_up and not meet.is_serving:
             return
@@ -259,7 +259,7 @@ class Joiner:
         self.abandon(now)
 
     def give_up(self, generation: str, *, is_alone: bool) -> None:
-        """Ignore a generation unless it serves. A node that `is_alone` has nobody to wait for before it founds another."""
+        """Ignore a generation unless it serves. A node that `is_alone` need not wait before it founds another."""
         self._given_up.add(generation)
         if is_alone:
             self._since -= self._profile.discovery_window

@@ -97,10 +97,10 @@ class RowWatch:
     @property
     def stale_at(self) -> float:
         """When the row goes stale, unless it changes or the series of reads breaks."""
-        return self._same_since + self.patience * self._stretch
+        return self._same_since + self.takeover_delay * self._stretch
 
     @property
-    def patience(self) -> float:
+    def takeover_delay(self) -> float:
         """Seconds for which the row must stay unchanged. Anybody may have written the T of a foreign one."""
         row = self.row
         claimed = 0.0 if row is None else min(row.timeout, _UNSIGNED * self._timeout) if row.is_foreign else row.timeout

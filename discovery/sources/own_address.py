@@ -15,10 +15,10 @@ from ipaddress import IPv6Address, ip_address
 
 __all__ = ["OwnAddress"]
 
-_PATIENCE = 5.0
+_GRACE_SECONDS = 5.0
 """Seconds for which a proof must have lasted."""
 
-_STRANGER_SECONDS = 3 * _PATIENCE
+_STRANGER_SECONDS = 3 * _GRACE_SECONDS
 """Seconds for which the connections of a node that is no member count."""
 
 
@@ -62,7 +62,7 @@ class OwnAddress:
         """
         self._had_at = now if present == self._host else min(self._had_at, now)
         if present != self._host:
-            return present if now >= self._had_at + _PATIENCE else None
+            return present if now >= self._had_at + _GRACE_SECONDS else None
         self._peers = {
             node_id: peer
             for node_id, peer in self._peers.items()
@@ -70,7 +70,7 @@ class OwnAddress:
         }
         if self.is_proven:
             return None
-        return next((peer.hosts[-1] for peer in self._peers.values() if now >= peer.since + _PATIENCE), None)
+        return next((peer.hosts[-1] for peer in self._peers.values() if now >= peer.since + _GRACE_SECONDS), None)
 
 
 def _dialable(host: str) -> str | None:

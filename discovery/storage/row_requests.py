@@ -21,7 +21,7 @@ from .row_json import counted_on, decode_row, encode_row
 
 __all__ = ["RowRequests", "count_on"]
 
-_PATIENCE = 0.4
+_TIMEOUT_SHARE = 0.4
 """The share of T after which a request is given up."""
 
 _CLOSE_TIMEOUT = 1.0
@@ -51,7 +51,7 @@ class RowRequests:
             on_failure: Called with the reason why a request has no answer.
         """
         self._register = register
-        self._patience = _PATIENCE * timeout
+        self._request_timeout = _TIMEOUT_SHARE * timeout
         self._trust = trust
         self._spawn = spawn
         self._on_answer, self._on_failure = on_answer, on_failure
@@ -67,11 +67,11 @@ class RowRequests:
         keys = [key for _, key in self._trust.gossip_keys]
         data = None if new is None else encode_row(replace(new, process=new.process or self._process), keys[0])
         try:
-            async with asyncio.timeout(self._patience):
+            async with asyncio.timeout(self._request_timeout):
                 is_swapped, found = await self._register.swap(self._seen, data)
         except TimeoutError:
             self._on_failure(
-                f"it has not answered within {self._patience:g} s. If it is only slow, raise NodeConfig.takeover_after"
+                f"it has not answered within {self._request_timeout:g} s. If it is only slow, raise NodeConfig.takeover_after"
             )
         except Exception as error:  # an application's own store may raise anything
             self._on_failure(str(error.args[0]) if isinstance(error, StoreError) else repr(error))

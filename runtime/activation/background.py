@@ -56,7 +56,7 @@ class Background:
         self.ended: str | None = None
         """The reason why the node has ended; None until then."""
 
-    def patience_with(self, peer: str) -> float:
+    def timeout_for_peer(self, peer: str) -> float:
         """Return the seconds that a peer may stall mid-message; 0 unless it is a member or this client's gateway."""
         return self.busy_seconds if self.kinds.view is None or peer in self.kinds.members else 0.0
 
@@ -123,17 +123,17 @@ class Background:
         self.ended = why
         self._view_changed.set()
 
-    async def stop_background(self, patience: float = 0.0) -> None:
+    async def stop_background(self, max_wait: float = 0.0) -> None:
         """Cancel and await the background tasks and those of `_close_tasks`, except the running task.
 
-        Those that still run after `patience` seconds are cancelled again.
+        Those that still run after `max_wait` seconds are cancelled again.
         """
         await asyncio.sleep(0)  # a new task must start before it is cancelled: it may own a socket to close
         others = self._close_tasks()
         tasks = [task for task in (*self._background, *others) if task is not asyncio.current_task()]
         for task in tasks:
             task.cancel()
-        await wait_for_cancelled(tasks, patience)
+        await wait_for_cancelled(tasks, max_wait)
 
     def _close_tasks(self) -> Iterable[asyncio.Task[Any]]:
         """Start no more tasks of other kinds, and return those that run."""

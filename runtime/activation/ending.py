@@ -108,7 +108,7 @@ async def _run_on_stop(cell: Cell, reason: str) -> None:
     current_turn.set(Turn(cell, cell.number, Envelope(cell.kind.hooks["on_stop"])))
     hook = partial(cell.run_on_stop, actor, reason)
     try:
-        async with asyncio.timeout(host.lifecycle.patience_of(cell)):
+        async with asyncio.timeout(host.lifecycle.stop_timeout_of(cell)):
             await (hook() if cell.lifespan is None else cell.lifespan.run(hook))
     except (Exception, SystemExit, BaseExceptionGroup) as error:
         host.log.error("on_stop failed", actor=cell.name, reason=reason, exc_info=error)

@@ -99,8 +99,8 @@ class ExplicitTurn:
         message = Message(cell.kind.name, name, self._stand_in, False, HandlerOptions(), False, cell.kind.is_durable)
         self.envelope = Envelope(message, sink=self, trace=trace)
         if cell.task is not None or (cell.side is not None and cell.side.blocking):
-            patience = cell.host.router.ask_timeout
-            limit = math.inf if own is None else min(own.envelope.deadline, monotonic() + patience)
+            timeout = cell.host.router.ask_timeout
+            limit = math.inf if own is None else min(own.envelope.deadline, monotonic() + timeout)
             self._guard = cell.host.loop.call_later(FIRST_CHECK, self._check_deadlock, own, limit)
         cell.request_turn(self)
         if own is not None and cell.side is not None:

@@ -580,9 +580,9 @@ class Host(Background):
             **self.ownership.stats(),
         }
 
-    async def stop_background(self, patience: float = 0.0) -> None:
+    async def stop_background(self, max_wait: float = 0.0) -> None:
         """End the node's own tasks, and the runners."""
-        await super().stop_background(patience)
+        await super().stop_background(max_wait)
         self.runners.handler_tasks.close()
 
     def _close_tasks(self) -> list[asyncio.Task[Any]]:

@@ -138,10 +138,10 @@ class Keeper(Protocol):
 class Lifecycle(Protocol):
     """Spawns, supervises and watches actors; the host reports the start and the end of activations to it."""
 
-    patience: float
+    stop_timeout: float
     """Seconds that `on_stop` may take by default."""
 
-    def patience_of(self, cell: Cell) -> float:
+    def stop_timeout_of(self, cell: Cell) -> float:
         """Return the seconds that an actor's running turn, and its `on_stop`, may take once it must stop."""
         ...
 

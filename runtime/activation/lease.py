@@ -8,9 +8,9 @@ Work therefore waits at first: messages in mailboxes and routes, and the output 
 safe. If the lease returns, no view without this node was decided. And a partition is not handed over before the output
 of its turns is written (`Ownership`).
 
-After `patience`, the length of one lease, waiting messages fail with NOT_SENT and the replies of finished turns with
-MAYBE_EXECUTED. New work then fails immediately until the lease returns. Before its first lease a node waits without a
-limit.
+After `grace_period`, the length of one lease, waiting messages fail with NOT_SENT and the replies of finished turns
+with MAYBE_EXECUTED. New work then fails immediately until the lease returns. Before its first lease a node waits
+without a limit.
 
 Where the store decides, a gap usually stops every node, and ends within seconds. There is no other node to call, so the
 watch is *patient*: it reports the loss at the same time, but each call waits until its own time is over.
@@ -56,13 +56,13 @@ class Waiting(Protocol):
 class LeaseWatch:
     """Monitors one node's lease, on the actors' loop."""
 
-    def __init__(self, node_id: str, gate: Gate, patience: float, permit_timeout: float = math.inf) -> None:
+    def __init__(self, node_id: str, gate: Gate, grace_period: float, permit_timeout: float = math.inf) -> None:
         """Create a watch that starts with the first lease. The node sets `loop`.
 
         Args:
             node_id: The node's id, for errors and logs.
             gate: Holds the lease's expiry time.
-            patience: Seconds that work may wait without a lease.
+            grace_period: Seconds that work may wait without a lease.
             permit_timeout: Seconds that `permit` waits while the watch is patient.
         """
         self.loop: asyncio.AbstractEventLoop
@@ -70,8 +70,8 @@ class LeaseWatch:
         self.is_lost = False
         """Whether the lease is considered lost, so that work fails instead of waiting."""
         self.is_overdue = False
-        """Whether the lease has been missing for `patience`, and that was reported."""
-        self.is_patient: Callable[[], bool] = lambda: False
+        """Whether the lease has been missing for `grace_period`, and that was reported."""
+        self.waits_out_gaps: Callable[[], bool] = lambda: False
         """Returns whether work goes on waiting for a lease that is overdue."""
         self.first = asyncio.Event()
         """Set when the node gets its first lease."""
@@ -84,7 +84,7 @@ class LeaseWatch:
         self.refused: list[Waiting] = []
         """Components whose `give_up` is called when the lease is lost, and `resume` when it returns, without `hold`."""
         self._node_id = node_id
-        self._patience, self._permit_timeout = patience, permit_timeout
+        self._grace_period, self._permit_timeout = grace_period, permit_timeout
         self._waiting: dict[Waiting, None] = {}
         self._closed_at: float | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -110,7 +110,7 @@ class LeaseWatch:
     @property
     def is_long_lost(self) -> bool:
         """Whether the lease has been missing for so long that a leaving node should not wait for the other members."""
-        return self.seconds_without_lease >= _LONG_LOST_LEASES * self._patience
+        return self.seconds_without_lease >= _LONG_LOST_LEASES * self._grace_period
 
     def hold(self, waiter: Waiting) -> bool:
         """Register a waiter that found the gate closed; return False if it must give up instead."""
@@ -134,7 +134,7 @@ class LeaseWatch:
 
     async def outwaits(self) -> bool:
         """Wait out a gap in the lease if there is one and the watch is patient; return whether it did."""
-        if self.gate.is_open or not self.is_patient():
+        if self.gate.is_open or not self.waits_out_gaps():
             return False
         try:
             await self.permit()
@@ -238,15 +238,15 @@ class LeaseWatch:
             self._miss()
 
     def _closed(self) -> None:
-        """Start the `patience` timeout when the gate is first found closed."""
+        """Start the `grace_period` timeout when the gate is first found closed."""
         if self._closed_at is None and self.first.is_set():
             self._closed_at = monotonic()
-            self._check_after(self._patience)
+            self._check_after(self._grace_period)
 
     def _miss(self) -> None:
         """Fail the waiters of an overdue lease, or those whose time is over; and report it the first time."""
         was_overdue, self.is_overdue = self.is_overdue, True
-        self.is_lost = self.is_lost or not self.is_patient()
+        self.is_lost = self.is_lost or not self.waits_out_gaps()
         if self.is_lost:
             self._give_up()
         for one in [one for one in self._waiting if isinstance(one, _FutureWaiter) and one.is_late]:
@@ -265,7 +265,7 @@ class LeaseWatch:
             self._log.warning(
                 "this node has lost its lease, and serves nothing: it does not reach a majority of its cluster. It "
                 "goes on by itself when it does; see whether the other nodes run, and the network between them",
-                after=self._patience,
+                after=self._grace_period,
             )
 
     def _give_up(self) -> None:

@@ -63,7 +63,7 @@ class Lifespan:
         host, stack = self._cell.host, self._stack
         try:
             if stack is not None:
-                async with asyncio.timeout(host.lifecycle.patience_of(self._cell)):
+                async with asyncio.timeout(host.lifecycle.stop_timeout_of(self._cell)):
                     await self.run(stack.aclose)
         except (Exception, SystemExit, BaseExceptionGroup) as error:
             host.log.error("a context manager of an actor failed", actor=self._cell.name, exc_info=error)

@@ -45,7 +45,7 @@ def _ended(cell: Cell, activation: int, task: asyncio.Task[Any]) -> None:
     host.log.error("actor failed", actor=cell.name, task=name, exc_info=error)
     fail_by_task(cell, error)
     if cell.current is not None or cell.side:  # the running turn may be waiting for the task
-        host.loop.call_later(host.lifecycle.patience, _hurry, cell, error)
+        host.loop.call_later(host.lifecycle.stop_timeout, _hurry, cell, error)
 
 
 def fail_by_task(cell: Cell, error: BaseException) -> None:

@@ -26,7 +26,7 @@ class Budget:
         """The calls that end without any further frame from their client."""
         self._stalled: list[Callable[[], None]] = []
         """For each connection that waits for room, the function that continues it."""
-        self._patience: asyncio.TimerHandle | None = None
+        self._give_up_timer: asyncio.TimerHandle | None = None
         self._are_tells_stuck = False
         """Whether connections have waited for a whole ask timeout, and no tell has ended since they began to."""
         self.bytes = 0
@@ -79,7 +79,7 @@ class Budget:
 
         loop = asyncio.get_running_loop()
         if self.must_wait(config):
-            self._patience = self._patience or loop.call_later(config.ask_timeout, give_up)
+            self._give_up_timer = self._give_up_timer or loop.call_later(config.ask_timeout, give_up)
             return
         self._stop_timer()
         stalled, self._stalled = self._stalled, []
@@ -87,9 +87,9 @@ class Budget:
             loop.call_soon(resume)
 
     def _stop_timer(self) -> None:
-        if self._patience is not None:
-            self._patience.cancel()
-            self._patience = None
+        if self._give_up_timer is not None:
+            self._give_up_timer.cancel()
+            self._give_up_timer = None
 
     def is_unused(self, now: float) -> bool:
         """Return whether the budget equals a new one and can be discarded."""

@@ -33,7 +33,7 @@ class ClientSource:
     def __init__(self, router: Router, codec: Codec) -> None:
         """Call through `router`, and decode states with `codec`."""
         self._router, self._codec = router, codec
-        self._patience = _WAITING * router.ask_timeout
+        self._timeout = _WAITING * router.ask_timeout
         self._states: dict[ActorType, SavedStates] = {}
 
     def states(self, actor: ActorType) -> SavedStates:
@@ -53,7 +53,7 @@ class ClientSource:
         stale_ok: bool = False,
     ) -> tuple[list[Hit], str | None]:
         """See `Source`."""
-        asked = self._patience, index.name, index.version, *within, limit, reverse
+        asked = self._timeout, index.name, index.version, *within, limit, reverse
         hits, last = await self._query(actor, "find", asked, stale_ok=stale_ok)
         return hits, last
 
@@ -72,7 +72,7 @@ class ClientSource:
 
     async def count(self, actor: ActorType, index: Index[Any, Any], within: Bounds, *, stale_ok: bool = False) -> int:
         """See `Source`."""
-        asked = self._patience, index.name, index.version, *within
+        asked = self._timeout, index.name, index.version, *within
         return int(await self._query(actor, "count", asked, stale_ok=stale_ok))
 
     async def _query(self, actor: ActorType, method: str, asked: tuple[object, ...], *, stale_ok: bool) -> Any:

@@ -158,9 +158,11 @@ class ClientInbox(BufferedInbox[T]):
 
     async def _read(self, endpoint: Any) -> None:
         router, gateway = self._topic.router, self._topic.gateway()
-        patient = using(endpoint, timeout=max(router.ask_timeout, SILENCE))
+        long_lived = using(endpoint, timeout=max(router.ask_timeout, SILENCE))
         self._unconfirmed = None
-        async with contextlib.aclosing(router.stream(patient, _SUBSCRIBE, (self.buffer, self._cursor), {})) as batches:
+        async with contextlib.aclosing(
+            router.stream(long_lived, _SUBSCRIBE, (self.buffer, self._cursor), {})
+        ) as batches:
             self._resume(*await anext(batches))
             async for messages, missed, positions, number in batches:
                 self._heard_at = monotonic()

@@ -444,21 +444,21 @@ class Uplink:
                 while self.gateway.owes:  # noqa: ASYNC110
                     await asyncio.sleep(0.01)
 
-    async def say_goodbye(self, pending: Sequence[int], patience: float) -> None:
-        """Cancel the `pending` calls, and wait up to `patience` seconds for the nodes to close their connections.
+    async def say_goodbye(self, pending: Sequence[int], max_wait: float) -> None:
+        """Cancel the `pending` calls, and wait up to `max_wait` seconds for the nodes to close their connections.
 
         A node does so when it has read all that was sent. If this side closed first, the node would drop the rest.
         """
         self._stopped = True
         links = [link for link in (self.gateway, *self._dismissed) if link.connection is not None]
         for link in links:
-            for number in pending if patience else ():
+            for number in pending if max_wait else ():
                 link.send_frame([wire.CANCEL, number, False])
             link.say_bye()
             link.flush()
         try:
-            async with asyncio.timeout(patience):
-                while patience and any(link.connection is not None for link in links):
+            async with asyncio.timeout(max_wait):
+                while max_wait and any(link.connection is not None for link in links):
                     self._has_lost.clear()
                     await self._has_lost.wait()
         except TimeoutError:

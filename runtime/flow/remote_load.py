@@ -68,7 +68,7 @@ class _Share:
         self._running = 0.0
         self._began = self._seen = now
         self._limits: list[float] = []
-        """The seconds that the `ENOUGH` most patient of the missed calls had, ascending."""
+        """The `ENOUGH` longest timeouts of the missed calls, in seconds, ascending."""
         self._missed_at = self._refused_at = -math.inf
 
     def advance(self, now: float) -> None:

@@ -335,7 +335,7 @@ class Link(Outbound):
     @property
     def stall_seconds(self) -> float:
         """Seconds the peer may pause in the middle of a frame. Applies if longer than its configured limit."""
-        return self.router.host.patience_with(self.peer)
+        return self.router.host.timeout_for_peer(self.peer)
 
     @property
     def busy_seconds(self) -> float:

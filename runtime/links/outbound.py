@@ -279,7 +279,9 @@ class Outbound:
 
     def _write_until_effect(self, connection: Connection) -> None:
         """Write the frames ahead of the first effect of a turn, so that callers learn what becomes of their calls."""
-        if self.lease_watch.is_patient() and (out := list(takewhile(lambda one: effect_in(one) is None, self._out))):
+        if self.lease_watch.waits_out_gaps() and (
+            out := list(takewhile(lambda one: effect_in(one) is None, self._out))
+        ):
             del self._out[: len(out)]
             self._controls = 0
             if self.receipts is not None:

@@ -61,9 +61,9 @@ REMOVED_MAX = 1024
 """The number of removed members that a node remembers."""
 
 
-async def _linger(is_done: Callable[[], bool], patience: float) -> None:
-    """Wait for a condition for about `patience` seconds, but for no less than `LINGER` and no more than `SLOW_PEER`."""
-    for _ in range(round(min(max(patience, LINGER), SLOW_PEER) / 0.005)):
+async def _linger(is_done: Callable[[], bool], max_wait: float) -> None:
+    """Wait for a condition for about `max_wait` seconds, but for no less than `LINGER` and no more than `SLOW_PEER`."""
+    for _ in range(round(min(max(max_wait, LINGER), SLOW_PEER) / 0.005)):
         if is_done():
             break
         await asyncio.sleep(0.005)
@@ -480,7 +480,7 @@ class Peers:
 
     # ---- shutdown ----------------------------------------------------------------------------
 
-    async def wait_for_byes(self, patience: float, waited: float) -> None:
+    async def wait_for_byes(self, max_wait: float, waited: float) -> None:
         """Wait until every connected member has sent BYE, and what came before it is passed on.
 
         A member sends BYE when its view drops this node. One that leaves too may get no such view, so it is told here.
@@ -497,7 +497,7 @@ class Peers:
             is_quiet = all((link.has_sent_bye or not link.is_up) and not link.owes for link in links)
             return is_quiet and not any(link.is_up for link in self._lingering)
 
-        await _linger(is_done, min(patience, SLOW_PEER - waited))
+        await _linger(is_done, min(max_wait, SLOW_PEER - waited))
 
     async def wait_for_silent(self, seconds: float) -> None:
         """Wait until no message is left to forward to a silent peer: that has answered, or has been removed."""
@@ -506,9 +506,9 @@ class Peers:
                 break
             await asyncio.sleep(0.05)
 
-    async def wait_until_sent(self, patience: float = 0.0) -> None:
+    async def wait_until_sent(self, max_wait: float = 0.0) -> None:
         """Wait until pending replies and forwarded messages are written."""
-        await _linger(lambda: not any(link.owes for link in self.links.values()), patience)
+        await _linger(lambda: not any(link.owes for link in self.links.values()), max_wait)
 
     async def stop(self) -> None:
         """Send BYE and close all connections."""

@@ -131,8 +131,8 @@ class Parts:
             self._refs.codec(),
             options.store,
             max_state_bytes=config.max_state_bytes,
-            patience=config.store_timeout,
-            start_patience=config.store_start_timeout,
+            write_timeout=config.store_timeout,
+            start_timeout=config.store_start_timeout,
             user=partial(options.describe, self.trust),
         )
         locate, is_limited = lifecycle.spawner.locate, self.trust.is_limited
@@ -153,7 +153,7 @@ class Parts:
             guard.review = Review(host, self.gateway.review_calls, partial(review_peer_calls, host, guard))
         self.services = services(self.tasks, self.gateway, shared)
         self.features = self._features()
-        lease_watch.is_patient = self._waits_out_gaps
+        lease_watch.waits_out_gaps = self._waits_out_gaps
         lease_watch.refused += [ownership, routes, self.peers]
         self._wrap_turns(options.carry, options.middleware)
 

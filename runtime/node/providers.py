@@ -23,7 +23,7 @@ from ...actors.signatures import signature
 
 Provider = Callable[[], object]
 
-REOPEN_PATIENCE = 5.0
+REOPEN_TIMEOUT = 5.0
 """Seconds that a provider may take to close before it is opened again."""
 
 
@@ -112,13 +112,13 @@ class Providers:
             raise NodeStopped(f"{name} is not opened again, because node {self._node_id} stops", certainty=NOT_SENT)
         return self.values[name]
 
-    async def close(self, patience: float) -> None:
-        """Close the providers in reverse order. One that takes more than `patience` seconds is cancelled."""
+    async def close(self, max_wait: float) -> None:
+        """Close the providers in reverse order. One that takes more than `max_wait` seconds is cancelled."""
         self._is_closing = True
         for attempt in self._reopening.values():
             attempt.cancel()
         for name in reversed(list(self._held)):
-            await self._close(name, patience, "drain_timeout")
+            await self._close(name, max_wait, "drain_timeout")
             self.values.pop(name, None)
 
     async def _open(self, name: str) -> None:
@@ -132,17 +132,17 @@ class Providers:
             task.cancel()
             raise
 
-    async def _close(self, name: str, patience: float, limit: str) -> None:
+    async def _close(self, name: str, max_wait: float, limit: str) -> None:
         task, closing = self._held[name]
         closing.set()
-        await asyncio.wait([task], timeout=patience)
+        await asyncio.wait([task], timeout=max_wait)
         if not task.done():
             self._log(f"a provider has not closed within {limit}, and is cancelled", name)
             task.cancel()
 
     async def _reopen(self, name: str) -> None:
         self._closed.add(name)
-        await self._close(name, REOPEN_PATIENCE, f"{REOPEN_PATIENCE:g} s")
+        await self._close(name, REOPEN_TIMEOUT, f"{REOPEN_TIMEOUT:g} s")
         await self._open(name)
         self._closed.remove(name)
         get_logger("ringcast").info("a provider was opened again", node=self._node_id, provides=name)

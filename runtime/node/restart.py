@@ -78,7 +78,7 @@ class Restarts:
     async def _keyed(self, cell: Cell) -> Cell | None:
         host, kind, key = self._host, cell.kind, cell.key
         cell.retire("stopped")
-        overdue = host.loop.call_later(self._node.lifecycle.patience, self._cancel_turns, cell, cell.epoch)
+        overdue = host.loop.call_later(self._node.lifecycle.stop_timeout, self._cancel_turns, cell, cell.epoch)
         while cell.is_registered:
             await host.retired(cell)
         overdue.cancel()

@@ -249,18 +249,18 @@ class Run:
             self._left = task
             await self._leave(0.0, limit=EXIT_TIMEOUT if leaving is None else 0.0)
 
-    async def _leave(self, patience: float, *, limit: float | None = None, is_interrupted: bool = False) -> None:
+    async def _leave(self, max_wait: float, *, limit: float | None = None, is_interrupted: bool = False) -> None:
         self.state = "leaving"
-        if self.has_membership and patience:
-            await self._outwait_gap(patience / 3)  # the rest of a leave without the store takes long too
+        if self.has_membership and max_wait:
+            await self._outwait_gap(max_wait / 3)  # the rest of a leave without the store takes long too
         self._host.is_leaving = True
         self.forget_definitions()
         self.forget_definitions = _nothing
         if self.has_membership:
-            with reporting_pending_work(self._host, patience, is_interrupted=is_interrupted):
+            with reporting_pending_work(self._host, max_wait, is_interrupted=is_interrupted):
                 try:
                     async with asyncio.timeout(limit):
-                        await self._hand_over(patience)
+                        await self._hand_over(max_wait)
                 except TimeoutError:
                     self.parts.lease_watch.end()
         else:  # membership has failed, so there is no lease or view for a handover
@@ -282,7 +282,7 @@ class Run:
         watch, end = self.parts.lease_watch, monotonic() + seconds
 
         def is_needed() -> bool:
-            is_gap = watch.first.is_set() and watch.is_patient() and not watch.gate.is_open
+            is_gap = watch.first.is_set() and watch.waits_out_gaps() and not watch.gate.is_open
             return is_gap and monotonic() < end and any(cell.queue for cell in self._host.walk())
 
         if is_needed():
@@ -290,33 +290,33 @@ class Run:
         while is_needed():  # noqa: ASYNC110  each of its parts changes without an event
             await asyncio.sleep(0.25)
 
-    async def _hand_over(self, patience: float) -> None:
-        """Drain turns and hand actors over, allowing `patience` seconds per step. Then leave the view."""
+    async def _hand_over(self, max_wait: float) -> None:
+        """Drain turns and hand actors over, allowing `max_wait` seconds per step. Then leave the view."""
         parts, services = self.parts, self.parts.services[::-1]
-        if patience:
+        if max_wait:
             await release_idle(self._host)
         for service in services:
-            await service.prepare_to_leave(patience)
+            await service.prepare_to_leave(max_wait)
         with contextlib.suppress(Exception):
             await self.membership.announce_leaving()
-        drained: Awaitable[object] = self._host.drain(patience)
+        drained: Awaitable[object] = self._host.drain(max_wait)
         for service in services:
-            drained = service.drain(patience, drained)
+            drained = service.drain(max_wait, drained)
         await drained
-        await parts.lifecycle.watchers.handed_over(patience)
-        await parts.lifecycle.spawner.handed_over(patience)
+        await parts.lifecycle.watchers.handed_over(max_wait)
+        await parts.lifecycle.spawner.handed_over(max_wait)
         parts.lifecycle.locator.hand_over()
         for service in services:
-            await service.leave(patience)
+            await service.leave(max_wait)
         await parts.system.posted(STOP_NOTICE_TIMEOUT)
         if parts.lease_watch.is_long_lost:
-            patience = 0.0  # the other members are out of reach, so nothing more gets to them
-        await parts.peers.wait_for_silent(patience)
-        await parts.peers.wait_until_sent(patience)
+            max_wait = 0.0  # the other members are out of reach, so nothing more gets to them
+        await parts.peers.wait_for_silent(max_wait)
+        await parts.peers.wait_until_sent(max_wait)
         parts.lease_watch.end()
         released = monotonic()
         await self.membership.release()
-        await parts.peers.wait_for_byes(patience, monotonic() - released)
+        await parts.peers.wait_for_byes(max_wait, monotonic() - released)
 
     async def _end(self, why: str) -> None:
         """Stop every part and background task."""

@@ -27,15 +27,15 @@ class Service:
     def fenced(self) -> None:
         """React to this node being declared lost, after its actors have stopped and before it serves again."""
 
-    async def prepare_to_leave(self, patience: float) -> None:
-        """Finish what needs this node's actors within `patience` seconds, before the others hear that it leaves."""
+    async def prepare_to_leave(self, max_wait: float) -> None:
+        """Finish what needs this node's actors within `max_wait` seconds, before the others hear that it leaves."""
 
-    def drain(self, patience: float, actors: Awaitable[object]) -> Awaitable[object]:
+    def drain(self, max_wait: float, actors: Awaitable[object]) -> Awaitable[object]:
         """Return what drains this service together with `actors`, which drains the actors and the later services."""
         return actors
 
-    async def leave(self, patience: float) -> None:
-        """Finish up within `patience` seconds. The actors are handed over, and the other members can be reached."""
+    async def leave(self, max_wait: float) -> None:
+        """Finish up within `max_wait` seconds. The actors are handed over, and the other members can be reached."""
 
     async def stop(self, why: str) -> None:
         """Fail everything that still waits. Also called if the node could not start."""
@@ -59,8 +59,8 @@ class _Tasks(Service):
     def view_changed(self, view: View) -> None:
         self._tasks.view_changed(view)
 
-    def drain(self, patience: float, actors: Awaitable[object]) -> Awaitable[object]:
-        return self._tasks.leave(patience, actors)
+    def drain(self, max_wait: float, actors: Awaitable[object]) -> Awaitable[object]:
+        return self._tasks.leave(max_wait, actors)
 
     async def stop(self, why: str) -> None:
         await self._tasks.stop(why)
@@ -75,8 +75,8 @@ class _Clients(Service):
     def __init__(self, gateway: Gateway) -> None:
         self._gateway = gateway
 
-    def drain(self, patience: float, actors: Awaitable[object]) -> Awaitable[object]:
-        return asyncio.gather(actors, self._gateway.leave(patience))
+    def drain(self, max_wait: float, actors: Awaitable[object]) -> Awaitable[object]:
+        return asyncio.gather(actors, self._gateway.leave(max_wait))
 
     async def stop(self, why: str) -> None:
         self._gateway.stop()
@@ -97,11 +97,11 @@ class _SharedObjects(Service):
     def fenced(self) -> None:
         self._shared.fenced()
 
-    async def prepare_to_leave(self, patience: float) -> None:
-        await self._shared.drain(patience)
+    async def prepare_to_leave(self, max_wait: float) -> None:
+        await self._shared.drain(max_wait)
 
-    async def leave(self, patience: float) -> None:
-        await self._shared.leave(patience)
+    async def leave(self, max_wait: float) -> None:
+        await self._shared.leave(max_wait)
 
     async def stop(self, why: str) -> None:
         self._shared.stop(why)

@@ -232,17 +232,17 @@ class Shared:
         for service in list(self._services.values()):
             service.fenced()
 
-    async def drain(self, patience: float) -> None:
-        """Give the services `patience` seconds to finish work that needs this node's actors."""
+    async def drain(self, max_wait: float) -> None:
+        """Give the services `max_wait` seconds to finish work that needs this node's actors."""
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(patience):
+            async with asyncio.timeout(max_wait):
                 for service in list(self._services.values()):
                     await service.drain()
 
-    async def leave(self, patience: float) -> None:
-        """Give the services `patience` seconds to finish up."""
+    async def leave(self, max_wait: float) -> None:
+        """Give the services `max_wait` seconds to finish up."""
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(patience):
+            async with asyncio.timeout(max_wait):
                 await asyncio.gather(*(service.leave() for service in self._services.values()))
 
     def stop(self, why: str) -> None:

@@ -23,7 +23,7 @@ from .machine import ProcessGone
 if TYPE_CHECKING:
     from .simulation import SimulatedNode, Simulation
 
-TURNS_PATIENCE, BACKGROUND_PATIENCE = 30.0, 1.0
+TURNS_TIMEOUT, BACKGROUND_TIMEOUT = 30.0, 1.0
 """Virtual seconds that the first stop waits for turns and takeovers, and for calls of background handlers."""
 
 GLANCE = 0.002
@@ -39,7 +39,7 @@ class Skip:
     def __init__(self, sim: Simulation) -> None:
         """Prepare a move."""
         self._sim = sim
-        self._patience = {self._has_turns: TURNS_PATIENCE, self._has_background: BACKGROUND_PATIENCE}
+        self._wait_limits = {self._has_turns: TURNS_TIMEOUT, self._has_background: BACKGROUND_TIMEOUT}
         self._stride = 0.0
         """The least seconds until the next stop that only serves a retry."""
 
@@ -81,11 +81,13 @@ class Skip:
         world = self._sim.world
         begun = world.now
         await self._sleep(GLANCE)
-        while waits := [is_busy for is_busy, most in self._patience.items() if world.now - begun < most and is_busy()]:
-            await self._sleep(min(max(world.now - begun, GLANCE) / 2, *map(self._patience.__getitem__, waits)))
-        for is_busy in self._patience:
-            if world.now - begun >= self._patience[is_busy] and is_busy():
-                self._patience[is_busy] *= 0.7
+        while waits := [
+            is_busy for is_busy, most in self._wait_limits.items() if world.now - begun < most and is_busy()
+        ]:
+            await self._sleep(min(max(world.now - begun, GLANCE) / 2, *map(self._wait_limits.__getitem__, waits)))
+        for is_busy in self._wait_limits:
+            if world.now - begun >= self._wait_limits[is_busy] and is_busy():
+                self._wait_limits[is_busy] *= 0.7
 
     async def _sleep(self, seconds: float) -> None:
         self._sim.world.limit += seconds

@@ -23,7 +23,7 @@ from .transfer import BATCH, BATCH_BYTES, Batch, Table, no_store, not_empty, ref
 
 __all__ = ["PostgreSQLTransfer"]
 
-_PATIENCE = 3600.0
+_STATEMENT_TIMEOUT = 3600.0
 """Seconds for a statement that may walk a whole table."""
 
 _LIFT = "SELECT set_config(name, '0', {is_local}) FROM pg_settings WHERE name IN ({names})"
@@ -95,12 +95,14 @@ class PostgreSQLTransfer:
             for table in await self._tables():
                 # A cursor is read by count. So records are read in classes of size, the larger the fewer at a time.
                 size = f"coalesce(octet_length({table.content}), 0)"
-                largest = await connection.fetchval(f"SELECT max({size}) FROM {table.value}", timeout=_PATIENCE)
+                largest = await connection.fetchval(
+                    f"SELECT max({size}) FROM {table.value}", timeout=_STATEMENT_TIMEOUT
+                )
                 query = f"SELECT {', '.join(table.columns)} FROM {table.value} WHERE {size} BETWEEN $1 AND $2"
                 least, most = 0, BATCH_BYTES // BATCH
                 while largest is not None and least <= largest:
                     cursor = await connection.cursor(query, least, min(most, largest))
-                    while records := await cursor.fetch(max(BATCH_BYTES // most, 1), timeout=_PATIENCE):
+                    while records := await cursor.fetch(max(BATCH_BYTES // most, 1), timeout=_STATEMENT_TIMEOUT):
                         yield Batch(table, [tuple(record) for record in records])
                     least, most = most + 1, most * 16
 
@@ -112,8 +114,8 @@ class PostgreSQLTransfer:
     async def _read_versions(self) -> object:
         """Return a value that differs after any change."""
         has_items = Table.ITEMS in await self._tables()
-        enqueued = await self._connection.fetchval(_ENQUEUED, timeout=_PATIENCE) if has_items else 0
-        return await self._connection.fetchval(_VERSIONS, timeout=_PATIENCE), enqueued
+        enqueued = await self._connection.fetchval(_ENQUEUED, timeout=_STATEMENT_TIMEOUT) if has_items else 0
+        return await self._connection.fetchval(_VERSIONS, timeout=_STATEMENT_TIMEOUT), enqueued
 
     async def begin(self) -> None:
         """See `Target`."""
@@ -123,11 +125,15 @@ class PostgreSQLTransfer:
             await self._require_all_rows()
         async with self._transaction() as connection:
             await connection.execute(f"SELECT {DURABLY}")
-            found: str = await connection.fetchval("SELECT id FROM ringcast_store FOR UPDATE", timeout=_PATIENCE)
+            found: str = await connection.fetchval(
+                "SELECT id FROM ringcast_store FOR UPDATE", timeout=_STATEMENT_TIMEOUT
+            )
             for table in await self._tables():
                 if found.startswith(UNFINISHED):
-                    await connection.execute(f"DELETE FROM {table.value}", timeout=_PATIENCE)
-                elif await connection.fetchval(_HAS_RECORDS.format(table.value), ROW_PREFIX, timeout=_PATIENCE):
+                    await connection.execute(f"DELETE FROM {table.value}", timeout=_STATEMENT_TIMEOUT)
+                elif await connection.fetchval(
+                    _HAS_RECORDS.format(table.value), ROW_PREFIX, timeout=_STATEMENT_TIMEOUT
+                ):
                     raise not_empty(self.name, "name a new database, or a new schema with ?schema=NAME")
             await connection.execute("UPDATE ringcast_store SET id = $1", self._mark)
 
@@ -145,7 +151,7 @@ class PostgreSQLTransfer:
                 schema_name=self._server.address.schema or None,
                 records=batch.records,
                 columns=batch.table.columns,
-                timeout=_PATIENCE,
+                timeout=_STATEMENT_TIMEOUT,
             )
 
     async def finish(self) -> None:
@@ -159,7 +165,10 @@ class PostgreSQLTransfer:
 
     async def _require_mark(self) -> None:
         """Check the mark, and keep it from changing until the transaction ends."""
-        if await self._connection.fetchval("SELECT id FROM ringcast_store FOR SHARE", timeout=_PATIENCE) != self._mark:
+        if (
+            await self._connection.fetchval("SELECT id FROM ringcast_store FOR SHARE", timeout=_STATEMENT_TIMEOUT)
+            != self._mark
+        ):
             raise taken_over(self.name)
 
     async def aclose(self) -> None:

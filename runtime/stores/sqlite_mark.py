@@ -192,7 +192,7 @@ def mark(connection: sqlite3.Connection, path: Path, retry_busy: RetryBusy) -> N
     Args:
         connection: A connection to the file, outside any transaction.
         path: The database file.
-        patiently: Retries a function while the database is locked.
+        retry_while_locked: Retries a function while the database is locked.
     """
     with _checkpoint_lock(path) as has_lock:
         if not has_lock:

@@ -210,7 +210,7 @@ class ChildSide:
             require_spawn_state(cell).is_stopped_by_parent |= is_supervised
             self._cancel_turns_later(cell)
         elif cell.current is not None and not was_ending:
-            self._host.loop.call_later(self._lifecycle.patience, self._warn_of_turn, cell, cell.current)
+            self._host.loop.call_later(self._lifecycle.stop_timeout, self._warn_of_turn, cell, cell.current)
         while kind.cells.get(key) is cell:
             await self._host.retired(cell)
         if cell.spawn_state is None and cell.life.is_fenced:  # its next owner and its watchers know of no stop
@@ -231,11 +231,11 @@ class ChildSide:
         """Name the turn for which the stop of a keyed actor still waits. It may be long work that must finish."""
         if cell.current is turn and cell.is_registered:
             what = "the stop of a keyed actor still waits for its turn: `ringcast restart` cancels one that hangs"
-            self._host.log.warning(what, actor=cell.name, method=turn.message.name, after=self._lifecycle.patience)
+            self._host.log.warning(what, actor=cell.name, method=turn.message.name, after=self._lifecycle.stop_timeout)
 
     def _cancel_turns_later(self, cell: Cell) -> None:
         """Cancel the running turns of a stopping actor unless they finish in time."""
-        epoch, patience = cell.epoch, self._lifecycle.patience_of(cell)
+        epoch, stop_timeout = cell.epoch, self._lifecycle.stop_timeout_of(cell)
 
         def give_up() -> None:
             running = [envelope for envelope, *_ in cell.side_turns]
@@ -244,12 +244,12 @@ class ChildSide:
             if running and cell.epoch == epoch and cell.life.is_ending and not cell.life.is_deactivating:
                 methods = ", ".join(envelope.message.name for envelope in running)
                 what = "turns are cancelled because their actor must stop"
-                self._host.log.warning(what, actor=cell.name, methods=methods, after=patience)
+                self._host.log.warning(what, actor=cell.name, methods=methods, after=stop_timeout)
                 self._host.hurry(cell)
-                self._host.loop.call_later(max(patience, 1.0), give_up)  # a turn may catch its cancellation
+                self._host.loop.call_later(max(stop_timeout, 1.0), give_up)  # a turn may catch its cancellation
 
         if cell.current is not None or cell.side:
-            self._host.loop.call_later(patience, give_up)
+            self._host.loop.call_later(stop_timeout, give_up)
 
 
 def supervisor_of(cell: Cell) -> str | None:

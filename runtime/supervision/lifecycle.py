@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 class Lifecycle:
     """Spawns, supervises and watches the actors of one node."""
 
-    def __init__(self, host: Host, router: Router, system: NodeCalls, root: Strategy, patience: float) -> None:
+    def __init__(self, host: Host, router: Router, system: NodeCalls, root: Strategy, stop_timeout: float) -> None:
         """Create the parts.
 
         Args:
@@ -50,11 +50,11 @@ class Lifecycle:
             router: Sends messages to actors.
             system: Sends requests to other nodes.
             root: The strategy for actors that have no parent.
-            patience: Seconds that a running turn, and `on_stop`, may take once an actor has to stop.
+            stop_timeout: Seconds that a running turn, and `on_stop`, may take once an actor has to stop.
         """
         self._host = host
         self._system = system
-        self.patience = patience
+        self.stop_timeout = stop_timeout
         self.registry = Registry(host, system)
         self.locator = Locator(host, router, system, self.registry)
         self.stop_exchange = StopExchange(host, system, self)
@@ -96,11 +96,11 @@ class Lifecycle:
         """Return whether an RPC method can be called on a node. This one has all, even if it does not announce them."""
         return node == self._host.node_id or self._system.can_call(node, method)
 
-    def patience_of(self, cell: Cell) -> float:
+    def stop_timeout_of(self, cell: Cell) -> float:
         """Return the seconds that an actor's running turn, and its `on_stop`, may take once it must stop."""
         spawn_state = spawn_state_of(cell)
         shutdown = None if spawn_state is None else spawn_state.terms.shutdown
-        return self.patience if shutdown is None else min(shutdown, TIMEOUT_MAX)
+        return self.stop_timeout if shutdown is None else min(shutdown, TIMEOUT_MAX)
 
     async def add_child(self, parent: Cell, spec: ChildSpec, wait: bool) -> ActorRef:
         """Spawn the child of a spec. With `wait`, raise the error of its first start."""

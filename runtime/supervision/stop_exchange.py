@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 BATCH = 500
 """The most stops in one message."""
 
-PATIENCE = 1.0
+EXCHANGE_TIMEOUT = 1.0
 """Seconds for which a stop waits until all members know of it, and a node's first spawn for its copy of the log."""
 
 SENDERS = 2
@@ -112,9 +112,9 @@ class StopExchange:
             self._unsent.append(stop)
 
     async def announced(self) -> None:
-        """Wait until all members know of the stops that were recorded last, at most for `PATIENCE` seconds."""
+        """Wait until all members know of the stops that were recorded last, at most for `EXCHANGE_TIMEOUT` seconds."""
         if self._sending is not None and not self._sending.done():
-            await asyncio.wait([self._sending], timeout=PATIENCE)
+            await asyncio.wait([self._sending], timeout=EXCHANGE_TIMEOUT)
 
     async def _send_unsent(self) -> None:
         stops = self._unsent
@@ -187,10 +187,10 @@ class StopExchange:
                     self._host.background(self._send(member, self.log.stops()))
 
     async def copied(self) -> None:
-        """Wait until this node has copied a member's log, at most for `PATIENCE` seconds and only once."""
+        """Wait until this node has copied a member's log, at most for `EXCHANGE_TIMEOUT` seconds and only once."""
         if self._needs_copy:
             self._copying = self._copying or self._host.background(self._copy())
-            await asyncio.wait([self._copying], timeout=PATIENCE)
+            await asyncio.wait([self._copying], timeout=EXCHANGE_TIMEOUT)
             self._needs_copy = False
 
     async def _copy(self) -> None:

@@ -171,7 +171,7 @@ async def asked(
     dealt = [keys[number :: len(processes)] for number in range(len(processes))]
     told = await asyncio.gather(
         *(
-            process.do("answers", patience=limit + 20, keys=list(share), limit=limit, **more)
+            process.do("answers", max_wait=limit + 20, keys=list(share), limit=limit, **more)
             for process, share in zip(processes, dealt, strict=True)
         )
     )

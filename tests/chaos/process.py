@@ -131,7 +131,7 @@ class NodeProcess:
         """Have the node join its cluster."""
         self.node_id = await self.do("join")
 
-    async def do(self, what: str, patience: float = COMMAND_TIMEOUT, **given: Any) -> Any:
+    async def do(self, what: str, max_wait: float = COMMAND_TIMEOUT, **given: Any) -> Any:
         """Send a command, and return its result.
 
         Raises:
@@ -143,7 +143,7 @@ class NodeProcess:
         assert self._process.stdin is not None
         self._process.stdin.write(json.dumps({"id": number, "do": what, **given}).encode() + b"\n")
         try:
-            async with asyncio.timeout(patience):
+            async with asyncio.timeout(max_wait):
                 return await answer
         finally:
             del self._answers[number]

@@ -82,7 +82,7 @@ async def call(node: Node, key: str, stop: asyncio.Event) -> None:
 
 
 async def watch(node: Node) -> None:
-    """Report whether the node is ready, its generation, its number of members and its takeovers, whenever they change."""
+    """Report whether the node is ready, its generation, its member count and its takeovers, whenever they change."""
     last: tuple[bool, str, int, float] | None = None
     while True:
         state = False, "", 0, 0.0

@@ -36,7 +36,7 @@ __all__ = ["Database", "Replica", "Service", "service"]
 
 T = TypeVar("T")
 
-PATIENCE = 60.0
+WAIT_LIMIT = 60.0
 """Seconds after which a wait counts as failed."""
 
 NICENESS = -10
@@ -154,7 +154,7 @@ class Replica:
     async def stop(self) -> None:
         """Send SIGTERM, and wait for a clean exit."""
         self._process.send_signal(signal.SIGTERM)
-        code = await asyncio.wait_for(self._process.wait(), PATIENCE)
+        code = await asyncio.wait_for(self._process.wait(), WAIT_LIMIT)
         await self.kill()
         if code != 0:
             raise RuntimeError(f"the replica at {self.host.address} exited with {code}: {self.log.read_text()[-300:]}")
@@ -250,11 +250,11 @@ class Service:
 
     async def until(self, is_done: Callable[[], bool], otherwise: str) -> None:
         """Wait for a condition, or raise a `TimeoutError` with the replicas' last words."""
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + WAIT_LIMIT
         while not is_done():
             if time.monotonic() > end:
                 logs = [one.log.read_text()[-300:] for one in self.replicas]
-                raise TimeoutError(f"after {PATIENCE:.0f} s {otherwise}: {self.history.failures()[-1:]} {logs}")
+                raise TimeoutError(f"after {WAIT_LIMIT:.0f} s {otherwise}: {self.history.failures()[-1:]} {logs}")
             await asyncio.sleep(0.1)
 
 

@@ -4,7 +4,7 @@
 
 A node process accepts the client and hosts the actors. Another member asks one actor at a steady rate, with and without
 the attack. The client, in a third process, cycles through the `KINDS` of frames on `LINES` connections, at up to
-`FRAMES_PER_SECOND`. It reconnects when a connection closes or stalls for `PATIENCE`, also opens and closes
+`FRAMES_PER_SECOND`. It reconnects when a connection closes or stalls for `WAIT_LIMIT`, also opens and closes
 `KNOCKS_PER_SECOND` connections, and never reads a reply.
 
 A round begins with the client's first frame. It ends when the node has handled the round's share of the calls, or after
@@ -55,7 +55,7 @@ FRAMES = 1000
 FRAMES_PER_SECOND = 200
 LINES = 4
 """Connections that the attacker holds at a time."""
-PATIENCE = 2.0
+WAIT_LIMIT = 2.0
 """Seconds for which a connection may stall before it is replaced."""
 KNOCKS_PER_SECOND = 20
 LONGEST = 60.0
@@ -314,7 +314,7 @@ async def attack(address: str, credential: Path) -> None:
                         due.put_nowait(data)
                         return
                     writer.write(data)
-                    async with asyncio.timeout(PATIENCE):
+                    async with asyncio.timeout(WAIT_LIMIT):
                         await writer.drain()
                     print("sent", flush=True)
             finally:

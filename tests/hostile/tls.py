@@ -48,7 +48,7 @@ __all__ = ["LIMIT", "Attempt", "Figures", "matrix"]
 LIMIT = 3.5
 """Seconds within which each peer must be refused."""
 
-PATIENCE = 30.0
+WAIT_LIMIT = 30.0
 """Seconds after which a peer counts as left waiting."""
 
 CLUSTER = "hostile-tls"
@@ -231,7 +231,7 @@ async def try_to_enter(stranger: Stranger, victim: Node, channel: bytes) -> Atte
     writer: asyncio.StreamWriter | None = None
     refused, words = True, "the node closed the connection"
     try:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(WAIT_LIMIT):
             reader, writer = await streams.dialled(host, port, stranger.context(channel), preamble(channel))
             writer.write(said)
             size = int.from_bytes(await reader.readexactly(HEAD_BYTES), "big")
@@ -306,7 +306,7 @@ async def dial_for_an_actor(secret: Secret, victim: Node, other: Node) -> Attemp
         if link.connection is not None:  # members have things to say to each other from the start
             link.down(link.connection, _REDIAL)
         link.connect_soon()
-        async with asyncio.timeout(PATIENCE):  # the call's error can name the reason only after a dial has failed
+        async with asyncio.timeout(WAIT_LIMIT):  # the call's error can name the reason only after a dial has failed
             await impostor.dialled.wait()
             while link.trouble == _REDIAL:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
@@ -375,7 +375,7 @@ async def two_nodes(secret: Secret, config: NodeConfig) -> AsyncIterator[tuple[N
         Node(cluster=CLUSTER, secret=data, discovery=[], config=config) as victim,
         Node(cluster=CLUSTER, secret=data, discovery=[Seeds([victim.address])]) as other,
     ):
-        await asyncio.gather(victim.wait_for_members(2, PATIENCE), other.wait_for_members(2, PATIENCE))
+        await asyncio.gather(victim.wait_for_members(2, WAIT_LIMIT), other.wait_for_members(2, WAIT_LIMIT))
         await _wait_until_linked(victim)
         yield victim, other
 
@@ -394,7 +394,7 @@ async def matrix(config: NodeConfig | None = None) -> Figures:
     async with two_nodes(secret, config or NodeConfig()) as (victim, other):
         member, *others = strangers(secret, victim, other)
         accepted = [await try_to_enter(member, victim, channel) for channel in (LINKS, MEMBERSHIP)]
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(WAIT_LIMIT):
             while victim._parts.peers.is_up(member.says.id):  # noqa: ASYNC110 - until the node has seen it hang up
                 await asyncio.sleep(0.01)
         links, view = victim.stats()["links_up"], victim.view

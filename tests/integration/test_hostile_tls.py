@@ -6,12 +6,12 @@ import pytest
 
 from ringcast import NodeConfig
 from ringcast.discovery.transport import link
-from tests.hostile.tls import LIMIT, PATIENCE, matrix
+from tests.hostile.tls import LIMIT, WAIT_LIMIT, matrix
 
 pytestmark = pytest.mark.slow
 
-CONFIG = NodeConfig(handshake_timeout=2 * PATIENCE)
-"""Outlasts the peers' patience, so only a check can refuse them, and a slow handshake is not cut short."""
+CONFIG = NodeConfig(handshake_timeout=2 * WAIT_LIMIT)
+"""Outlasts the peers' timeout, so only a check can refuse them, and a slow handshake is not cut short."""
 
 CASES = {
     "no certificate",

@@ -21,7 +21,7 @@ from tests.servers import free_port, postgresql_server
 pytestmark = pytest.mark.slow
 
 KEYS = range(12)
-PATIENCE = 120.0
+WAIT_LIMIT = 120.0
 """Seconds for any one step or call. Steps end by what has happened, never by the clock."""
 
 FIRST = """
@@ -82,7 +82,7 @@ class Machines:
     async def command(self, *words: str) -> None:
         line = sys.executable, "-m", "ringcast", *words
         done = await asyncio.to_thread(
-            subprocess.run, line, cwd=self.folder, env=self._environment, capture_output=True, timeout=PATIENCE
+            subprocess.run, line, cwd=self.folder, env=self._environment, capture_output=True, timeout=WAIT_LIMIT
         )
         assert done.returncode == 0, done.stderr.decode()
 
@@ -90,7 +90,7 @@ class Machines:
         (release := self.folder / uuid.uuid4().hex).mkdir()
         (release / "orders.py").write_text(code)
         settings = {"CLUSTER": self.cluster, "STORE": store, "DATA_DIR": str(self.folder / f"data-{number}")}
-        settings |= {"LISTEN": self.addresses[number], "LOG": "warning", "CONFIG": f"drain_timeout={PATIENCE}"}
+        settings |= {"LISTEN": self.addresses[number], "LOG": "warning", "CONFIG": f"drain_timeout={WAIT_LIMIT}"}
         seeds = [word for address in self.addresses for word in ("--seed", address)]
         process = self.running[number] = await asyncio.create_subprocess_exec(
             *(sys.executable, "-m", "ringcast", "up", "orders", "--json", *seeds),
@@ -99,12 +99,12 @@ class Machines:
             stdout=subprocess.PIPE,
         )
         assert process.stdout is not None
-        assert b'"ready"' in await asyncio.wait_for(process.stdout.readline(), PATIENCE)
+        assert b'"ready"' in await asyncio.wait_for(process.stdout.readline(), WAIT_LIMIT)
 
     async def stop(self, number: int) -> None:
         process = self.running[number]
         process.terminate()
-        await asyncio.wait_for(process.communicate(), PATIENCE)
+        await asyncio.wait_for(process.communicate(), WAIT_LIMIT)
         assert self.running.pop(number).returncode == 0
 
     async def kill_all(self) -> None:
@@ -116,7 +116,7 @@ class Machines:
 
     def caller(self) -> Node:
         """Return a member that only calls, as a web server does."""
-        config = NodeConfig(ask_timeout=PATIENCE, task_slots=0)
+        config = NodeConfig(ask_timeout=WAIT_LIMIT, task_slots=0)
         found = [Seeds(self.addresses)]
         return Node(cluster=self.cluster, discovery=found, bootstrap="join", hosts=[], config=config)
 
@@ -158,7 +158,7 @@ class Customers:
     async def served(self) -> None:
         """Wait until every order has had a round of calls that began after now."""
         goal = {key: len(self.items[key]) + 2 for key in KEYS}
-        async with asyncio.timeout(PATIENCE), self._served:
+        async with asyncio.timeout(WAIT_LIMIT), self._served:
             await self._served.wait_for(lambda: all(len(self.items[key]) >= goal[key] for key in KEYS))
 
     async def check(self, node: Node) -> None:

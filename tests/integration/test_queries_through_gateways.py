@@ -13,7 +13,7 @@ import pytest
 
 from ringcast import ActorName, Client, DurableActor, Identity, Node, NotAllowed, index
 from tests.released.check import extract
-from tests.unit.runtime.places import PATIENCE, new_cluster
+from tests.unit.runtime.places import WAIT_LIMIT, new_cluster
 
 pytestmark = pytest.mark.slow
 
@@ -50,7 +50,7 @@ async def joined(node: Node, folder: Path, commit: str | None, *words: str) -> A
         env=os.environ | {"PYTHONPATH": os.pathsep.join(map(str, path)), "RINGCAST_STORE": f"sqlite:///{folder}/db"},
     )
     try:
-        await node.wait_for_members(2, PATIENCE)
+        await node.wait_for_members(2, WAIT_LIMIT)
         [other] = [member for member in node.members if member.id != node.id]
         assert (other.features["indexes"] == "") == (commit is not None)
         yield other.address

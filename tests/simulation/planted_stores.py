@@ -45,7 +45,7 @@ def claim_without_fence(patch: Patch) -> None:
 def acknowledged_before_commit(patch: Patch) -> None:
     """A write whose outcome is unknown counts as done."""
 
-    async def commit(store: Store, write: Write, patience: float, first: Awaitable[Written] | None = None) -> None:
+    async def commit(store: Store, write: Write, max_wait: float, first: Awaitable[Written] | None = None) -> None:
         await (store.write(write) if first is None else first)
 
     patch.setattr(durability, "commit", commit)
@@ -55,9 +55,9 @@ def refused_is_done(patch: Patch) -> None:
     """An unavailable store's error is ignored."""
     commit: Any = vars(durability)["commit"]
 
-    async def try_it(store: Store, write: Write, patience: float, first: Awaitable[Written] | None = None) -> None:
+    async def try_it(store: Store, write: Write, max_wait: float, first: Awaitable[Written] | None = None) -> None:
         try:
-            await commit(store, write, patience, first)
+            await commit(store, write, max_wait, first)
         except StoreError as error:
             if type(error) is not StoreError:
                 raise

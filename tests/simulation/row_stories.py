@@ -27,7 +27,7 @@ from tests.simulation.world import Machine, Process, World
 T = 2.5
 """The nodes' T: as many leases as the default has on a LAN."""
 
-PATIENCE = 0.4 * T
+ROW_TIMEOUT = 0.4 * T
 """Seconds after which a node gives up a request."""
 
 RECOVERY_SECONDS = 15.0
@@ -167,7 +167,7 @@ class RowWorld(World):
                 self.requests += 1
                 request = _Request(self._seen.get(process.run), new)
                 self._later(
-                    partial(self._do, machine, process, partial(self._fail, machine, process, request)), PATIENCE
+                    partial(self._do, machine, process, partial(self._fail, machine, process, request)), ROW_TIMEOUT
                 )
                 if self._gets_through(machine):
                     latency = self._store_latency()

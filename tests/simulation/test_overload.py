@@ -364,7 +364,7 @@ async def test_sent_messages_do_not_starve_a_caller() -> None:
 
 @pytest.mark.parametrize("caller", [0, 1])
 @simulated
-async def test_retry_has_the_patience_of_all_its_attempts_although_refusals_come_early(caller: int) -> None:
+async def test_retry_has_the_time_of_all_its_attempts_although_refusals_come_early(caller: int) -> None:
     async def book(account: Account, number: int) -> None:
         await asyncio.sleep(number / 10)
         await retry(using(account, idempotency_key=str(number)).work, 1.1)

@@ -21,7 +21,7 @@ SEEDS = range(min(20, int(os.environ.get("SEEDS", "2"))))
 def cluster(size: int, seed: int, *, has_disk: bool = False) -> World:
     """Return a settled cluster of machines 0, 1, …"""
     world = World(seed, profile=LAN)
-    world.patience = 2.4, 3.7
+    world.keepalive_limit = 2.4, 3.7
     for i in range(size):
         world.add(str(i), has_disk=has_disk, drift=world.rng.uniform(-0.005, 0.005))
         world.start(str(i))
@@ -188,7 +188,7 @@ def test_nodes_restarted_with_their_records_resume_their_generation(size: int, s
 @pytest.mark.parametrize("seed", SEEDS)
 def test_two_generations_that_meet_are_one_soon(seed: int) -> None:
     world = World(seed, profile=LAN)
-    world.patience = 2.4, 3.7
+    world.keepalive_limit = 2.4, 3.7
     for i in range(5):
         world.add(str(i))
     world.cut(["3", "4"])

@@ -136,7 +136,7 @@ class World:
         self.late = 0.0
         self.fsync = 0.002
         self.mistakes = 0.0
-        self.patience = 2.5 * SENSE_INTERVAL, 5.0 * SENSE_INTERVAL
+        self.keepalive_limit = 2.5 * SENSE_INTERVAL, 5.0 * SENSE_INTERVAL
         self.founding = Founding()
         self.checker = Checker()
         self.drop: Callable[[str, str, object], bool] = lambda source, target, message: False
@@ -606,12 +606,12 @@ class World:
                 process.core.death_proofs.ended(held[0], self.local(machine), by_peer=False)
             process.connections[other.name] = who, there.run
             process.core.death_proofs.connected(who, other.address)
-        patience = self.rng.uniform(*self.patience)
+        keepalive_limit = self.rng.uniform(*self.keepalive_limit)
         ignored_until = self.now + self.rng.uniform(0.2, 2.0) if self.rng.random() < self.mistakes else 0.0
         _, _, ignored = process.seen.get(other.name, (None, 0.0, 0.0))
         process.seen[other.name] = (
             Claim(who[0], other.address, who[1]),
-            self.now + patience,
+            self.now + keepalive_limit,
             max(ignored, ignored_until),
         )
 

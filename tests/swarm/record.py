@@ -520,7 +520,7 @@ class Record:
 
     @property
     def was_taken_over(self) -> bool:
-        """Whether the store has let a second generation begin, or one go on without an actor's node and both backups."""
+        """Whether the store has let a second generation begin, or one go on without an actor's node and backups."""
         return "arbiter" in self.on and (len(self.generations) > 1 or self.most_lost > 2)
 
     def was_frozen(

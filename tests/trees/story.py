@@ -29,7 +29,7 @@ from .releases import Author
 
 QUIET, QUIET_AFTER_MOVES = 0.15, 1.3
 """Seconds without a start or stop after which a tree counts as healed. A changed argument takes a second."""
-PATIENCE = 15.0
+WAIT_LIMIT = 15.0
 CALM = replace(LAN, probe_interval=4.0, probe_timeout=1.0, gossip_interval=0.5, lease=16.0, renewal=4.0, settle=0.05)
 """Few probes and renewals, which would take most of a seed's time. A kill is still noticed at once."""
 CONFIG = NodeConfig(root=OneForOne(1000, backoff=QUICK), task_slots=0)
@@ -198,8 +198,8 @@ class Story:
                 tree = copy.deepcopy(self._tree)
                 if not (difference := self._difference(tree, event, is_rough=is_rough)):
                     break
-                assert c.now < began + PATIENCE, difference
-            assert c.now < began + 2 * PATIENCE, "the tree does not come to rest"
+                assert c.now < began + WAIT_LIMIT, difference
+            assert c.now < began + 2 * WAIT_LIMIT, "the tree does not come to rest"
         assert not stage.twins, stage.twins
         new: list[Any] = []
         await self._check_below(tree.top, await self._ref("top"), new, is_rough=is_rough)

@@ -18,7 +18,7 @@ from .load import APP_PORT
 CHECKOUT = Path(__file__).resolve().parents[2]
 DNS_NAME = "shop-nodes.test"
 NODE_PORT, PROBE_PORT = 7400, 7480
-PATIENCE = 120.0
+WAIT_LIMIT = 120.0
 
 
 @dataclass(frozen=True)
@@ -92,7 +92,7 @@ class StatefulSet:
             process = await asyncio.create_subprocess_exec(*command, cwd=code, env=environment, stdout=log, stderr=log)
         pod = self.pods[replica] = Pod(host, code, process)
         self._update_dns()
-        await asyncio.wait_for(self._wait_until_ready(pod), PATIENCE)
+        await asyncio.wait_for(self._wait_until_ready(pod), WAIT_LIMIT)
         self._endpoints.append(pod)
 
     async def start_all(self, code: Path) -> None:

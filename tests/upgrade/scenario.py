@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from .load import APP_PORT, KEYS, Call, audit, calling, read_journals, timed
-from .pods import CHECKOUT, PATIENCE, PROBE_PORT, Pace, StatefulSet, get
+from .pods import CHECKOUT, PROBE_PORT, WAIT_LIMIT, Pace, StatefulSet, get
 
 PACES = {
     "full": Pace(rate=200, dns_lag=5, pre_stop=5, min_ready=5, blocked=30),
@@ -104,7 +104,7 @@ class Scenario:
 
     async def _wait_until_serving(self) -> None:
         """Wait until every counter answers."""
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(WAIT_LIMIT):
             while True:
                 calls = await asyncio.gather(*(timed(self._cluster.increment, key) for key in range(KEYS)))
                 self._calls += calls

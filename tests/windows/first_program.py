@@ -19,32 +19,32 @@ from typing import Any
 
 import psutil
 
-PATIENCE = 180.0
+WAIT_LIMIT = 180.0
 SCRIPTS = Path(sysconfig.get_path("scripts"))
 
 
 def wait_until(condition: Callable[[], bool], what: str) -> None:
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + WAIT_LIMIT
     while not condition():
-        assert time.monotonic() < end, f"{what} did not happen within {PATIENCE:.0f} s"
+        assert time.monotonic() < end, f"{what} did not happen within {WAIT_LIMIT:.0f} s"
         time.sleep(1)
 
 
 def has_three_members() -> bool:
-    said = subprocess.run([SCRIPTS / "ringcast", "status"], capture_output=True, timeout=PATIENCE, check=False)
+    said = subprocess.run([SCRIPTS / "ringcast", "status"], capture_output=True, timeout=WAIT_LIMIT, check=False)
     sys.stdout.buffer.write(said.stdout + said.stderr)
     sys.stdout.flush()
     return b"3 members, agreed" in said.stdout
 
 
 def is_healthy() -> bool:
-    said = subprocess.run([SCRIPTS / "ringcast", "status"], capture_output=True, timeout=PATIENCE, check=False)
+    said = subprocess.run([SCRIPTS / "ringcast", "status"], capture_output=True, timeout=WAIT_LIMIT, check=False)
     return said.returncode == 0
 
 
 def deposit(port: int, cents: int) -> Any:
     direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with direct.open(f"http://127.0.0.1:{port}/ann/{cents}", b"", PATIENCE) as answer:
+    with direct.open(f"http://127.0.0.1:{port}/ann/{cents}", b"", WAIT_LIMIT) as answer:
         print(found := json.load(answer), flush=True)
     return found
 

@@ -26,7 +26,7 @@ from .store_user import StoreUser
 SIZE = 2048
 """Bytes of a slot, which hold a description."""
 
-_PATIENCE = 1.0
+_LOCK_TIMEOUT = 1.0
 """Seconds to wait for the lock on all slots, which others hold for microseconds."""
 
 
@@ -59,7 +59,7 @@ class _SlotFile:
             return False
 
     def lock_all(self) -> None:
-        end = monotonic() + _PATIENCE
+        end = monotonic() + _LOCK_TIMEOUT
         while not self._lock(0):
             if monotonic() > end:
                 raise OSError(f"{self.path} is locked by a stalled process")

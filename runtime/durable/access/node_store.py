@@ -93,8 +93,8 @@ class NodeStore:
         store: Store | Callable[[], Store],
         *,
         max_state_bytes: int,
-        patience: float,
-        start_patience: float,
+        write_timeout: float,
+        start_timeout: float,
         user: Callable[[], StoreUser] | None = None,
     ) -> None:
         """Set up access to the store without opening it.
@@ -104,8 +104,8 @@ class NodeStore:
             codec: Encodes states; it must not allow pickle.
             store: The configured store, or a factory for the default store.
             max_state_bytes: The maximum size of an encoded state.
-            patience: Seconds allowed for determining the outcome of a write.
-            start_patience: Seconds to wait for a configured store when the node starts.
+            write_timeout: Seconds allowed for determining the outcome of a write.
+            start_timeout: Seconds to wait for a configured store when the node starts.
             user: Describes this node to other users of the store; None disables the check for other clusters.
         """
         self.codec = codec
@@ -139,9 +139,9 @@ class NodeStore:
         self._make = store if callable(store) else None
         self._read_replies: Callable[[str, Sequence[str], float], Awaitable[Sequence[bytes | None]]] | None = None
         self._is_named = not callable(store)
-        self.patience = patience
+        self.write_timeout = write_timeout
         """Seconds allowed for determining the outcome of a write."""
-        self._start_patience = start_patience
+        self._start_timeout = start_timeout
         self._opening = asyncio.Lock()
         self._user = user
         self._uses: dict[str, Use | None] = {}
@@ -166,14 +166,14 @@ class NodeStore:
             hosted: The names of the classes that this node hosts.
 
         Raises:
-            StoreError: If a configured store is not available within `start_patience` seconds.
+            StoreError: If a configured store is not available within `start_timeout` seconds.
         """
         self._hosted = hosted
         if not self._is_named:
             if _durable(hosted):
                 await self._open_quietly()
             return
-        end = monotonic() + self._start_patience
+        end = monotonic() + self._start_timeout
         for wait in delays(_FIRST_WAIT, _LONGEST_WAIT):
             try:
                 await self.opened()
@@ -410,11 +410,11 @@ class NodeStore:
         assert self._made is not None, "a claim has opened the store"
         try:
             try:
-                await commit(self._made, write, self.patience, first)
+                await commit(self._made, write, self.write_timeout, first)
             except StoreError as error:
                 if not await self._outwaits(error):
                     raise
-                await self.across_gaps(functools.partial(commit, self._made, write, self.patience))
+                await self.across_gaps(functools.partial(commit, self._made, write, self.write_timeout))
         except StoreError as error:
             self.write_failed(error)
             raise

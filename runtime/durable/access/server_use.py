@@ -2,7 +2,7 @@
 
 One extra row describes a node that uses the class. A new node that can join that node's cluster proceeds at once. Any
 other node must find out whether the users are alive. A store offers only rows (`stores.interfaces`) and clocks differ,
-so it writes a probe, the *question*, for which every user looks each second. An answer within `PATIENCE` seconds
+so it writes a probe, the *question*, for which every user looks each second. An answer within `ANSWER_TIMEOUT` seconds
 means that the store is in use. Otherwise the new node replaces the description. While there is no probe, nothing is
 written, and one request looks at the rows of all classes (`stores.versions`).
 
@@ -30,7 +30,7 @@ from ..rows.row_names import row_id
 from .file_locks import InUseError, Slot, is_used, take_slot
 from .store_user import NOBODY, StoreUser
 
-PATIENCE = 3.0
+ANSWER_TIMEOUT = 3.0
 """Seconds to wait for an answer. A node whose loop is blocked for that long is considered gone."""
 
 _LEAVE_TIMEOUT = 1.0
@@ -145,7 +145,7 @@ class ServerUse:
         before = await self._store.reply(self._row, _ANSWER, 0.0)
         if not await self._write(found, found.payload, (_QUESTION, uuid.uuid4().bytes)):
             return False  # lost a race; the caller reads the row again
-        for _ in range(int(PATIENCE / _PAUSE)):
+        for _ in range(int(ANSWER_TIMEOUT / _PAUSE)):
             await asyncio.sleep(_PAUSE)
             if await self._store.reply(self._row, _ANSWER, 0.0) != before:
                 return True

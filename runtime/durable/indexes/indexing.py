@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 class Indexing(DurableFeature):
     """The indexes of one node."""
 
-    def __init__(self, host: Host, store: NodeStore, patience: float) -> None:
-        """Let a query wait `patience` seconds for its index to be whole."""
-        self._host, self._store, self._patience = host, store, patience
+    def __init__(self, host: Host, store: NodeStore, timeout: float) -> None:
+        """Let a query wait `timeout` seconds for its index to be whole."""
+        self._host, self._store, self._timeout = host, store, timeout
         self._indexes: NodeIndexes | None = None
         self._unindexed: set[ActorType] = set()
         self.expiry: Callable[[], Expiry]
@@ -65,7 +65,7 @@ class Indexing(DurableFeature):
         if self._indexes is None:
             from .node_indexes import NodeIndexes
 
-            self._indexes = NodeIndexes(self._host, self._store, self._patience, self.expiry)
+            self._indexes = NodeIndexes(self._host, self._store, self._timeout, self.expiry)
         return self._indexes
 
     def follow(self) -> None:

@@ -46,9 +46,9 @@ class Expiry(Protocol):
 class NodeIndexes:
     """A `Source` that reads the node's store."""
 
-    def __init__(self, host: Host, store: NodeStore, patience: float, expiry: Callable[[], Expiry]) -> None:
-        """Wait `patience` seconds for an index to be whole."""
-        self.host, self.store, self.patience = host, store, patience
+    def __init__(self, host: Host, store: NodeStore, timeout: float, expiry: Callable[[], Expiry]) -> None:
+        """Wait `timeout` seconds for an index to be whole."""
+        self.host, self.store, self.timeout = host, store, timeout
         self._expiry = expiry
         self._classes: dict[str, ClassIndexes] = {}
         """The classes in use that have indexes, by their names in rows."""
@@ -57,11 +57,11 @@ class NodeIndexes:
         self._largest: dict[str, int] = {}
         """The bytes of the largest state in each class's last page."""
 
-    def for_others(self, patience: float) -> NodeIndexes:
-        """Return the same source with pages of `PAGE_BYTES`, for a caller that can wait only `patience` seconds."""
+    def for_others(self, timeout: float) -> NodeIndexes:
+        """Return the same source with pages of `PAGE_BYTES`, for a caller that can wait only `timeout` seconds."""
         hasty = copy.copy(self)
         hasty._is_for_others = True
-        hasty.patience = patience if patience < self.patience else self.patience  # not `min`: a client may send NaN
+        hasty.timeout = timeout if timeout < self.timeout else self.timeout  # not `min`: a client may send NaN
         return hasty
 
     def of(self, actor: ActorType) -> ClassIndexes:
@@ -127,7 +127,7 @@ class NodeIndexes:
     ) -> tuple[list[Hit], str | None]:
         """See `Source`."""
         store, name = await self.store.index_store_for(actor), f"{index.name}:"
-        indexes, end = self.of(actor), monotonic() + self.patience
+        indexes, end = self.of(actor), monotonic() + self.timeout
         while True:
             await self._prepare(store, indexes, index, within, None if stale_ok else end)
             span = indexes.entries.id, name + within.low, name + within.high
@@ -179,7 +179,7 @@ class NodeIndexes:
     async def count(self, actor: ActorType, index: Index[Any, Any], within: Bounds, *, stale_ok: bool = False) -> int:
         """See `Source`."""
         store, name = await self.store.index_store_for(actor), f"{index.name}:"
-        indexes, end = self.of(actor), monotonic() + self.patience
+        indexes, end = self.of(actor), monotonic() + self.timeout
         while True:
             await self._prepare(store, indexes, index, within, None if stale_ok else end)
             is_behind = self.store.span_of(actor) is not None and await self._expiry().is_behind(actor)

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from ...activation.host import Host
     from ..access.node_store import NodeStore
 
-PATIENCE = 1.5
+TIMEOUT = 1.5
 """Seconds for the search; less than the command's default timeout."""
 
 ROWS, READS = 500, 8
@@ -53,10 +53,10 @@ class OrphanedMessages:
     async def search(self) -> None:
         """Fill `found`."""
         try:
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(TIMEOUT):
                 await self._search()
         except (StoreError, ConfigError, CodecError, TimeoutError) as error:
-            why = str(error) or f"it took more than {PATIENCE} s"
+            why = str(error) or f"it took more than {TIMEOUT} s"
             self.errors.append(f"the search of the store for messages of inactive senders is incomplete: {why}")
 
     async def _search(self) -> None:

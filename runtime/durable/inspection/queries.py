@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from ...activation.kinds import Kind
     from ..indexes.node_indexes import NodeIndexes
 
-PATIENCE = 1.0
+TIMEOUT = 1.0
 """Seconds to wait for an index; less than the command's default timeout."""
 
 PAGE_BYTES = 1 << 20
@@ -43,7 +43,7 @@ async def _find(indexes: NodeIndexes, actor: ActorType, request: dict[str, Any])
     declared = {one.name: Index(cls, one.name, one.version, one.function, one.many) for one in cls.__indexes__}
     if (index := declared.get(request["index"])) is None:
         raise ConfigError(f"{actor.name} has no index {request['index']!r}; it has {', '.join(declared) or 'none'}")
-    finder, texts = Finder(indexes.for_others(PATIENCE)), (request["start"], request["stop"])
+    finder, texts = Finder(indexes.for_others(TIMEOUT)), (request["start"], request["stop"])
     equal = ... if request["equal"] is None else await value_of(request["equal"], finder, index)
     start, stop = [None if text is None else await value_of(text, finder, index) for text in texts]
     if request["count"]:

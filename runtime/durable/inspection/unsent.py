@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from ..workflows.lifecycle.failed_runs import FailedRuns
     from ..workflows.node_workflows import NodeWorkflows
 
-PEER_PATIENCE = 0.5
+PEER_TIMEOUT = 0.5
 """Seconds that a search for orphaned messages waits for the other members."""
 
 LISTED = 1000
@@ -88,7 +88,7 @@ class Unsent:
 
         async def ask(node: str) -> None:
             with contextlib.suppress(RingcastError, TimeoutError):
-                async with asyncio.timeout(PEER_PATIENCE):
+                async with asyncio.timeout(PEER_TIMEOUT):
                     active.update(await self._store.call(node, rpc.SENDERS(rows)))
                 return
             kinds = self._host.kinds

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 PEERS = 4
 """The most members that are asked."""
 
-PATIENCE = 1.0
+TIMEOUT = 1.0
 """Seconds for a witness to answer. This bounds the error of its date, which must stay below `STEP_MIN`."""
 
 FRESH, STALE = 5.0, 60.0
@@ -101,7 +101,7 @@ class AgreedDate:
 
     async def _offset_of(self, name: str, ask: Callable[[], Awaitable[float]]) -> dict[str, float | None]:
         try:
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(TIMEOUT):
                 return {name: await ask() - boot_time()}
         except (TimeoutError, Unreachable, NodeStopped, StoreError):
             is_witness = name != _STORE or name in self._offsets  # a server may refuse to tell its time

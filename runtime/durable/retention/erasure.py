@@ -38,10 +38,10 @@ if TYPE_CHECKING:
     from ..durable_cell import DurableCell
     from .collector import Collector
 
-PATIENCE = 1.5
+TIMEOUT = 1.5
 """Seconds for the senders of the actor's last messages to save that these were delivered."""
 
-MOVE_PATIENCE = 10.0
+MOVE_TIMEOUT = 10.0
 """Seconds for which a request is repeated while the actor has no owner, or is busy."""
 
 _PAUSE = 0.05
@@ -54,7 +54,7 @@ class _NotNow(StoreError):
 
 async def erase(host: Host, store: NodeStore, ref: ActorRef) -> bool:
     """Have an actor's owner erase it; see `Node.erase`."""
-    kinds, name, key, end = host.kinds, ref._type_name, ref._key, monotonic() + MOVE_PATIENCE
+    kinds, name, key, end = host.kinds, ref._type_name, ref._key, monotonic() + MOVE_TIMEOUT
     kind = kinds.named(name) if ref._actor_type is None else kinds.of(ref._actor_type)
     if is_spawned(key) or not kind.traits.is_inspectable or (ref._actor_type is not None and not kind.is_durable):
         raise TypeError(f"erase({display(name, key)}): only a keyed DurableActor can be erased")
@@ -70,7 +70,7 @@ async def erase(host: Host, store: NodeStore, ref: ActorRef) -> bool:
                 except CallError as error:
                     is_lost = isinstance(error, Unreachable) and error.certainty is not NOT_SENT
                     if is_lost:  # the owner may have vanished, and its successor takes a while
-                        end = monotonic() + MOVE_PATIENCE
+                        end = monotonic() + MOVE_TIMEOUT
                     if host.ended is not None or not (is_lost or error.certainty is NOT_SENT) or monotonic() > end:
                         raise
                 else:
@@ -106,8 +106,8 @@ class Erasure(StoredActor):
             return self.was_stored, error.args[0]
         return self.was_stored, ""
 
-    async def run(self, patience: float = STOP_WAIT) -> dict[str, Any]:
-        """Let the actor handle the messages that wait, for `patience` seconds at most. Then stop it, and erase it.
+    async def run(self, max_wait: float = STOP_WAIT) -> dict[str, Any]:
+        """Let the actor handle the messages that wait, for `max_wait` seconds at most. Then stop it, and erase it.
 
         Raises:
             ConfigError: If the store is the application's own, and cannot remove rows.
@@ -119,7 +119,7 @@ class Erasure(StoredActor):
         if lacking := collector.lacking:
             raise _too_old(self.name, lacking[0])
         try:
-            async with asyncio.timeout(patience):
+            async with asyncio.timeout(max_wait):
                 await self._follow_mailbox()
         except TimeoutError:
             raise self._refusal("it is still busy with earlier messages, and nothing was erased; try again") from None
@@ -178,7 +178,7 @@ class Erasure(StoredActor):
             if others := tuple((key, None) for key, _ in page if not is_receipt(key)):
                 await self._store.write(write._replace(items=others))
                 write = _following(write)
-        end = monotonic() + PATIENCE
+        end = monotonic() + TIMEOUT
         while receipts := [one async for one in receipts_of(store, name)]:
             if len(await collector.remove_receipts(receipts)) < len(receipts):
                 if monotonic() > end:

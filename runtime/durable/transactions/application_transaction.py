@@ -103,7 +103,7 @@ class ApplicationTransaction(WriteCarrier):
         self.source = source
         self.phase = Phase.OPENING
         self.opened = asyncio.Event()
-        self.idle_seconds = cell.store.patience
+        self.idle_seconds = cell.store.write_timeout
 
     @property
     def session(self) -> Any:
@@ -242,7 +242,7 @@ class ApplicationTransaction(WriteCarrier):
     async def _settle(self, write: Write, error: Exception) -> None:
         """Find out what has become of a ``COMMIT`` that has raised `error`. Return only if it has taken effect."""
         await self._close()
-        fate = fate_of(write.ver, write.op_id, await self._read_patiently(write, error))
+        fate = fate_of(write.ver, write.op_id, await self._read_with_retries(write, error))
         if fate is Fate.ROLLED_BACK:
             raise NotCommitted from error
         if fate is Fate.UNKNOWN:
@@ -254,10 +254,10 @@ class ApplicationTransaction(WriteCarrier):
         what = "the commit of a turn's transaction has raised an error, but has taken effect"
         self._cell.host.log.warning(what, actor=self._cell.name, error=_describe(error))
 
-    async def _read_patiently(self, write: Write, error: Exception) -> RowVersion | None:
+    async def _read_with_retries(self, write: Write, error: Exception) -> RowVersion | None:
         # A server that has not noticed the loss holds the row for `idle_seconds`. The store gets as long again.
-        patience = 2 * self.idle_seconds
-        end = monotonic() + patience
+        timeout = 2 * self.idle_seconds
+        end = monotonic() + timeout
         pauses = delays(_FIRST_PAUSE, _LONGEST_PAUSE)
         while True:
             try:
@@ -265,7 +265,7 @@ class ApplicationTransaction(WriteCarrier):
             except StoreError as outage:
                 if monotonic() >= end:
                     raise StoreError(
-                        f"{self._store.name} has not said for {patience:.1f} s whether version {write.ver + 1} of "
+                        f"{self._store.name} has not said for {timeout:.1f} s whether version {write.ver + 1} of "
                         f"{write.id} was committed with its rows ({_describe(error)}): {outage.args[0]}. Look at its "
                         f"state before you try again, or use an idempotency key",
                         certainty=MAYBE_EXECUTED,

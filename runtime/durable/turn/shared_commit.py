@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 ITEMS_MAX = 1024
 """The changed items from which no further turn joins: each savepoint copies them."""
 
-PATIENCE = 0.02
+MAX_SAVE_DELAY = 0.02
 """Seconds after which no further turn joins, and those that have ended wait for no running one."""
 
 _SCALARS = frozenset({str, int, float, bool, bytes, type(None)})
@@ -115,11 +115,11 @@ class SharedCommit:
         cell, variables = self._cell, len(copy_context())
         queue = cell.queue or ()
         waiting = list(takewhile(cell.may_share, islice(queue, SHARED_MAX - 1)))
-        timer = cell.host.loop.call_later(PATIENCE, self.save_earlier, context=Context())
+        timer = cell.host.loop.call_later(MAX_SAVE_DELAY, self.save_earlier, context=Context())
         cell.shared = self
         try:
             await self._turn(first, [first, *waiting])
-            end = monotonic() + PATIENCE
+            end = monotonic() + MAX_SAVE_DELAY
             for envelope in waiting:
                 if self.is_closed or (now := monotonic()) > end or not self._may_go_on(variables):
                     break

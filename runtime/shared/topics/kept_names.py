@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 REPEAT = 20.0
 """Seconds between announcements. A name is given up after as long without use, and forgotten after twice as long."""
 
-PATIENCE = 1.0
+TIMEOUT = 1.0
 """Seconds for which the first use of a name waits for the members' answers."""
 
 
@@ -112,7 +112,7 @@ class KeptNames(Service):
                     self._warn(name, self.host.node_id, node)
 
         if calls := [self.host.background(tell(member.id)) for member in self.shared.members]:
-            await asyncio.wait(calls, timeout=PATIENCE)
+            await asyncio.wait(calls, timeout=TIMEOUT)
 
     async def _announced(self, node: str, names: list[str], state: str) -> list[str]:
         """Take a node's names, and return those used without ``keep=`` here.

@@ -29,7 +29,7 @@ from tests.integration.agents.provider import OFFLINE
 
 assert OFFLINE
 
-PATIENCE = timedelta(days=3)
+APPROVAL_TIMEOUT = timedelta(days=3)
 
 Answer = Callable[[str, str], Awaitable[str]]
 """Takes a chat's key and a prompt."""
@@ -57,7 +57,7 @@ def deploy(library: str, change: str = "", **options: Any) -> None:
     """Deploy a library's desk. A `change` renames a tool, gives it a parameter, or moves the approval."""
     world.options = options or world.options
     world.answer = {"pydantic_ai": _pydantic_ai, "openai_agents": _openai_agents, "langgraph": _langgraph}[library](
-        change, {"approvals": PATIENCE, **world.options}
+        change, {"approvals": APPROVAL_TIMEOUT, **world.options}
     )
 
 

@@ -18,7 +18,7 @@ from pydantic import TypeAdapter
 from ringcast import ApprovalClosed, RunHandle, ag_ui, start, using
 from ringcast.testing import cluster, simulated
 from tests.integration.agents.chats import LIBRARIES
-from tests.integration.agents.desks import PATIENCE, Desk, deploy, world
+from tests.integration.agents.desks import APPROVAL_TIMEOUT, Desk, deploy, world
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")]
 
@@ -141,7 +141,7 @@ async def test_a_call_that_nobody_approves_is_denied(library: str) -> None:
         run = await begin(c, "ann", "refund:a+refund:b")
         await asyncio.sleep(900)
         assert c.node(0).stats()["actors"] == 0
-        await c.skip(PATIENCE)
+        await c.skip(APPROVAL_TIMEOUT)
         assert (await run.result(), world.acts) == ("a:denied b:denied", [])
 
 

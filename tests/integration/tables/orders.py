@@ -24,7 +24,7 @@ from tests.integration.tables.libraries import Source, add_entry, open_source, p
 
 WAYS = ("call", "message", "step")
 
-PATIENCE = 120.0
+WAIT_LIMIT = 120.0
 """Seconds for anything that has to happen."""
 
 
@@ -64,7 +64,7 @@ async def shop(library: str, store: str, tables: str, **config: Any) -> AsyncIte
             discovery=[],
             store=store,
             provide=providing(source),
-            config=NodeConfig(ask_timeout=PATIENCE, task_slots=0, **config),
+            config=NodeConfig(ask_timeout=WAIT_LIMIT, task_slots=0, **config),
         ) as node,
     ):
         yield node
@@ -77,7 +77,7 @@ async def book(node: Node, way: str, key: str) -> int:
         return await order.book_in_a_step()
     if way == "message":
         await order.book_by_message()
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(WAIT_LIMIT):
             while not await node.ref(Order, key).booked():  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
         return 1
@@ -91,7 +91,7 @@ async def book(node: Node, way: str, key: str) -> int:
 
 async def warm_up(node: Node, key: str) -> None:
     """Have the pool hold a live connection that has seen the statements, so that only a turn's packets follow."""
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(WAIT_LIMIT):
         while not await book(node, "call", f"before {key}"):
             pass
 
@@ -99,7 +99,7 @@ async def warm_up(node: Node, key: str) -> None:
 async def booked_and_audited(node: Node, key: str) -> tuple[int, int]:
     """Return an order's state, and that of its auditor once that has caught up."""
     booked = await node.ref(Order, key).booked()
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(WAIT_LIMIT):
         while (audited := await node.read(node.ref(Auditor, key)) or 0) < booked:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
     return booked, audited
@@ -124,7 +124,7 @@ async def _live(library: str, store: str, tables: str, way: str, key: str, earli
         print(os.getpid(), flush=True)
         await asyncio.to_thread(_read_line)
         print(await book(node, way, key), flush=True)
-        await asyncio.sleep(PATIENCE)  # it is killed in any case
+        await asyncio.sleep(WAIT_LIMIT)  # it is killed in any case
 
 
 async def _import_everything(library: str, store: str, tables: str, way: str) -> None:

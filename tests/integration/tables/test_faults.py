@@ -22,7 +22,7 @@ from ringcast import Node
 from ringcast.runtime.durable.transactions.application_transaction import ApplicationTransaction
 from ringcast.stores import Write
 from tests.integration.tables.libraries import LIBRARIES, Database
-from tests.integration.tables.orders import PATIENCE, WAYS, book, booked_and_audited, shop, warm_up
+from tests.integration.tables.orders import WAIT_LIMIT, WAYS, book, booked_and_audited, shop, warm_up
 from tests.integration.tables.packet_proxy import Fault, packet_proxy
 from tests.postgresql_pair import pgbouncer
 from tests.servers import Server
@@ -166,7 +166,7 @@ async def kill_at_each_packet(setup: str, way: str, address: str) -> dict[str, t
             earlier = "none"
             for fault in each_fault():
                 key = f"order-{len(outcomes)}"
-                async with asyncio.timeout(PATIENCE):
+                async with asyncio.timeout(WAIT_LIMIT):
                     commands.write(f"{key} {earlier}\n".encode())
                     fault.action = partial(os.kill, int(await replies.readline()), signal.SIGKILL)
                     proxy.arm(fault)

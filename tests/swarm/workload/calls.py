@@ -94,7 +94,7 @@ async def send(origin: Origin, rng: Random, target: Name, *, sender: str = "", b
     how = burst or rng.choice(record.hows)
     size = rng.choice([5000, 40_000, 100_000, 600_000]) if maybe("large", 0.01 if burst else 0.15) else 0
     seconds = rng.choice([0.002] if burst else [0.01, 0.05, 0.05, 0.3, 0.3, 2.5]) if maybe("slow", 0.15) else 0.0
-    patience = rng.choice([0, 0.0003, 0.003, 0.05, 0.5]) if maybe("cancel", 0.25) else None
+    cancel_after = rng.choice([0, 0.0003, 0.003, 0.05, 0.5]) if maybe("cancel", 0.25) else None
     call = Call(
         sender=sender or record.here(),
         target=target,
@@ -116,7 +116,7 @@ async def send(origin: Origin, rng: Random, target: Name, *, sender: str = "", b
     if call.has_key:
         ref = using(ref, idempotency_key=f"key-{call.id}")
     tracing = contextlib.nullcontext() if isinstance(origin, Client) else traces.traced(call, 25 if burst else 3)
-    giving_up = asyncio.timeout(patience)
+    giving_up = asyncio.timeout(cancel_after)
     try:
         async with giving_up:
             with attempt(call, Planned, PlannedFatal), tracing:

@@ -6,7 +6,7 @@ import pytest
 import pytest_asyncio
 
 from ringcast.runtime.routing import deadlines
-from tests.unit.runtime.places import LOCAL, PATIENCE, REMOTE, Place, a_place, gates
+from tests.unit.runtime.places import LOCAL, REMOTE, WAIT_LIMIT, Place, a_place, gates
 
 
 @pytest_asyncio.fixture(params=[LOCAL, REMOTE])
@@ -33,7 +33,7 @@ async def there() -> AsyncIterator[Place]:
 @pytest.fixture
 def patient_for_reports(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let a caller whose time is up wait for the owner's report on its call, however busy the machine is."""
-    monkeypatch.setattr(deadlines, "REPORT", PATIENCE)
+    monkeypatch.setattr(deadlines, "REPORT", WAIT_LIMIT)
 
 
 @pytest.fixture(autouse=True)

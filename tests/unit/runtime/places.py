@@ -18,7 +18,7 @@ from typing import Any
 from ringcast import Node, NodeConfig, Seeds
 
 LOCAL, REMOTE = "local", "remote"
-PATIENCE = 30.0
+WAIT_LIMIT = 30.0
 """Seconds that a test waits for what must happen. Only a failing test waits that long."""
 
 _clusters = itertools.count(1)
@@ -60,7 +60,7 @@ async def a_place(where: str, **config: Any) -> AsyncIterator[Place]:
             yield Place(caller, owner)
 
 
-async def eventually(holds: Callable[[], bool], seconds: float = PATIENCE) -> None:
+async def eventually(holds: Callable[[], bool], seconds: float = WAIT_LIMIT) -> None:
     """Return when `holds()` is true, looking at every turn of the loop.
 
     Raises:
@@ -89,7 +89,7 @@ class Gates:
         """Signal that a handler has reached the gate, without waiting."""
         self._entered[name].set()
 
-    async def entered(self, name: str, seconds: float = PATIENCE) -> None:
+    async def entered(self, name: str, seconds: float = WAIT_LIMIT) -> None:
         """Wait until a handler is at the gate."""
         async with asyncio.timeout(seconds):
             await self._entered[name].wait()

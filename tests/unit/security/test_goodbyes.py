@@ -22,7 +22,7 @@ from ringcast.security.trust import Trust
 from ringcast.security.tunnel import LINGER, Tunnel
 
 SECRET = Secret((new_key(1),)).render().encode()
-PATIENCE = 5.0
+WAIT_LIMIT = 5.0
 RECORD = b"\x17\x03\x03\x00\x05hello"
 """An application data record that cannot be decrypted."""
 
@@ -227,7 +227,7 @@ def test_tls_shutdown_cases_on_each_event_loop(
     run: Scenario, new_loop: Callable[[], asyncio.AbstractEventLoop]
 ) -> None:
     async def in_time() -> None:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(WAIT_LIMIT):
             await run()
 
     with asyncio.Runner(loop_factory=new_loop) as runner:

@@ -21,7 +21,7 @@ from ringcast.security.tunnel import LINGER, Tunnel
 
 SECRET, OTHER = (Secret((new_key(number),)).render().encode() for number in (1, 2))
 PROLOGUE = b"in clear"
-PATIENCE = 5.0
+WAIT_LIMIT = 5.0
 
 
 Scenario = Callable[[], Coroutine[Any, Any, None]]
@@ -66,7 +66,7 @@ class End(asyncio.Protocol):
         self.resumed.set()
 
     async def has(self, count: int) -> bytes:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(WAIT_LIMIT):
             while len(self.received) < count:
                 self.arrived.clear()
                 await self.arrived.wait()
@@ -82,11 +82,11 @@ class Pair:
     sockets: list[asyncio.Transport] = field(default_factory=list[asyncio.Transport])
 
     async def opened(self) -> None:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(WAIT_LIMIT):
             await asyncio.gather(self.dialler.opened.wait(), self.acceptor.opened.wait())
 
     async def ended(self) -> tuple[Exception | None, Exception | None]:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(WAIT_LIMIT):
             return await self.dialler.ended, await self.acceptor.ended
 
 
@@ -149,7 +149,7 @@ async def data_larger_than_a_record_and_the_socket_buffer_arrives_whole() -> Non
         assert pair.dialler.transport.get_write_buffer_size() > 100_000
         pair.acceptor.transport.resume_reading()
         assert await pair.acceptor.has(len(message)) == message
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(WAIT_LIMIT):
             await pair.dialler.resumed.wait()
         assert pair.dialler.pauses == [True, False]
 
@@ -237,7 +237,7 @@ async def refused_after(sent: bytes) -> None:
     raw, _ = await loop.connect_accepted_socket(lambda: tunnel, other)
     with one:
         await loop.sock_sendall(one, sent)
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(WAIT_LIMIT):
             assert isinstance(await end.ended, ssl.SSLError)
             while await loop.sock_recv(one, 1000):  # the alert, then the end
                 pass
@@ -263,7 +263,7 @@ async def a_refused_peer_that_stays_is_disconnected() -> None:
         await loop.sock_sendall(one, b"nonsense" * 10)
         started = loop.time()
         with pytest.raises(OSError, match=r"(?i)pipe|reset"):  # noqa: PT012
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(WAIT_LIMIT):
                 while True:
                     await loop.sock_sendall(one, b"more" * 1000)
                     await asyncio.sleep(0)
@@ -280,7 +280,7 @@ async def an_end_during_the_handshake_names_possible_causes() -> None:
     await loop.create_connection(lambda: tunnel, sock=one)
     await loop.sock_recv(other, 10_000)
     other.close()
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(WAIT_LIMIT):
         error = await end.ended
     assert "tls=False" in str(error)
 

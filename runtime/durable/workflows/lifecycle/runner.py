@@ -432,7 +432,7 @@ class WorkflowRunner(TurnParticipant):
         seconds = 0.0
         # The seconds that `on_stop` may take by default serve as the limit here too. A handler's `timeout` may be
         # longer.
-        usual_seconds = self.cell.host.lifecycle.patience
+        usual_seconds = self.cell.host.lifecycle.stop_timeout
         for run in self.table:
             execution = run.execution
             if execution is None or execution.is_evicted:

@@ -16,7 +16,7 @@ from ringcast.discovery.messages.membership import Exchange
 from ringcast.discovery.profile import LOCAL
 
 NOW = 100.0
-PATIENCE = 3 * LOCAL.lease
+WAIT_LIMIT = 3 * LOCAL.lease
 ME, OLDER, LATER = (Claim("m", f"m:{n}", n) for n in (5, 4, 6))
 
 
@@ -46,8 +46,8 @@ def test_duplicates_are_ranked_by_generation_size_age_and_serving_state(
     assert not one.outranks(ME, mine, NOW)
     assert one.hear(other, theirs, NOW)
     assert one.outranks(ME, mine, NOW) == at_once
-    assert not one.hear(other, None, NOW + PATIENCE)
-    assert one.outranks(ME, mine, NOW + PATIENCE) == in_the_end
+    assert not one.hear(other, None, NOW + WAIT_LIMIT)
+    assert one.outranks(ME, mine, NOW + WAIT_LIMIT) == in_the_end
 
 
 def test_of_two_copies_of_a_whole_cluster_one_stays_as_a_whole() -> None:
@@ -69,7 +69,7 @@ def test_a_duplicate_is_probed_as_long_as_it_answers() -> None:
     assert one.tick(NOW) == [Send("m:4", Exchange(True))]
     assert not one.outranks(ME, meet(1), NOW)  # the duplicate's generation state must be fetched again
     assert one.tick(NOW) == []
-    assert one.tick(NOW + 2 * PATIENCE) == []
+    assert one.tick(NOW + 2 * WAIT_LIMIT) == []
     assert one.next_deadline() == float("inf")
 
 
@@ -79,11 +79,11 @@ def test_a_gossiped_run_is_probed_before_it_counts_as_ended() -> None:
     one.on_report(LATER, NOW)
     one.on_report(replace(LATER, incarnation=5), NOW + 1)
     assert one.tick(NOW) == [Send("m:6", Exchange(True))]
-    assert one.pop_unanswered(NOW + PATIENCE - 0.1) is None
+    assert one.pop_unanswered(NOW + WAIT_LIMIT - 0.1) is None
     one.hear(LATER, None, NOW + 1)
-    assert one.pop_unanswered(NOW + PATIENCE) is None
-    assert one.pop_unanswered(NOW + 1 + PATIENCE) == LATER
-    assert one.pop_unanswered(NOW + 1 + PATIENCE) is None
+    assert one.pop_unanswered(NOW + WAIT_LIMIT) is None
+    assert one.pop_unanswered(NOW + 1 + WAIT_LIMIT) == LATER
+    assert one.pop_unanswered(NOW + 1 + WAIT_LIMIT) is None
 
 
 def test_a_third_node_points_a_duplicate_to_the_member_and_warns_when_certain() -> None:
@@ -95,16 +95,16 @@ def test_a_third_node_points_a_duplicate_to_the_member_and_warns_when_certain() 
     assert conflicts.refuse(LATER, held, NOW) == []
     assert conflicts.is_refused(LATER.identity, NOW)
     assert not conflicts.is_refused(held.identity, NOW)
-    conflicts.heard(LATER.identity, NOW + PATIENCE)
-    assert conflicts.refuse(LATER, held, NOW + PATIENCE) == [shown, Check("m:5")]
-    conflicts.heard(held.identity, NOW + PATIENCE)
-    *_, told = conflicts.refuse(LATER, held, NOW + PATIENCE + LOCAL.lease)
+    conflicts.heard(LATER.identity, NOW + WAIT_LIMIT)
+    assert conflicts.refuse(LATER, held, NOW + WAIT_LIMIT) == [shown, Check("m:5")]
+    conflicts.heard(held.identity, NOW + WAIT_LIMIT)
+    *_, told = conflicts.refuse(LATER, held, NOW + WAIT_LIMIT + LOCAL.lease)
     assert isinstance(told, Send)
     assert isinstance(told.message, Unfit)
     assert "data_dir" in told.message.why
     conflicts.settle(held.identity)
     conflicts.settle(LATER.identity)
-    assert not conflicts.is_refused(LATER.identity, NOW + PATIENCE)
+    assert not conflicts.is_refused(LATER.identity, NOW + WAIT_LIMIT)
     # A claim by an older run needs no reconnection to the member, which is the later run.
     assert conflicts.refuse(OLDER, held, NOW) == [Send("m:4", Exchange(False), (ME,))]
 

@@ -6,7 +6,7 @@ import asyncio
 
 from ringcast import Decision, DurableActor, Node, NodeConfig, handler, start, using
 from tests.unit.runtime.cli.beside_nodes import invoke
-from tests.unit.runtime.places import PATIENCE, new_cluster
+from tests.unit.runtime.places import WAIT_LIMIT, new_cluster
 
 
 class Order(DurableActor[int], name="commands for approvals.Order"):
@@ -19,10 +19,10 @@ async def test_an_operator_sees_a_request_and_answers_it() -> None:
     cluster, config = new_cluster(), NodeConfig(task_slots=0, drain_timeout=0.5)
     async with Node(cluster=cluster, discovery=[], store="memory:", hosts=[__name__], config=config) as node:
         run = await start(using(node.ref(Order, 1), idempotency_key="r").refund)
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(WAIT_LIMIT):
             while len(await run.approvals()) < 2:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
-        options = "--node", node.address, "--cluster", cluster, "--timeout", PATIENCE
+        options = "--node", node.address, "--cluster", cluster, "--timeout", WAIT_LIMIT
 
         shown = (await invoke("runs", "show", "r", *options)).stdout
         assert "'a': waits for an approval" in shown

@@ -241,19 +241,19 @@ async def test_a_client_whose_messages_hold_the_loop_waits_and_no_other(tmp_path
 async def test_many_small_clients_of_one_name_are_served_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    count, patience = 150, 120.0  # more than `handshakes_pending`, so some have to dial again
+    count, timeout = 150, 120.0  # more than `handshakes_pending`, so some have to dial again
     # All clients compute their handshakes on this thread, so each takes as long as all together.
-    monkeypatch.setattr("ringcast.runtime.clients.uplink.HANDSHAKE", patience)
-    config = NodeConfig(client_connections=count, client_connections_each=count, handshake_timeout=patience)
+    monkeypatch.setattr("ringcast.runtime.clients.uplink.HANDSHAKE", timeout)
+    config = NodeConfig(client_connections=count, client_connections_each=count, handshake_timeout=timeout)
     async with outside(tmp_path, remote=False, config=config) as out, AsyncExitStack() as stack:
-        clients = [out.client(connect_timeout=patience) for _ in range(count)]
+        clients = [out.client(connect_timeout=timeout) for _ in range(count)]
         await asyncio.gather(*map(stack.enter_async_context, clients))
         [budget] = out.gateway._parts.gateway._budgets.values()
         assert len(budget.links) == count
         now = time.monotonic()
         assert budget.quota.wait(now) < 0  # their handshakes together took much longer than may be at once
         asks = [client.ref(Cart, number % 16).lines() for number, client in enumerate(clients)]
-        async with asyncio.timeout(patience):
+        async with asyncio.timeout(timeout):
             assert await asyncio.gather(*asks) == [[]] * count
         assert budget.bytes == budget.calls == 0
 

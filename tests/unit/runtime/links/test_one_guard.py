@@ -50,7 +50,7 @@ from ringcast.security.private import write_private
 from ringcast.security.secret import Secret, new_key
 from ringcast.stores import MemoryStore
 from tests.unit.runtime.cli.beside_nodes import invoke
-from tests.unit.runtime.places import PATIENCE, eventually, gates, new_cluster
+from tests.unit.runtime.places import WAIT_LIMIT, eventually, gates, new_cluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 
@@ -212,7 +212,7 @@ HANDLERS = (
 async def asking(vault: Vault) -> RunHandle[None]:
     """Start a run, and return once both of its approvals wait."""
     run = await start(using(vault, idempotency_key="shared").ask)
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(WAIT_LIMIT):
         while len(await run.approvals()) < 2:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
     return run
@@ -361,7 +361,7 @@ def command(*options: object) -> Callable[[str, str], Awaitable[object]]:
             "keys": (("export", "Vault"), key),
             "erase": (("erase", "Vault", key, "--yes"), ": erased"),
         }[verb]
-        result = await invoke("runs" if verb == "runs" else "state", *words, *options, "--timeout", PATIENCE)
+        result = await invoke("runs" if verb == "runs" else "state", *words, *options, "--timeout", WAIT_LIMIT)
         if "a limited node may not" in result.error:
             raise NotAllowed(result.error)
         assert result.exit_code == 0, result
@@ -395,7 +395,7 @@ class Site:
     async def joined(self, **options: Any) -> Node:
         count = len(self.owner.members) + 1
         node = await self.node(discovery=[Seeds([self.owner.address])], bootstrap="join", hosts=[], **options)
-        await asyncio.gather(node.wait_for_members(count, PATIENCE), self.owner.wait_for_members(count, PATIENCE))
+        await asyncio.gather(node.wait_for_members(count, WAIT_LIMIT), self.owner.wait_for_members(count, WAIT_LIMIT))
         return node
 
     def credential(self, role: Role, name: str, allow: str) -> Path:
@@ -460,10 +460,10 @@ class Site:
                 before = self.owner.stats()["refused_calls"]
                 self.refused.add(way.name)
                 await eventually(lambda: self.owner.stats()["refused_calls"] > before)
-                await asyncio.wait([using_it], timeout=PATIENCE)
+                await asyncio.wait([using_it], timeout=WAIT_LIMIT)
                 assert using_it.done(), "the wait ends while the handler or the store is still busy"
             elif verb == "tell" or (verb in RUN_VERBS and TABLE[verb].startswith(ONCE)):
-                await asyncio.wait([using_it], timeout=PATIENCE)
+                await asyncio.wait([using_it], timeout=WAIT_LIMIT)
         finally:
             gates.let_go(key)
             self.store.gate = None

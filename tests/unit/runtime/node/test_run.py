@@ -29,14 +29,14 @@ class Noting(Service):
     def fenced(self) -> None:
         self.note("fenced")
 
-    async def prepare_to_leave(self, patience: float) -> None:
+    async def prepare_to_leave(self, max_wait: float) -> None:
         self.note("prepare")
 
-    async def drain(self, patience: float, actors: Awaitable[object]) -> None:
+    async def drain(self, max_wait: float, actors: Awaitable[object]) -> None:
         await actors
         self.note("drained")
 
-    async def leave(self, patience: float) -> None:
+    async def leave(self, max_wait: float) -> None:
         self.note("leave")
 
     async def stop(self, why: str) -> None:

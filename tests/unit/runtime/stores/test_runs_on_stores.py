@@ -15,7 +15,7 @@ import pytest_asyncio
 from ringcast import DurableActor, Node, NodeConfig, RunCancelled, RunHandle, handler, start, using
 from ringcast.runtime.durable.workflows.handles import expiry, listing
 from tests.unit.runtime.cli.beside_nodes import Result, invoke
-from tests.unit.runtime.places import PATIENCE, new_cluster
+from tests.unit.runtime.places import WAIT_LIMIT, new_cluster
 from tests.unit.runtime.stores.conftest import KINDS, address, empty
 
 calls: Counter[str] = Counter()
@@ -60,7 +60,7 @@ async def node(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[
 
 
 async def runs(node: Node, *words: object) -> Result:
-    return await invoke("runs", *words, "--node", node.address, "--cluster", node.cluster, "--timeout", PATIENCE)
+    return await invoke("runs", *words, "--node", node.address, "--cluster", node.cluster, "--timeout", WAIT_LIMIT)
 
 
 async def stored_items(node: Node) -> list[str]:
@@ -137,7 +137,7 @@ async def test_an_expiry_and_an_erasure_leave_nothing(node: Node, monkeypatch: p
     order, durable = node.ref(Order, 1), node._parts.durable
     await using(order, idempotency_key="k").brief()
     assert len(await stored_items(node)) > 5
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(WAIT_LIMIT):
         while await RunHandle(order.brief, "k").status():  # noqa: ASYNC110
             await asyncio.sleep(0.1)
     monkeypatch.setattr(expiry, "GRACE", -1.0)

@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from ringcast.runtime.durable.access.file_locks import InUseError
-from ringcast.runtime.durable.access.server_use import PATIENCE, ROW, ServerUse
+from ringcast.runtime.durable.access.server_use import ANSWER_TIMEOUT, ROW, ServerUse
 from ringcast.runtime.durable.access.store_user import AROUND, BY_NAME, NOBODY, StoreUser
 from ringcast.runtime.durable.rows.row_names import row_id
 from ringcast.runtime.stores import MemoryStore
@@ -62,7 +62,7 @@ async def test_members_start_at_once_and_strangers_are_refused_while_a_member_li
         for stranger in (OTHER, replace(SHOP, looks=NOBODY), replace(SHOP, tags=("t9",))):
             with pytest.raises(InUseError):
                 await use_of(store, stranger).take()
-    assert await seconds(use_of(store, OTHER)) == pytest.approx(PATIENCE, abs=0.1)
+    assert await seconds(use_of(store, OTHER)) == pytest.approx(ANSWER_TIMEOUT, abs=0.1)
     assert await seconds(use_of(store, replace(OTHER, node="five"))) < 0.01
 
 

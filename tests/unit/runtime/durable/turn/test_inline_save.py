@@ -15,14 +15,14 @@ from ringcast.runtime.durable.turn.inline_save import InlineSave
 from ringcast.runtime.stores.interfaces import COMMITTED, Outcome, Told, Write, Written
 from tests.unit.runtime.activation.test_fence import fence
 from tests.unit.runtime.ledgers import Book, Ledger, books
-from tests.unit.runtime.places import LOCAL, PATIENCE, REMOTE, Place, gates
+from tests.unit.runtime.places import LOCAL, REMOTE, WAIT_LIMIT, Place, gates
 from tests.unit.runtime.troubles import PromptTroubledStore, Trouble
 
 
 @pytest.fixture(autouse=True)
 def _long_slices(monkeypatch: pytest.MonkeyPatch) -> None:  # pyright: ignore[reportUnusedFunction]
     """Start a remote ask inline even if the process loses its processor after the read."""
-    monkeypatch.setattr("ringcast.runtime.links.link.SLICE", PATIENCE)
+    monkeypatch.setattr("ringcast.runtime.links.link.SLICE", WAIT_LIMIT)
 
 
 @pytest.fixture

@@ -164,16 +164,16 @@ async def test_a_cancellation_overtakes_a_full_mailbox(by_client: bool) -> None:
         assert done == ["undo hotel", "confirm hotel"]
 
 
-@pytest.mark.parametrize("is_patient", [True, False])
+@pytest.mark.parametrize("waits", [True, False])
 @simulated
-async def test_a_cancellation_during_a_long_method_comes_before_the_next_step(is_patient: bool) -> None:
+async def test_a_cancellation_during_a_long_method_comes_before_the_next_step(waits: bool) -> None:
     async def workflow(order: Order) -> None:
         await order.context.step("pack", order._hold_turn, 45)
         await order.context.step("ship", done.append, "shipped")
 
     async with cluster(1) as c:
         run = await started(c, workflow)
-        if is_patient:
+        if waits:
             assert await run.cancel()
         else:
             with pytest.raises(CallTimeout, match="not saved yet"):
@@ -194,7 +194,7 @@ async def test_a_cancellation_does_not_overtake_the_start_of_its_run() -> None:
 
 
 @simulated
-async def test_a_result_without_patience_tells_whether_the_run_has_ended() -> None:
+async def test_a_result_with_a_timeout_of_zero_tells_whether_the_run_has_ended() -> None:
     async with cluster(1) as c:
         run = await started(c, lambda order: order.context.step("think", asyncio.sleep, 5, 42))
         async with asyncio.timeout(0.1):

@@ -8,7 +8,7 @@ import httpx
 
 from ringcast import ActorName, Decision, DurableActor, Node, NodeConfig, handler, start, using
 from ringcast.http import gateway
-from tests.unit.runtime.places import PATIENCE, new_cluster
+from tests.unit.runtime.places import WAIT_LIMIT, new_cluster
 
 SLY = "a/b?c=<d>"
 
@@ -30,7 +30,7 @@ async def test_a_user_confirms_what_is_exposed_under_their_own_name() -> None:
     config = NodeConfig(task_slots=0, drain_timeout=0.5)
     async with Node(cluster=new_cluster(), discovery=[], store="memory:", hosts=[__name__], config=config) as node:
         run = await start(using(node.ref(Order, "a"), idempotency_key="r").refund)
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(WAIT_LIMIT):
             while len(await run.approvals()) < 2:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
         app = httpx.ASGITransport(gateway(node, [Order], authenticate=lambda request: "ann", authorize=authorize))
