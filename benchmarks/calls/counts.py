@@ -23,7 +23,7 @@ from typing import Any, TypeAlias
 from unittest.mock import patch
 
 from ringcast import Node, Seeds, run, tell
-from ringcast.runtime.activation import runner
+from ringcast.runtime.activation.tasks import runner
 from ringcast.runtime.links import receipts
 from ringcast.runtime.routing import deadlines
 

@@ -33,7 +33,7 @@ from ringcast import (
     tell,
     using,
 )
-from ringcast.runtime.activation import idempotency
+from ringcast.runtime.activation.messages import idempotency
 from ringcast.runtime.stores import Claim, MemoryStore, Reply, Write
 from ringcast.runtime.stores.sqlite import SQLiteStore
 

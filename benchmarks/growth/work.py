@@ -27,7 +27,7 @@ from types import FrameType
 from typing import Any
 
 from benchmarks.growth import svg
-from ringcast.runtime.activation import handler_tasks
+from ringcast.runtime.activation.tasks import handler_tasks
 from ringcast.runtime.gc_pacing import paced_collections
 from ringcast.runtime.routing import deadlines
 

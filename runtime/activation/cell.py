@@ -32,27 +32,28 @@ from ...actors.supervisor import Supervisor
 from ...actors.turn import Turn, set_turn
 from ..flow.in_flight import LIGHT
 from ..flow.refusals import mailbox_full
-from . import alongside, ending
-from .backlog import Backlog, reviewed
-from .context import ActivationContext
-from .envelope import Envelope, Sink, key_of
-from .life import Life, Step
-from .lifespan import Lifespan
-from .mailbox import Mailbox, uncharge
-from .outcomes import cancelled_by_actor, classify_error, timed_out, where
-from .ownership import NOT_ADMITTED
-from .runner import DONE, INLINE_DEPTH, Runner, raising, resumed
-from .side_turns import SideTurn, SideTurns
-from .streams import end_quiet_feeds, stream_turn
+from .context.activation_context import ActivationContext
+from .lifecycle import ending
+from .lifecycle.life import LifeState, NextAction
+from .lifecycle.lifespan import Lifespan
+from .messages.call_errors import cancelled_by_actor, classify_error, timed_out, where
+from .messages.envelope import Envelope, Sink, key_of
+from .messages.mailbox import Mailbox, uncharge
+from .overload.backlog import MailboxBacklog, reviewed
+from .placement.ownership import NOT_ADMITTED
+from .tasks.runner import DONE, INLINE_DEPTH, TurnRunner, raising, resumed
+from .turns import side_runner
+from .turns.side_turns import SideTurn, SideTurns
+from .turns.streams import end_quiet_feeds, stream_turn
 
 if TYPE_CHECKING:
-    from .conditions import Conditions
-    from .explicit_turn import TurnRequest
+    from .context.conditions import WaitingConditions
+    from .context.explicit_turn import TurnRequest
     from .host import Host
-    from .idempotency import Remembered
-    from .interfaces import Children, SharedCommit, SpawnState, Transaction
-    from .keyed_queue import Queue
-    from .kinds import Kind
+    from .interfaces import ChildrenPort, SharedCommitPort, SpawnStatePort, TransactionPort
+    from .messages.idempotency import IdempotentCall
+    from .messages.keyed_queue import Queue
+    from .placement.hosted_classes import HostedClass
 
 AFTER_SAVE = 0.02
 """Seconds until a cancellation is tried again that has met a save."""
@@ -75,11 +76,11 @@ class Cell(Mailbox):
         shared: The commit that the running turn shares with others, if it does.
         is_dormant: Whether only the store's leftovers have activated it. Its hooks then wait for a first message,
             because what `on_stop` leaves over would cause the next activation, for ever.
-        page: Its page in `Kind.pages`, set by the host.
+        page: Its page in `HostedClass.pages`, set by the host.
     """
 
-    transaction: Transaction | None = None
-    shared: SharedCommit | None = None
+    transaction: TransactionPort | None = None
+    shared: SharedCommitPort | None = None
     is_saving: bool = False
     is_dormant: bool = False
     page: list[Cell]
@@ -112,7 +113,7 @@ class Cell(Mailbox):
         "turn",
     )
 
-    def __init__(self, host: Host, kind: Kind, key: Any) -> None:
+    def __init__(self, host: Host, kind: HostedClass, key: Any) -> None:
         """Create an empty cell. The actor is instantiated before its first turn."""
         super().__init__(host, kind, key)
         self.actor: Actor | None = None
@@ -131,18 +132,18 @@ class Cell(Mailbox):
         """The `Context.turn` blocks that wait, after the one that is running."""
         self.tasks: dict[asyncio.Task[Any], None] | None = None
         """The unfinished tasks that handlers have started."""
-        self.conditions: Conditions | None = None
+        self.conditions: WaitingConditions | None = None
         self.lifespan: Lifespan | None = None
         self.timers: set[Timer] | None = None
-        self.remembered: OrderedDict[tuple[str, str], Remembered] | None = None
-        self.children: Children | None = None
+        self.remembered: OrderedDict[tuple[str, str], IdempotentCall] | None = None
+        self.children: ChildrenPort | None = None
         """The actors that this actor supervises."""
-        self.spawn_state: SpawnState | None = None
-        self.life = Life(is_spawned=False)
+        self.spawn_state: SpawnStatePort | None = None
+        self.life = LifeState(is_spawned=False)
         self.pause: asyncio.Future[None] | None = None
         """The future that `_begin` awaits during a restart backoff."""
         self.last_used = monotonic()
-        self.backlog: Backlog | None = None
+        self.backlog: MailboxBacklog | None = None
         """Present while the mailbox has fallen behind."""
         self.partition = NOT_ADMITTED
         """The partition that counts this activation, or `UNCOUNTED`, or `NOT_ADMITTED`; see `ownership`."""
@@ -164,7 +165,7 @@ class Cell(Mailbox):
             or not self.life.is_serving
             or (self.side is not None and self.side.blocking)
             or runners.depth >= INLINE_DEPTH
-            or (host.crowd.line is not None and not envelope.chain)
+            or (host.turn_queue.line is not None and not envelope.chain)
             or boot_time() >= host.gate.until
             or (self.actor is None and not self._can_create_inline())
         ):
@@ -190,8 +191,8 @@ class Cell(Mailbox):
                 return value
             rest = resumed(runner.pump, DONE, runner)
         if envelope.message.is_side:  # a reader holds the actor only during its first step
-            alongside.add(self, number, envelope, runner.task)
-            runner.give(partial(alongside.run, self, envelope, number, rest))
+            side_runner.add(self, number, envelope, runner.task)
+            runner.give(partial(side_runner.run, self, envelope, number, rest))
             self.release()
         else:
             runner.give(partial(self.drain, rest))
@@ -213,7 +214,7 @@ class Cell(Mailbox):
         self.current = None
         return self.conditions is not None and self.life.fault is None and self.conditions.check()
 
-    def _create_inline(self, runner: Runner, envelope: Envelope, now: float) -> Awaitable[Any] | None:
+    def _create_inline(self, runner: TurnRunner, envelope: Envelope, now: float) -> Awaitable[Any] | None:
         """Instantiate the actor in a runner. If that fails, return what raises the call's error instead of its turn."""
 
         async def create() -> Awaitable[Any] | None:
@@ -255,7 +256,7 @@ class Cell(Mailbox):
                 if self.conditions and self._has_woken():
                     await asyncio.sleep(0)
             if self.requests and life.fault is None:
-                await self.lend()
+                await self.run_requested_turn()
                 if self.conditions and self._has_woken():
                     await asyncio.sleep(0)
             if life.fault is None and (self.actor is not None or await self._begin()) and self.queue:
@@ -278,13 +279,13 @@ class Cell(Mailbox):
             is_held=self.side is not None and self._ends_after_side_turns(),
             has_blocks=bool(self.requests),
             has_work=bool(self.queue)
-            or (self.actor is None and (life.is_spawned or self.is_kept) and self.is_registered),
+            or (self.actor is None and (life.is_spawned or self.is_always_on) and self.is_registered),
         )
-        if step is Step.REST:
+        if step is NextAction.REST:
             self.queue, self.backlog, self.last_used = None, None, monotonic()
-        elif step is Step.DRAIN:  # a failure left work behind, or this runner's context is dirty
+        elif step is NextAction.DRAIN:  # a failure left work behind, or this runner's context is dirty
             self.start()
-        elif step is Step.STOP:
+        elif step is NextAction.STOP:
             self.task = asyncio.current_task()
             await ending.stop(self)
 
@@ -300,13 +301,13 @@ class Cell(Mailbox):
         try:
             if self.actor is not None:  # a message wakes a dormant actor
                 self._begin_first_turn(monotonic())
-            elif await self._prepare():
+            elif await self.prepare_start():
                 with self.host.span("make", self):
                     self._make(monotonic())
             else:
                 return False
             assert self.actor is not None
-            if self.is_dormant and self._stays_dormant():
+            if self.is_dormant and self.stays_dormant():
                 return True
             if self.children is not None:
                 self.children.reopen()  # the children were kept across the restart
@@ -320,7 +321,7 @@ class Cell(Mailbox):
             elif self.children is not None:
                 self.host.lifecycle.adopt_children(self)
             if self.kind.is_durable:
-                await self._resume()
+                await self.resume_work()
         except asyncio.CancelledError:
             if self.life.is_ending and not self.host.runners.is_closed and self.task is not None:
                 self.task.uncancel()  # the start took too long; the normal shutdown still runs
@@ -335,11 +336,11 @@ class Cell(Mailbox):
         self.host.started(self)
         return True
 
-    async def _prepare(self) -> bool:
+    async def prepare_start(self) -> bool:
         """Prepare to instantiate the actor. An override that cannot must handle the waiting calls and return False."""
         return True
 
-    def _stays_dormant(self) -> bool:
+    def stays_dormant(self) -> bool:
         """Decide whether the hooks go on waiting; see `is_dormant`."""
         return False
 
@@ -352,12 +353,12 @@ class Cell(Mailbox):
 
     async def _start_actor(self, actor: Actor) -> None:
         with self.host.span("start", self):
-            await self._run_on_start(actor)
+            await self.run_on_start(actor)
 
-    async def _run_on_start(self, actor: Actor) -> None:
+    async def run_on_start(self, actor: Actor) -> None:
         await actor.on_start()
 
-    async def _resume(self) -> None:
+    async def resume_work(self) -> None:
         """Take up the work that an earlier activation has left, before any message. Only durable actors have any."""
 
     def finishing_seconds(self) -> float:
@@ -377,7 +378,7 @@ class Cell(Mailbox):
             self.lifespan = Lifespan(self)
         return self.lifespan
 
-    def _next_epoch(self) -> int:
+    def next_epoch(self) -> int:
         """Return the next fencing token: the admitting or else the current view's number, above a 32-bit counter."""
         host = self.host
         host.epochs += 1
@@ -387,7 +388,7 @@ class Cell(Mailbox):
         """Create the object that implements the actor's `Context`."""
         return ActivationContext(self)
 
-    def _load_state(self, actor: Actor) -> None:
+    def load_state(self, actor: Actor) -> None:
         """Give a new actor its state before its ``__init__`` runs. Only durable actors have any."""
 
     async def sleep(self, seconds: float) -> None:
@@ -410,7 +411,7 @@ class Cell(Mailbox):
 
     def _make(self, now: float) -> None:
         """Instantiate the actor in a turn of its own. This does not run `on_start`."""
-        self.epoch = self._next_epoch()
+        self.epoch = self.next_epoch()
         self.number = self.turn = self.first_turn = number = self.number + 1
         self.since = now
         self.current = current = Envelope(self.kind.hooks["on_start"])
@@ -418,7 +419,7 @@ class Cell(Mailbox):
         cls = self.kind.actor.cls
         actor = cls.__new__(cls)
         actor.context = Context(self)
-        self._load_state(actor)
+        self.load_state(actor)
         if self.spawn_state is None:
             actor.__init__()  # type: ignore[misc]
         else:
@@ -431,7 +432,7 @@ class Cell(Mailbox):
         runners, life = self.host.runners, self.life
         context = runners.tasks[self.task].context
         gate = self.host.gate
-        crowd = self.host.crowd
+        crowd = self.host.turn_queue
         slice_end = 0.0 if crowd.holds(self) else monotonic() + runners.share()
         while mailbox and life.is_serving and len(context) <= 1:  # dirty: a new runner
             self.current = None
@@ -445,8 +446,8 @@ class Cell(Mailbox):
                 slice_end = now + runners.share()
                 self.backlog = reviewed(self, now)
                 continue
-            if self.side is not None and alongside.must_wait(self, self.side, mailbox[0].message):
-                if self.requests or not await alongside.wait(self, self.side):
+            if self.side is not None and side_runner.must_wait(self, self.side, mailbox[0].message):
+                if self.requests or not await side_runner.wait(self, self.side):
                     return
                 continue  # the next call may have been cancelled meanwhile
             if boot_time() >= gate.until:
@@ -465,14 +466,14 @@ class Cell(Mailbox):
                 else:
                     self.charged = envelope
                     weight.leave()
-            if self.parked or self.deferred:
-                self.room()
+            if self.parked or self.withheld_credit:
+                self.use_freed_room()
             if now > envelope.deadline:
                 self.expire(envelope)
-            elif message.has_company and (message.is_side or (mailbox and self._can_share(envelope, mailbox[0]))):
+            elif message.has_company and (message.is_side or (mailbox and self.can_share_commit(envelope, mailbox[0]))):
                 if message.is_side:
-                    alongside.start(self, envelope)
-                elif await self._share(envelope):
+                    side_runner.start(self, envelope)
+                elif await self.run_shared_commit(envelope):
                     return
             else:
                 self.number = self.turn = turn = self.number + 1
@@ -494,11 +495,11 @@ class Cell(Mailbox):
             if (self.conditions is not None and not message.is_side and self._has_woken()) or self.requests:
                 return
 
-    def _can_share(self, envelope: Envelope, following: Envelope) -> bool:
+    def can_share_commit(self, envelope: Envelope, following: Envelope) -> bool:
         """Return whether two messages can share a commit. Only those of a durable actor can."""
         return False
 
-    async def _share(self, envelope: Envelope) -> bool:
+    async def run_shared_commit(self, envelope: Envelope) -> bool:
         """Run a message in one commit with some that follow it; return whether the actor has failed."""
         raise AssertionError("only the cell of a durable actor has transactions")
 
@@ -537,7 +538,7 @@ class Cell(Mailbox):
             if task.cancelling():
                 raise error
         self.current = None  # a CancelledError here came from something that the handler awaited
-        return self.raised(envelope, classify_error(self, envelope.message, error))
+        return self.report_error(envelope, classify_error(self, envelope.message, error))
 
     def _was_cancelled(self, task: asyncio.Task[Any], envelope: Envelope) -> bool:
         """Handle a `CancelledError` from a handler; return whether nothing more needs to be done."""
@@ -583,13 +584,13 @@ class Cell(Mailbox):
         """
         if self.parked and (parked := self.parked.pop((sink, number), None)) is not None:
             if expired:
-                self._note_miss()
+                self.record_missed_deadline()
                 place = where(self, "waiting for room in the mailbox")
                 sink.fail(number, mailbox_full(self.name, parked[0].message.name, self.host.node_id, place))
             return True
         if (envelope := self.withdraw((sink, number))) is not None:
             uncharge(envelope)
-            self.room()
+            self.use_freed_room()
             if expired:
                 self.expire(envelope)
             return True
@@ -615,22 +616,22 @@ class Cell(Mailbox):
         """Fail a message whose deadline passed while it was queued."""
         message, sink = envelope.message, envelope.sink
         place = where(self, "queued")
-        self._note_miss()
+        self.record_missed_deadline()
         if sink is None:
             self.host.dead_letter(self, envelope, f"its time ran out while it was {place}")
         else:
             sink.fail(envelope.number, timed_out(self, message, NOT_SENT, place))
 
-    def expire_rest(self) -> None:
+    def expire_waiting(self) -> None:
         """Fail the queued messages, whose deadlines have all passed."""
-        self.refuse_rest(lambda envelope: timed_out(self, envelope.message, NOT_SENT, where(self, "queued")))
+        self.refuse_waiting(lambda envelope: timed_out(self, envelope.message, NOT_SENT, where(self, "queued")))
 
-    def _note_miss(self) -> None:
+    def record_missed_deadline(self) -> None:
         """Record that a call has missed its deadline here. That is a sign of overload only if others wait."""
-        self.host.crowd.missed(self)
+        self.host.turn_queue.missed(self)
         if self.queue:
             now = monotonic()
-            self.backlog = self.backlog or Backlog(now)
+            self.backlog = self.backlog or MailboxBacklog(now)
             self.backlog.missed(now)
 
     def _cancel_running(
@@ -638,7 +639,7 @@ class Cell(Mailbox):
     ) -> None:
         message, sink = envelope.message, envelope.sink
         if expired and sink is not None:
-            self._note_miss()
+            self.record_missed_deadline()
             place = f"running for {monotonic() - since:.1f} s on node {self.host.node_id}"
             sink.fail(envelope.number, timed_out(self, message, MAYBE_EXECUTED, place))
         if task is not None and sink is not None and (message.options.cancellable or message.streams):
@@ -650,7 +651,7 @@ class Cell(Mailbox):
             elif self.side:
                 self.side.cancel(turn)
 
-    def raised(self, envelope: Envelope, error: BaseException) -> bool:
+    def report_error(self, envelope: Envelope, error: BaseException) -> bool:
         """Pass a turn's error to the caller, the supervisor or the dead letters; return whether the actor failed."""
         sink, number = envelope.sink, envelope.number
         refusals = (WrongArguments, MailboxFull) if envelope.message.options.resumable else (WrongArguments,)
@@ -681,7 +682,7 @@ class Cell(Mailbox):
         if self.task is None:
             self.start()
 
-    async def lend(self) -> None:
+    async def run_requested_turn(self) -> None:
         """Run the first waiting `Context.turn` block as an exclusive turn."""
         assert self.requests, "a block is waiting"
         request = self.requests[0]
@@ -708,7 +709,7 @@ class Cell(Mailbox):
         """Whether the actor's memory may still be changed: it exists, and no other activation can have replaced it."""
         return self.actor is not None and not self.life.is_fenced
 
-    def note_task_step(self) -> None:
+    def record_task_step(self) -> None:
         """Record that code of the actor runs outside a turn. A durable actor then looks for changes to its state."""
 
     # ---- running calls ---------------------------------------------------------------------------
@@ -765,7 +766,7 @@ class Cell(Mailbox):
     # ---- stopping ----------------------------------------------------------------------------
 
     def retire(self, reason: str) -> None:
-        """End the activation after its running turn; see `Life.end`."""
+        """End the activation after its running turn; see `LifeState.end`."""
         if self.life.end(reason):
             if self.conditions is not None:
                 self.conditions.cancel_calls()
@@ -816,7 +817,7 @@ class Cell(Mailbox):
         return self.kind.cells.get(self.key) is self
 
     @property
-    def is_kept(self) -> bool:
+    def is_always_on(self) -> bool:
         """Whether the actor keeps running: it does not go idle, and starts without a message."""
         return self.host.lifecycle.keeper.keeps(self)
 

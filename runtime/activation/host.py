@@ -37,29 +37,29 @@ from ..codec.codec import Codec
 from ..flow.dead_letters import DeadLetters
 from ..flow.scheduler import Throttle
 from ..flow.slices import CHECK, SHORT, TASK, UPDATE, Job, consume, run_to_end
-from .background import Background
-from .call_cycles import enter
 from .cell import INLINE_WINDOW, Cell
-from .crowd import Crowd
-from .date_watch import DateWatch
-from .delivery import Delivery
-from .ending import is_final
-from .envelope import Envelope, Sink
-from .handlers import Invoke, call_handler
-from .idempotency import apply_key
-from .idle_sweep import IdleSweep
-from .kinds import Kind, Kinds
-from .lingering import Lingering, side_work
-from .mailbox import Granter, Mailbox
-from .outcomes import stopped
-from .ownership import Ownership
-from .runner import Runners
-from .streams import QUIET, Outflow, warn_of_feeds
-from .tracer import NO_SPAN, Step
+from .eviction.idle_sweep import IdleSweep
+from .eviction.lingering import LingeringActors, side_work
+from .host_services import HostServices
+from .lifecycle.ending import is_final
+from .messages.call_errors import stopped
+from .messages.delivery import DeliveryAttempt
+from .messages.envelope import Envelope, Sink
+from .messages.idempotency import apply_key
+from .messages.mailbox import CreditGranter, Mailbox
+from .overload.turn_queue import TurnQueue
+from .placement.hosted_classes import HostedClass, HostedClasses
+from .placement.ownership import PartitionOwnership
+from .tasks.runner import RunnerPool
+from .tracer import NO_SPAN, TracedStep
+from .turns.call_cycles import enter
+from .turns.handlers import Invoke, call_handler
+from .turns.streams import QUIET, StreamWindow, warn_of_feeds
+from .wall_clock import WallClock
 
 if TYPE_CHECKING:
-    from .interfaces import Lifecycle, Router, Shared
-    from .lease import LeaseWatch
+    from .interfaces import LifecyclePort, RouterPort, SharedPort
+    from .placement.lease import LeaseWatch
 
 T = TypeVar("T")
 
@@ -80,41 +80,47 @@ STOPS_PER_ITERATION = 10
 """Maximum calls of `stop` that begin in one loop iteration."""
 
 
-class Host(Background):
+class Host(HostServices):
     """The activations of one node."""
 
     def __init__(
-        self, node_id: str, router: Router, kinds: Kinds, codec: Codec, dead: DeadLetters, lease_watch: LeaseWatch
+        self,
+        node_id: str,
+        router: RouterPort,
+        kinds: HostedClasses,
+        codec: Codec,
+        dead: DeadLetters,
+        lease_watch: LeaseWatch,
     ) -> None:
         """Create an empty host. The node later sets the attributes that are only annotated here."""
         super().__init__(node_id, kinds, codec, dead)
         self.router = router
-        self.dates = DateWatch(self.log)
+        self.wall_clock = WallClock(self.log)
         self.gate = lease_watch.gate
-        self.ownership: Ownership
+        self.ownership: PartitionOwnership
         self.lease_watch = lease_watch
-        self.lifecycle: Lifecycle
-        self.shared: Shared
-        self.durable_cell: Callable[[Host, Kind, Any], Cell]
+        self.lifecycle: LifecyclePort
+        self.shared: SharedPort
+        self.durable_cell: Callable[[Host, HostedClass, Any], Cell]
         """Creates the cell of a durable actor."""
-        self.forward: Callable[[Kind, Any, Envelope, int], None]
+        self.forward: Callable[[HostedClass, Any, Envelope, int], None]
         """Sends a message on to the node that owns its actor."""
         self.rng = random.Random(zlib.crc32(node_id.encode()))
         """Draws the jitter of restarts and retries."""
         self.move_seconds = math.inf
         """Seconds that a turn may keep running after its actor was assigned to another node."""
-        self.runners = Runners()
-        self.crowd = Crowd(self.runners)
+        self.runners = RunnerPool()
+        self.turn_queue = TurnQueue(self.runners)
         self.invoke: Invoke = call_handler
         """Returns the coroutine of a turn: its handler, inside the node's carried variables and middleware."""
-        self.turns_away: Callable[[Cell, Envelope], bool] | None = None
+        self.refuse_if_store_is_late: Callable[[Cell, Envelope], bool] | None = None
         """Set while the store is overloaded. Fails an ask that would be saved too late, and says whether it has."""
         self.stops = Throttle(STOPS_PER_ITERATION)
         self.inline_until = 0.0
         self._window_open = False
         self.on_stream: Callable[[Sink, int, float], None] = lambda sink, number, limit: None
         """Called when a stream begins, with the seconds that its reader has for each item."""
-        self.outflows: dict[Sink, dict[int, Outflow]] = {}
+        self.outflows: dict[Sink, dict[int, StreamWindow]] = {}
         """The open streams by reader and call number."""
         self.activations = 0
         self.epochs = 0
@@ -122,14 +128,14 @@ class Host(Background):
         self.restarts = 0
         self._retired = asyncio.Event()
         self._retirements: dict[Cell, asyncio.Event] = {}
-        self.lingering = Lingering(self)
+        self.lingering = LingeringActors(self)
         self._idle_sweep = IdleSweep(self)
         self._is_drained = self._has_ended_feeds = False
-        self._revivals: Counter[tuple[Kind, Any]] = Counter()
+        self._revivals: Counter[tuple[HostedClass, Any]] = Counter()
         """The activations of each keyed actor since the node began to leave."""
-        self._refills: Counter[tuple[Kind, Any]] = Counter()
+        self._refills: Counter[tuple[HostedClass, Any]] = Counter()
         """The asks from outside any turn to each actor since then."""
-        self._overfilled: set[tuple[Kind, Any]] = set()
+        self._overfilled: set[tuple[HostedClass, Any]] = set()
         self._queues_until = self._refills_until = math.inf
         self.spawned_while_fencing: list[Cell] | None = None
         """The actors that were spawned since `fence_activations` began; None at other times."""
@@ -170,7 +176,11 @@ class Host(Background):
         """Move spawned actors to other nodes: this node's credential has ended, so it will soon be unreachable."""
 
         def must_move(cell: Cell) -> bool:
-            goes_on = cell.spawn_state is not None and cell.spawn_state.outlives_its_node and not cell.life.is_going
+            goes_on = (
+                cell.spawn_state is not None
+                and cell.spawn_state.outlives_its_node
+                and not cell.life.is_ending_permanently
+            )
             return goes_on and not self.lifecycle.stops_with_its_parent(cell)
 
         self.run_in_slices(self.retire_each(self.walk(), "leaving", must_move))
@@ -179,18 +189,18 @@ class Host(Background):
         """Cancel the turns of moving activations that did not finish within `move_seconds`."""
         for cell in consume(cells):
             if cell.is_registered:
-                self.hurry(cell)
+                self.cancel_overdue_turns(cell)
                 yield TASK
             yield CHECK
 
-    def hurry(self, cell: Cell) -> None:
+    def cancel_overdue_turns(self, cell: Cell) -> None:
         """Cancel the turns of an activation that must end. Its children and `on_stop` have time limits of their own."""
         if not cell.life.is_deactivating:
             cell.cancel_turns()
 
     # ---- activating and delivering ----------------------------------------------------------------
 
-    def activate(self, kind: Kind, key: Any) -> Cell:
+    def activate(self, kind: HostedClass, key: Any) -> Cell:
         """Create the cell of a keyed actor that this node owns.
 
         Raises:
@@ -219,7 +229,7 @@ class Host(Background):
             self._revivals[kind, key] += 1
         return self.make_cell(kind, key)
 
-    def make_cell(self, kind: Kind, key: Any) -> Cell:
+    def make_cell(self, kind: HostedClass, key: Any) -> Cell:
         """Create and register the cell of an actor whose class is imported."""
         cell = kind.cells[key] = self.durable_cell(self, kind, key) if kind.is_durable else Cell(self, kind, key)
         cell.page = kind.pages.add(cell)
@@ -247,7 +257,7 @@ class Host(Background):
         cell: Cell,
         envelope: Envelope,
         once: str | None = None,
-        granter: Granter | None = None,
+        granter: CreditGranter | None = None,
         accepted: asyncio.Future[None] | None = None,
         may_wait: bool = True,
     ) -> asyncio.Future[None] | None:
@@ -271,8 +281,8 @@ class Host(Background):
             or apply_key(cell, envelope, once, self.codec)
             or (envelope.message.options.resumable and cell.overtakes_mailbox(envelope))
             or (cell.backlog is not None and cell.backlog.turns_away(cell, envelope, monotonic()))
-            or (self.crowd.line is not None and self.crowd.turns_away(cell, envelope))
-            or (self.turns_away is not None and self.turns_away(cell, envelope))
+            or (self.turn_queue.line is not None and self.turn_queue.turns_away(cell, envelope))
+            or (self.refuse_if_store_is_late is not None and self.refuse_if_store_is_late(cell, envelope))
             or (cell.children is not None and self.lifecycle.answer_lookup(cell, envelope))
         ):
             if granter is not None:
@@ -299,22 +309,26 @@ class Host(Background):
                 self._overfilled.add(actor)  # for good, or the last of its callers would go on alone
             is_refilled = actor in self._overfilled
         is_revived = self._revivals[actor] > REVIVALS_MAX
-        if not (is_revived or is_refilled) or isinstance(envelope.sink, Delivery) or self.lifecycle.has_successors():
+        if (
+            not (is_revived or is_refilled)
+            or isinstance(envelope.sink, DeliveryAttempt)
+            or self.lifecycle.has_successors()
+        ):
             return False
         self.refuse(envelope, cell.key, self._not_begun(cell.name, envelope))
         return True
 
-    async def hosted(self, kind: Kind) -> None:
-        """Wait until a member hosts a newly imported class, or none is going to; see `Kinds.is_coming`."""
+    async def wait_until_hosted(self, kind: HostedClass) -> None:
+        """Wait until a member hosts a newly imported class, or none is going to; see `HostedClasses.is_coming`."""
         end = monotonic() + self.router.ask_timeout
-        while self.kinds.is_coming(kind) and (left := end - monotonic()) > 0:
+        while self.kinds.is_about_to_host(kind) and (left := end - monotonic()) > 0:
             await self.wait_for_view(left)
 
     def owns(self, task: asyncio.Task[Any]) -> bool:
         """Return whether a task is one of this node's runners or background tasks."""
         return task in self.runners.tasks or task in self._background
 
-    def cancel(self, kind: Kind, key: Any, sink: Sink, number: int, expired: bool) -> bool:
+    def cancel(self, kind: HostedClass, key: Any, sink: Sink, number: int, expired: bool) -> bool:
         """Cancel a call that is here; return whether it was found."""
         cell = kind.cells.get(key)
         return cell is not None and cell.cancel_call(sink, number, expired)
@@ -375,7 +389,7 @@ class Host(Background):
             failure.__cause__ = error
             return failure
 
-        cell.refuse_rest(refusal)
+        cell.refuse_waiting(refusal)
         cell.life.fail(error)
         return refusal
 
@@ -423,29 +437,29 @@ class Host(Background):
             del cells[cell.key]
             cell.kind.pages.remove(cell, cell.page)
             cell.kind.ended_turns += (cell.number or 1) - 1
-        cell.settle()
+        cell.flush_credit()
         self._pass_on(cell, reason)
         self.lifecycle.removed(cell, reason)
         self.ownership.leave(cell)
         self.lingering.removed(cell)
-        self.note_retired(cell)
+        self.signal_retired(cell)
 
     def _pass_on(self, cell: Cell, reason: str) -> None:
         """Fail or redeliver the messages of a removed cell. Redelivery takes one step, or later ones would overtake."""
         if is_final(cell, reason):
-            cell.refuse_rest(partial(stopped, cell))
+            cell.refuse_waiting(partial(stopped, cell))
             return
-        for envelope in cell.take_rest():
+        for envelope in cell.take_waiting():
             if self.lifecycle.is_notice(envelope):
                 self.lifecycle.repeat_notice(cell, envelope)
-            elif isinstance(sink := envelope.sink, Delivery):  # its sender repeats it, in order
+            elif isinstance(sink := envelope.sink, DeliveryAttempt):  # its sender repeats it, in order
                 sink.fail(envelope.number, self.lost(cell, envelope, "was not begun before its activation ended"))
             elif cell.spawn_state is None:
                 self.redeliver(cell.kind, cell.key, envelope)
             else:
                 self.lifecycle.seek(cell, envelope)
 
-    def redeliver(self, kind: Kind, key: Any, envelope: Envelope) -> None:
+    def redeliver(self, kind: HostedClass, key: Any, envelope: Envelope) -> None:
         """Deliver a message of a removed cell to a new activation, here or on the new owner."""
         try:
             if self.kinds.owner(kind, key, None) == self.node_id and self.router.stopped is None:
@@ -511,7 +525,7 @@ class Host(Background):
     def _cancel_remaining(self) -> Job:
         for cell in self.walk():
             if cell.is_registered:
-                if not cell.life.is_going and not self.lifecycle.stops_with_its_parent(cell):
+                if not cell.life.is_ending_permanently and not self.lifecycle.stops_with_its_parent(cell):
                     cell.retire("leaving")
                 cell.cancel_turns()
             yield 2 * TASK
@@ -526,10 +540,10 @@ class Host(Background):
 
         def may_retire(cell: Cell) -> bool:
             nonlocal is_awaited
-            if cell.life.is_going or self.lifecycle.stops_with_its_parent(cell):
+            if cell.life.is_ending_permanently or self.lifecycle.stops_with_its_parent(cell):
                 return False
             if self.kinds.pins.is_mine((cell.kind.name, cell.key)):
-                return False  # `Lingering` retires it
+                return False  # `LingeringActors` retires it
             if side_work(cell) is not None:
                 is_awaited = True
                 return False
@@ -540,20 +554,20 @@ class Host(Background):
                 if cell.pause is None:
                     is_awaited = True
                     return False
-                cell.refuse_rest(partial(self._not_begun, cell.name))  # the actor is in a restart backoff
+                cell.refuse_waiting(partial(self._not_begun, cell.name))  # the actor is in a restart backoff
             return True
 
         await run_to_end(self.retire_each(self.walk(), "leaving", may_retire))
         return is_awaited
 
-    def note_retired(self, cell: Cell) -> None:
+    def signal_retired(self, cell: Cell) -> None:
         """Wake the callers of `retired`: an activation has ended, though its cell may remain."""
         self._retired.set()
         self.runners.handler_tasks.sweep_soon()
         if (retired := self._retirements.pop(cell, None)) is not None:
             retired.set()
 
-    async def retired(self, cell: Cell) -> None:
+    async def wait_until_retired(self, cell: Cell) -> None:
         """Wait until the activation in a registered cell ends, or the cell is removed."""
         await self._retirements.setdefault(cell, asyncio.Event()).wait()
 
@@ -618,6 +632,6 @@ class Host(Background):
         trace = None if turn is None else self.router.trace_of(turn).partition(" ")[0]  # without the baggage
         return self.log.bind(actor=cell.name, trace=trace, **({} if self.tracer is None else self.tracer.log_fields()))
 
-    def span(self, step: Step, cell: Cell) -> contextlib.AbstractContextManager[None]:
+    def span(self, step: TracedStep, cell: Cell) -> contextlib.AbstractContextManager[None]:
         """Return the block in which an activation takes a step: a span, if the node traces it."""
         return NO_SPAN if self.tracer is None else self.tracer.step(step, cell) or NO_SPAN

@@ -13,21 +13,21 @@ if TYPE_CHECKING:
     from ...actors.ref import ActorRef
     from ...actors.supervision import Restart
     from ...actors.turn import Turn
-    from .carry import Carry
     from .cell import Cell
-    from .envelope import Envelope
-    from .mailbox import Mailbox
-    from .runner import Runner
-    from .timers import CellTimer
+    from .context.timers import CellTimer
+    from .messages.envelope import Envelope
+    from .messages.mailbox import Mailbox
+    from .tasks.runner import TurnRunner
+    from .turns.carry import CarriedVariables
 
 
-class Router(Protocol):
+class RouterPort(Protocol):
     """The sending side of the node."""
 
     ask_timeout: float
     stopped: str | None
     """The reason why the node takes no calls; None while it runs."""
-    carry: Carry | None
+    carry: CarriedVariables | None
 
     def trace_of(self, turn: Turn) -> str:
         """Return the name of a turn's chain of calls, for logs."""
@@ -50,7 +50,7 @@ class Instrument(Protocol):
         ...
 
 
-class SharedCommit(Protocol):
+class SharedCommitPort(Protocol):
     """The turns of a durable actor that are written together."""
 
     def holds_back(self) -> bool:
@@ -62,7 +62,7 @@ class SharedCommit(Protocol):
         ...
 
 
-class Transaction(Protocol):
+class TransactionPort(Protocol):
     """The running turn of a durable actor, which holds its effects back until its state is saved."""
 
     turn: Turn
@@ -82,7 +82,7 @@ class Transaction(Protocol):
         """Return what to raise in place of an error of the turn's code. That is usually the error itself."""
         ...
 
-    def save_inline(self, runner: Runner) -> Any:
+    def save_inline(self, runner: TurnRunner) -> Any:
         """Save a turn whose handler has returned inline. Return the same as `Cell.run_now`."""
         ...
 
@@ -91,7 +91,7 @@ class Transaction(Protocol):
         ...
 
 
-class SpawnState(Protocol):
+class SpawnStatePort(Protocol):
     """The data that a spawned actor keeps across its restarts."""
 
     subscriptions: tuple[str, ...]
@@ -106,7 +106,7 @@ class SpawnState(Protocol):
         ...
 
 
-class Children(Protocol):
+class ChildrenPort(Protocol):
     """The actors that one actor supervises."""
 
     by_name: dict[str, Any]
@@ -125,7 +125,7 @@ class Children(Protocol):
         ...
 
 
-class Keeper(Protocol):
+class KeeperPort(Protocol):
     """Starts the keyed actors that keep running again; `supervision.keeper` documents the methods."""
 
     def keeps(self, cell: Cell) -> bool: ...
@@ -135,7 +135,7 @@ class Keeper(Protocol):
     def leave_to_row(self, cell: Cell) -> None: ...
 
 
-class Lifecycle(Protocol):
+class LifecyclePort(Protocol):
     """Spawns, supervises and watches actors; the host reports the start and the end of activations to it."""
 
     stop_timeout: float
@@ -146,7 +146,7 @@ class Lifecycle(Protocol):
         ...
 
     @property
-    def keeper(self) -> Keeper:
+    def keeper(self) -> KeeperPort:
         """Starts the keyed actors that keep running again."""
         ...
 
@@ -241,7 +241,7 @@ class Lifecycle(Protocol):
         ...
 
 
-class Shared(Protocol):
+class SharedPort(Protocol):
     """The node's locks, topics and other shared objects."""
 
     def open(self, what: str, /, *args: Any, **options: Any) -> Any:

@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
 
 if TYPE_CHECKING:
     from ...actors.messages import Message
-    from .envelope import Sink
+    from .messages.envelope import Sink
 
-Step = Literal["load", "make", "start", "save"]
+TracedStep = Literal["load", "make", "start", "save"]
 """Work of an activation beside its handlers: claiming its row, ``__init__``, `on_start`, and a write."""
 
 NO_SPAN: Final[AbstractContextManager[None]] = nullcontext()
 
 
-class Span(Protocol):
+class SpanPort(Protocol):
     """An operation that has begun. As a context manager it is the current span for a block, and ends with that."""
 
     def __enter__(self) -> None:
@@ -35,7 +35,7 @@ class Span(Protocol):
         ...
 
 
-class CallSpan(Span, Protocol):
+class CallSpanPort(SpanPort, Protocol):
     """The caller's side of a message.
 
     Attributes:
@@ -55,7 +55,7 @@ class CallSpan(Span, Protocol):
         ...
 
 
-class Tracer(Protocol):
+class TracerPort(Protocol):
     """Makes the spans of one node. Those of turns come from its wrapper of `Host.invoke`."""
 
     context: Callable[[], object]
@@ -63,14 +63,14 @@ class Tracer(Protocol):
 
     def call(
         self, message: Message, key: Any, link: Sink | None, is_told: bool = False, parent: str | None = None
-    ) -> CallSpan | None:
+    ) -> CallSpanPort | None:
         """Start the span of a call that goes over `link`, or else stays on this node. Return None outside a trace.
 
         `parent` is a trace field whose span stands in if there is no current one.
         """
         ...
 
-    def step(self, step: Step, cell: Any) -> Span | None:
+    def step(self, step: TracedStep, cell: Any) -> SpanPort | None:
         """Start the span of a step, if that gets one."""
         ...
 

@@ -18,7 +18,7 @@ from ...actors.naming import NAME_MAX
 from ...actors.ref import display, is_spawned
 from ...actors.topics import TOPIC_ENDPOINT
 from ...discovery.partitions.ring import check_key
-from ..activation.carry import CARRIED_MAX
+from ..activation.turns.carry import CARRIED_MAX
 from ..codec.extensions import Code
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ class CallFrame(NamedTuple):
         ttl_ms: The timeout in milliseconds; None for a tell without one.
         sealed: The packed arguments.
         idempotency_key: See `using`.
-        carried: The packed values of the client's carried variables; see `Carry`.
+        carried: The packed values of the client's carried variables; see `CarriedVariables`.
     """
 
     number: int

@@ -36,10 +36,10 @@ from ...discovery.lease_gate import Gate
 from ...discovery.partitions.ring import check_key
 from ...discovery.sources.multicast import Zeroconf
 from ...discovery.sources.source import Source
-from ..activation.background import Background
-from ..activation.carry import Carry, checked_variables
-from ..activation.kinds import Kind, Kinds
-from ..activation.lease import LeaseWatch
+from ..activation.host_services import HostServices
+from ..activation.placement.hosted_classes import HostedClass, HostedClasses
+from ..activation.placement.lease import LeaseWatch
+from ..activation.turns.carry import CarriedVariables, checked_variables
 from ..codec.codec import Codec
 from ..flow.dead_letters import DeadLetters
 from ..logs.setup import set_up_logs
@@ -134,13 +134,13 @@ class Client(TopicAccess, QueueWriterAccess, IndexAccess, TaskMethods):
         self._kinds: _Kinds = _Kinds(me, router)
         serve_unpickled_refs(router, credentials.credential().identity.cluster, self._kinds)
         self.dead_letters = DeadLetters(DEAD_LETTERS_KEPT, me)
-        self._host = host = Background(me, self._kinds, self._make_codec(), self.dead_letters)
+        self._host = host = HostServices(me, self._kinds, self._make_codec(), self.dead_letters)
         gate = Gate()
         gate.grant(math.inf)  # a client has no actors, and needs no lease
         router.prepare(host, LeaseWatch(me, gate, math.inf))
         router.stopped = f"client {self.name} is not connected; use `async with client:`"
         if variables := checked_variables("Client", carry):
-            router.carry = Carry(variables, host.codec)
+            router.carry = CarriedVariables(variables, host.codec)
         limits = PeerLimits(
             batch_bytes=wire.MAX_BATCH,
             message_bytes=max_message_bytes,
@@ -338,13 +338,13 @@ def _raise_refusal(uplink: Uplink) -> None:
         raise HandshakeRefused(f"no node accepts this client: {uplink.explain()}")
 
 
-class _Kinds(Kinds):
+class _Kinds(HostedClasses):
     """A client's table of actor classes, in which the gateway owns every actor."""
 
     def __init__(self, me: str, router: Router) -> None:
         super().__init__(me, router, False)
 
-    def owner(self, kind: Kind, key: Any, node: str | None) -> str:
+    def owner(self, kind: HostedClass, key: Any, node: str | None) -> str:
         """Return the gateway."""
         return GATEWAY
 

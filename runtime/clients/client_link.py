@@ -26,10 +26,10 @@ from ...actors.messages import Message
 from ...actors.provided import lack, needs_of
 from ...actors.ref import display, is_spawned
 from ...security.identity import Identity
-from ..activation.carry import MARK
 from ..activation.cell import NOT_NOW, SUSPENDED, Cell
-from ..activation.envelope import Envelope
-from ..activation.kinds import Kind
+from ..activation.messages.envelope import Envelope
+from ..activation.placement.hosted_classes import HostedClass
+from ..activation.turns.carry import MARK
 from ..codec.decoded_size import PART, weigh_slowly
 from ..codec.explain import without_data
 from ..flow.in_flight import GRANT_EVERY, LIGHT
@@ -169,7 +169,7 @@ class ClientLink(Link):
             return
         if self._end is not None:
             self._end.cancel()
-        self.gateway.host.dates.forget(self._on_step)
+        self.gateway.host.wall_clock.forget(self._on_step)
         self._pending.clear()
         self._weighing = None
         super().down(connection, why)
@@ -186,12 +186,12 @@ class ClientLink(Link):
         self._end_after(max(end - unix_time(), 0.0), self.dismiss, why)
         self._expiry = end, why
         if self.connection is not None:
-            self.gateway.host.dates.listen(self._on_step)
+            self.gateway.host.wall_clock.listen(self._on_step)
 
     def _on_step(self, _: float) -> None:
         """Bring the dismissal forward if it was planned while the date was behind. No step postpones it."""
         end, why = self._expiry
-        left = max(end - unix_time() + self.gateway.host.dates.lead, 0.0)
+        left = max(end - unix_time() + self.gateway.host.wall_clock.lead, 0.0)
         if self.loop.time() + left < self._ends_at:
             self._end_after(left, self.dismiss, why)
 
@@ -448,7 +448,7 @@ class ClientLink(Link):
         try:
             message = self._admitted(frame)
             if is_own:  # it runs from this node, and nothing is remembered of its name
-                route = Route(Kind(frame.class_name, None), frame.key, None)
+                route = Route(HostedClass(frame.class_name, None), frame.key, None)
             else:
                 route = self._router.routes.to(frame.class_name, frame.key, frame.node)
                 self.gateway.route_used(route)

@@ -16,7 +16,7 @@ from ..links.calls import Call, Reader
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
-    from ..activation.envelope import Envelope
+    from ..activation.messages.envelope import Envelope
     from .client_link import ClientLink
 
 

@@ -31,7 +31,7 @@ from ...discovery.address import split_address
 from ...discovery.sources.source import Announcement, Source
 from ...security.channels import ALPN, CLIENTS
 from ...security.identity import NODE, Identity, identity_of
-from ..activation.carry import MARK
+from ..activation.turns.carry import MARK
 from ..codec.buffers import OUT_OF_BAND
 from ..links.calls import Call, OutboundMessage, cannot_travel, unencodable
 from ..links.hello import check_protocol

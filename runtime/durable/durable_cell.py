@@ -17,10 +17,10 @@ from ...actors.actor import Actor
 from ...actors.durable import DurableActor
 from ...actors.resumable import GuardedState
 from ...actors.stored import Stored
-from ..activation.delivery import Delivery
-from ..activation.envelope import Envelope, Sink
-from ..activation.idempotency import Remembered
-from ..activation.life import STOPPED_REASONS
+from ..activation.lifecycle.life import STOPPED_REASONS
+from ..activation.messages.delivery import DeliveryAttempt
+from ..activation.messages.envelope import Envelope, Sink
+from ..activation.messages.idempotency import IdempotentCall
 from ..stores import Claimed
 from .durable_context import DurableContext
 from .outbox.inbox import prefetch_receipts, run_sent_message
@@ -35,7 +35,7 @@ from .workflows.lifecycle.waiting_callers import withdraw_early
 
 if TYPE_CHECKING:
     from ..activation.host import Host
-    from ..activation.kinds import Kind
+    from ..activation.placement.hosted_classes import HostedClass
     from .access.node_store import NodeStore
     from .collections.stored_collections import Collections
     from .outbox.relay import Relay
@@ -60,7 +60,7 @@ class DurableCell(TransactionalCell):
 
     __slots__ = ("reminders", "services")
 
-    def __init__(self, services: CellServices, host: Host, kind: Kind, key: Any) -> None:
+    def __init__(self, services: CellServices, host: Host, kind: HostedClass, key: Any) -> None:
         super().__init__(services.store, services.features, host, kind, key)
         self.services = services
         self.reminders = Reminders(self, services.alarms)
@@ -77,10 +77,10 @@ class DurableCell(TransactionalCell):
 
     # ---- beginning -------------------------------------------------------------------------------
 
-    async def _prepare(self) -> bool:
+    async def prepare_start(self) -> bool:
         self.reminders.forget_ticks()
         self.services.runs.forget(self.kind, self.key)
-        return await super()._prepare()
+        return await super().prepare_start()
 
     async def load(self, claimed: Claimed) -> Claimed | None:
         """Have the features load, and then the pages of reminders."""
@@ -93,7 +93,7 @@ class DurableCell(TransactionalCell):
         """Create the object that implements the actor's `Context`."""
         return DurableContext(self)
 
-    def _load_state(self, actor: Actor) -> None:
+    def load_state(self, actor: Actor) -> None:
         claimed, self._claimed = self._claimed, None
         assert claimed is not None, "an actor is made after its row was claimed"
         self.reminders.adopt(self.state.load(cast("DurableActor[Any]", actor), claimed))
@@ -110,7 +110,7 @@ class DurableCell(TransactionalCell):
 
     def _woken_for_nothing(self) -> None:
         """Deal with a row that was erased after the poll, or is due for an ``expire_after`` that is gone."""
-        if self.row.is_new and not self.queue and not self.is_kept:
+        if self.row.is_new and not self.queue and not self.is_always_on:
             self.retire("idle")
         else:
             for feature in self.features:
@@ -120,7 +120,7 @@ class DurableCell(TransactionalCell):
         """Keep a stop in force that the row has missed, or that a poll has crossed: `on_start` might undo it."""
         is_unsaved = self.reminders.forget(KEEP_RUNNING)
         due = self.reminders.due()
-        has_work = (due is not None and due <= self.host.dates.now()) or (self.items and self.items.has_work)
+        has_work = (due is not None and due <= self.host.wall_clock.now()) or (self.items and self.items.has_work)
         has_work = has_work or bool(self.runs)
         if not self.queue and (is_unsaved or not has_work):
             self.is_dormant = True
@@ -128,8 +128,8 @@ class DurableCell(TransactionalCell):
         elif not is_unsaved:
             self.host.lifecycle.keeper.leave_to_row(self)
 
-    def _stays_dormant(self) -> bool:
-        if self.life.is_ending or self.is_kept:
+    def stays_dormant(self) -> bool:
+        if self.life.is_ending or self.is_always_on:
             self.is_dormant = self.life.is_ending
             return self.is_dormant
         has_hook = self.kind.actor.cls.on_stop is not Actor.on_stop and self.kind.traits.has_hooks
@@ -137,7 +137,7 @@ class DurableCell(TransactionalCell):
         self.is_dormant = has_hook and is_plain and not self.queue and self.items is not None and self.items.has_work
         return self.is_dormant
 
-    async def _resume(self) -> None:
+    async def resume_work(self) -> None:
         if self.runs is not None:
             await self.runs.resume()
 
@@ -145,13 +145,13 @@ class DurableCell(TransactionalCell):
 
     def _recorded_turn(self, envelope: Envelope) -> Awaitable[Any] | None:
         sink = envelope.sink
-        if isinstance(sink, Delivery):
+        if isinstance(sink, DeliveryAttempt):
             return run_sent_message(self.services.relay, self, sink, envelope)
         if self.reminders.ticks and (name := self.reminders.name_of(envelope)) is not None:
             return self.reminders.run_tick(name, envelope)
         if envelope.message.options.resumable:
             return self._call_run(envelope)
-        return run_keyed(self, sink, envelope) if isinstance(sink, Remembered) else None
+        return run_keyed(self, sink, envelope) if isinstance(sink, IdempotentCall) else None
 
     async def _call_run(self, envelope: Envelope) -> Any:
         return await self.open_runs().starter.call(envelope)
@@ -229,9 +229,9 @@ class DurableCell(TransactionalCell):
     # ---- failing and ending ----------------------------------------------------------------------
 
     @property
-    def is_kept(self) -> bool:
-        """Whether the actor keeps running; see `Cell.is_kept`."""
-        return KEEP_RUNNING in self.reminders.known or super().is_kept
+    def is_always_on(self) -> bool:
+        """Whether the actor keeps running; see `Cell.is_always_on`."""
+        return KEEP_RUNNING in self.reminders.known or super().is_always_on
 
     @property
     def is_idle(self) -> bool:
@@ -284,15 +284,15 @@ class DurableCell(TransactionalCell):
         """Whether the activation has nothing to await; see `Cell.can_end_at_once`. Runs must be put away."""
         return super().can_end_at_once and not self.runs
 
-    def refuse_rest(self, make: Callable[[Envelope], RingcastError], limit: int | None = None) -> None:
-        """Fail waiting messages like `Mailbox.refuse_rest`. Reminder ticks are fired again later instead."""
+    def refuse_waiting(self, make: Callable[[Envelope], RingcastError], limit: int | None = None) -> None:
+        """Fail waiting messages like `Mailbox.refuse_waiting`. Reminder ticks are fired again later instead."""
         self.reminders.postpone(CLAIM_RETRY_DELAY)
-        super().refuse_rest(make, limit)
+        super().refuse_waiting(make, limit)
 
-    def take_rest(self) -> list[Envelope]:
+    def take_waiting(self) -> list[Envelope]:
         """Remove and return the waiting messages, except reminder ticks, which the next owner fires."""
         self.reminders.forget_ticks()
-        return super().take_rest()
+        return super().take_waiting()
 
     def cancel_timers(self) -> None:
         """Cancel the timers, and have the node reactivate the actor if a reminder is due soon."""

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from ...actors.messages import Message
 from ...actors.reminders import At, Schedule
 from ...actors.turn import current_turn
-from ..activation.context import ActivationContext
+from ..activation.context.activation_context import ActivationContext
 from .reminders.reminders import KEEP_RUNNING
 from .rows.reminder_table import Reminder
 from .rows.row_items import AT_ONCE

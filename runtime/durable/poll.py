@@ -67,9 +67,9 @@ class Poll:
         self._host, self._store, self._runs, self._retention, self._orphans = host, store, runs, retention, orphans
         self._suspect_until = 0.0
         """Until the next poll has ended: the due time up to which rows may have been planned at a wrong date."""
-        self._date_mark = DateMark(host.dates, host.node_id)
+        self._date_mark = DateMark(host.wall_clock, host.node_id)
         self._look_again = asyncio.Event()
-        host.dates.listen(self._on_step)
+        host.wall_clock.listen(self._on_step)
 
     def view_changed(self) -> None:
         """Poll at once, for the actors that this node may have gained."""
@@ -111,7 +111,7 @@ class Poll:
 
     async def _prune(self, store: Store) -> None:
         try:
-            await store.prune(self._host.dates.earliest())
+            await store.prune(self._host.wall_clock.earliest())
         except StoreError as error:
             self._host.log.warning("expired replies could not be deleted", error=str(error))
         if self._retention.collector is not None:

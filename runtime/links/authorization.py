@@ -37,7 +37,7 @@ from ..transport import frames as wire
 from ..transport.rpc import QUERY_FOR
 
 if TYPE_CHECKING:
-    from ..activation.envelope import ErrorSink
+    from ..activation.messages.envelope import ErrorSink
     from .link import Link
     from .revocation import Review
     from .sealed_calls import Seals

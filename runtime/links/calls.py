@@ -21,8 +21,8 @@ from ..transport.frames import PIECE_BYTES
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
-    from ..activation.envelope import Envelope
-    from ..activation.kinds import Kind
+    from ..activation.messages.envelope import Envelope
+    from ..activation.placement.hosted_classes import HostedClass
     from ..codec.codec import Codec
     from .link import Link
     from .route import Route
@@ -95,7 +95,7 @@ class Forwarded(OutboundMessage):
 
     __slots__ = ("key", "kind")
 
-    kind: Kind
+    kind: HostedClass
     key: Any
 
     @property

@@ -11,11 +11,11 @@ if TYPE_CHECKING:
 
     from ...actors.messages import Message
     from ...discovery.lease_gate import Gate
-    from ..activation.background import Background
-    from ..activation.envelope import ErrorSink
     from ..activation.host import Host
-    from ..activation.kinds import Kind
-    from ..activation.lease import LeaseWatch
+    from ..activation.host_services import HostServices
+    from ..activation.messages.envelope import ErrorSink
+    from ..activation.placement.hosted_classes import HostedClass
+    from ..activation.placement.lease import LeaseWatch
     from ..flow.in_flight import InFlight
     from .authorization import Guard
     from .calls import Call, OutboundMessage
@@ -68,7 +68,7 @@ class Router(Protocol):
 
     calls: dict[int, Call]
     gate: Gate
-    host: Background
+    host: HostServices
     in_flight: InFlight
     link_in_flight_bytes: int
     loop: asyncio.AbstractEventLoop
@@ -87,7 +87,7 @@ class Incoming(Protocol):
     host: Host
     seals: Seals
 
-    def message(self, link: Link | None, kind: Kind, message: Message, frame: list[Any]) -> None:
+    def message(self, link: Link | None, kind: HostedClass, message: Message, frame: list[Any]) -> None:
         """Deliver or forward an ask or a tell. `link` is None if this node reroutes the message itself."""
         ...
 
@@ -99,7 +99,7 @@ class Incoming(Protocol):
         """Run a node-to-node call and send its reply."""
         ...
 
-    def cancel(self, link: Link, kind: Kind, message: Message, number: int, key: Any, expired: bool) -> None:
+    def cancel(self, link: Link, kind: HostedClass, message: Message, number: int, key: Any, expired: bool) -> None:
         """Cancel a peer's call. A call that has not arrived yet is dropped on arrival."""
         ...
 

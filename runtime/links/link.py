@@ -28,8 +28,8 @@ from ...actors.topics import TOPIC_ENDPOINT
 from ...discovery.msgpack_check import SHORT, SMALL, check_msgpack
 from ...security.identity import NODE, Identity
 from ..activation.cell import NOT_NOW, SUSPENDED, Cell
-from ..activation.envelope import Envelope
-from ..activation.runner import SLICE
+from ..activation.messages.envelope import Envelope
+from ..activation.tasks.runner import SLICE
 from ..codec.codec import Codec
 from ..flow.in_flight import SMALL_BATCH, Account, Weight
 from ..flow.refusals import not_held_back
@@ -44,7 +44,7 @@ from .route import Route
 from .sealed_calls import packed_caller
 
 if TYPE_CHECKING:
-    from ..activation.kinds import Kind
+    from ..activation.placement.hosted_classes import HostedClass
     from ..transport.connection import Connection
     from .authorization import FrameFilter
     from .interfaces import Incoming, Router
@@ -67,7 +67,7 @@ class Link(Outbound):
         incoming: Incoming | None,
         codec: Codec,
         connect: Callable[[Link], None],
-        learn: Callable[[str, bytes | None], Kind],
+        learn: Callable[[str, bytes | None], HostedClass],
         blob: Callable[[str], bytes | None],
     ) -> None:
         """Create a link that is not connected yet."""
@@ -88,9 +88,9 @@ class Link(Outbound):
         """The routes that may have credit on the fast path, which backpressure must take away."""
         self.backlog: list[Forwarded] = []
         """The forwarded messages that wait for a connection, or for a silent peer."""
-        self._forwarding: dict[tuple[Kind, Any], deque[Forwarded]] = {}
+        self._forwarding: dict[tuple[HostedClass, Any], deque[Forwarded]] = {}
         """By actor: the forwarded messages that wait behind a large one, which they would overtake."""
-        self.messages: dict[int, tuple[Kind, Message]] = {}
+        self.messages: dict[int, tuple[HostedClass, Message]] = {}
         self.cancelled: OrderedDict[int, float] = OrderedDict()
         self.received = 0
         self.account = Account(router.in_flight, router.link_in_flight_bytes, self._ask_to_hold)
@@ -281,7 +281,7 @@ class Link(Outbound):
             waiting = self._forwarding[actor] = deque([outbound])
             self._send_forwarded(actor, waiting)
 
-    def _send_forwarded(self, actor: tuple[Kind, Any], waiting: deque[Forwarded]) -> None:
+    def _send_forwarded(self, actor: tuple[HostedClass, Any], waiting: deque[Forwarded]) -> None:
         while waiting and self._forwarding.get(actor) is waiting:  # false once the connection has ended
             outbound = waiting.popleft()
             if outbound.is_large:
@@ -293,7 +293,7 @@ class Link(Outbound):
         if self._forwarding.get(actor) is waiting:
             del self._forwarding[actor]
 
-    def is_forwarding(self, kind: Kind, key: Any) -> bool:
+    def is_forwarding(self, kind: HostedClass, key: Any) -> bool:
         """Return whether a message that is passed on to an actor may have yet to be sent in full.
 
         The backlog is not searched: it is sent all at once, and many actors may ask while it waits.
@@ -434,7 +434,7 @@ class Link(Outbound):
         if cell.task is None and message.may_begin and monotonic() < now + SLICE:
             value = cell.run_now(envelope, now)
             if value is not NOT_NOW:
-                cell.owe(self, message)
+                cell.return_credit(self, message)
                 if value is not SUSPENDED:
                     self.reply(envelope.number, value)
                 return

@@ -45,7 +45,7 @@ from .link import Link
 
 if TYPE_CHECKING:
     from ...security.trust import Trust
-    from ..activation.background import Background
+    from ..activation.host_services import HostServices
     from ..config import NodeConfig
     from .interfaces import Incoming, Router
 
@@ -79,7 +79,7 @@ class Peers:
         codec: Codec,
         plain_codec: Codec,
         router: Router,
-        host: Background,
+        host: HostServices,
         incoming: Incoming,
     ) -> None:
         """Start with no links. The node's address and incarnation are set from the view."""

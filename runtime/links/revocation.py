@@ -21,8 +21,8 @@ from ringcast.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, NotAllowed
 
 from ...security.identity import Identity
-from ..activation.envelope import Envelope, Sink, key_of
-from ..activation.idempotency import Remembered
+from ..activation.messages.envelope import Envelope, Sink, key_of
+from ..activation.messages.idempotency import IdempotentCall
 from .link import Link
 from .sealed_calls import SealedReplies
 
@@ -104,7 +104,7 @@ def review_peer_calls(host: Host, guard: Guard) -> Iterator[bool]:
     for cell in host.walk():
         for envelope in cell.calls():
             message, sink = envelope.message, envelope.sink
-            for asker, number in sink.waiting() if isinstance(sink, Remembered) else [(sink, envelope.number)]:
+            for asker, number in sink.waiting() if isinstance(sink, IdempotentCall) else [(sink, envelope.number)]:
                 caller = None if asker is None else _caller(guard, asker)
                 if asker is None or caller is None:
                     yield False
@@ -133,7 +133,7 @@ def withdraw(cell: Cell, asker: Sink, number: int, known: Envelope | None = None
         return
     for envelope in cell.calls() if known is None else [known]:
         sink = envelope.sink
-        if isinstance(sink, Remembered) and (asker, number) in sink.waiting():
+        if isinstance(sink, IdempotentCall) and (asker, number) in sink.waiting():
             sink.dismiss(asker, number)
             if not sink.waiting() and (cell.is_queued(key := key_of(envelope)) or key in (cell.parked or ())):
                 sink.forget()

@@ -11,7 +11,7 @@ from ..flow.remote_load import RemoteLoad
 from .calls import OutboundMessage
 
 if TYPE_CHECKING:
-    from ..activation.kinds import Kind
+    from ..activation.placement.hosted_classes import HostedClass
     from .link import Link
 
 
@@ -38,7 +38,7 @@ class Route:
         "waiting",
     )
 
-    def __init__(self, kind: Kind, key: Any, node: str | None) -> None:
+    def __init__(self, kind: HostedClass, key: Any, node: str | None) -> None:
         """Create an unresolved route."""
         self.kind = kind
         self.key = key

@@ -27,7 +27,7 @@ from ...actors.messages import HandlerOptions, Message
 from ...actors.ref import display, unknown_messages
 from ...discovery.msgpack_check import check_msgpack
 from ...security.identity import CLIENT, HTTP_SIGNER, Identity
-from ..activation.envelope import ClientSink, ErrorSink
+from ..activation.messages.envelope import ClientSink, ErrorSink
 from ..codec.exceptions import error_from_wire, error_to_wire
 from .authorization import short_name
 from .calls import unencodable

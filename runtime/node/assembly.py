@@ -17,12 +17,12 @@ from ...discovery.lease_gate import Gate
 from ...discovery.member import CALLER, ENDS, HOST, INDEXES, PARENTS, ROLE, WITH_CALLERS, provider_feature
 from ...discovery.partitions.groups import ENQUEUE, SHARED, WITH_STORE, Groups
 from ...security.variables import variable
-from ..activation.carry import Carry
+from ..activation.context.middleware import Middleware, around
 from ..activation.host import Host
-from ..activation.kinds import Kinds
-from ..activation.lease import LeaseWatch
-from ..activation.middleware import Middleware, around
-from ..activation.ownership import Ownership
+from ..activation.placement.hosted_classes import HostedClasses
+from ..activation.placement.lease import LeaseWatch
+from ..activation.placement.ownership import PartitionOwnership
+from ..activation.turns.carry import CarriedVariables
 from ..clients.gateway import Gateway
 from ..clients.query_service import Queries
 from ..codec.codec import Codec
@@ -60,7 +60,7 @@ def new_router(config: NodeConfig) -> Router:
     return Router(config.ask_timeout, config.copy_local, config.in_flight_bytes, config.link_in_flight_bytes)
 
 
-def _new_tracer(config: NodeConfig, node_id: str, kinds: Kinds) -> Tracer | None:
+def _new_tracer(config: NodeConfig, node_id: str, kinds: HostedClasses) -> Tracer | None:
     """Return the node's tracer, if tracing is on.
 
     Raises:
@@ -91,7 +91,7 @@ class Parts:
         provided: Mapping[str, object],
         is_wanted: Callable[[ActorType], bool],
     ) -> None:
-        """Create the parts; see `Run`, and `Kinds` for `provided` and `is_wanted`."""
+        """Create the parts; see `Run`, and `HostedClasses` for `provided` and `is_wanted`."""
         config = options.config
         self.options, self.config, self.router = options, config, router
         self.trust = options.trust
@@ -101,7 +101,7 @@ class Parts:
         self.lease_watch = lease_watch = LeaseWatch(self.node_id, gate, profile.lease, config.ask_timeout)
         self.groups = groups = Groups(self.options.quorum)
         allows_pickle = config.allows_pickle(is_encrypted=self.trust.is_encrypted)
-        kinds = Kinds(self.node_id, router, allows_pickle, groups)
+        kinds = HostedClasses(self.node_id, router, allows_pickle, groups)
         kinds.provided, kinds.is_wanted = provided, is_wanted
         self._refs = StoredRefs(kinds)
         self.codec, plain = self._make_codec(allows_pickle), self._make_codec(False)
@@ -109,7 +109,7 @@ class Parts:
         host.tracer = self._tracer = _new_tracer(config, self.node_id, kinds)
         router.prepare(host, lease_watch)
         router.local = host
-        self.ownership = ownership = Ownership(self.node_id, kinds, gate, lease_watch)
+        self.ownership = ownership = PartitionOwnership(self.node_id, kinds, gate, lease_watch)
         host.ownership, host.move_seconds, ownership.host = ownership, profile.drain, host
         host.busy_seconds = max(host.busy_seconds, 1.5 * config.stuck_after)
         self.incoming = incoming = Incoming(self.node_id, host, router)
@@ -183,7 +183,7 @@ class Parts:
         host = self.host
         host.invoke = reduce(around, reversed(middleware), host.invoke)
         if variables:
-            self.router.carry = carry = Carry(variables, self.incoming.seals._codec)
+            self.router.carry = carry = CarriedVariables(variables, self.incoming.seals._codec)
             host.invoke = carry.around(host.invoke)
         if self._tracer is not None:
             host.invoke = self._tracer.around(host.invoke)

@@ -27,7 +27,7 @@ from ...discovery.partitions.groups import digest_of
 from ...discovery.partitions.ring import precompute_node
 from ...security.audit import audit
 from ...security.channels import WATCHDOG
-from ..activation.fencing import fence_activations
+from ..activation.eviction.fencing import fence_activations
 from ..flow.slices import Job, run_slice, run_to_end
 from ..reports.stalls import StallServer
 from ..transport.pending_handshakes import admission_of

@@ -44,7 +44,7 @@ from ...discovery.sources.source import Source
 from ...security.audit import check_audit_log
 from ...security.material import Certificates
 from ...security.secret import Where
-from ..activation.middleware import Middleware
+from ..activation.context.middleware import Middleware
 from ..config import NodeConfig
 from ..durable.workflows.handles.listing import FoundRun
 from ..flow.dead_letters import DeadLetters
@@ -64,7 +64,7 @@ if TYPE_CHECKING:
 
     from ...discovery.membership import Membership
     from ..activation.host import Host
-    from ..activation.kinds import Kinds
+    from ..activation.placement.hosted_classes import HostedClasses
 
 A = TypeVar("A")
 P = ParamSpec("P")
@@ -224,7 +224,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         return self._run.parts.host
 
     @property
-    def _kinds(self) -> Kinds:
+    def _kinds(self) -> HostedClasses:
         return self._run.parts.host.kinds
 
     @property

@@ -62,13 +62,13 @@ class Restarts:
         return {"done": task.done() and not task.cancelled(), "failure": self._failures.get(name)}
 
     async def _restart(self, name: str, old: Cell) -> None:
-        was_kept = old.is_kept
+        was_kept = old.is_always_on
         cell = await (self._keyed(old) if old.spawn_state is None else self._spawned(old))
         if cell is not None:
             not_before, on_start = cell.life.not_before, cell.kind.hooks["on_start"]
             while cell.is_registered and cell.life.not_before == not_before:  # a failure sets the next start's time
                 if cell.actor is not None and (cell.current is None or cell.current.message is not on_start):
-                    if was_kept and not cell.is_kept:  # the stop has ended that
+                    if was_kept and not cell.is_always_on:  # the stop has ended that
                         await _keep_running(cell, cell.actor)
                     return
                 await asyncio.sleep(POLL)
@@ -80,7 +80,7 @@ class Restarts:
         cell.retire("stopped")
         overdue = host.loop.call_later(self._node.lifecycle.stop_timeout, self._cancel_turns, cell, cell.epoch)
         while cell.is_registered:
-            await host.retired(cell)
+            await host.wait_until_retired(cell)
         overdue.cancel()
         host.lifecycle.keeper.leave_to_row(cell)  # or it would stay stopped
         if key not in kind.cells and not host.is_leaving and host.kinds.owner_or_none(kind, key) == host.node_id:

@@ -33,7 +33,7 @@ from ...discovery.address import split_address
 from ...discovery.lease_gate import NEVER
 from ...discovery.member import Event, ViewChanged
 from ...security.channels import CLIENTS, CONTROL, LINKS
-from ..activation.kinds import hosting_features
+from ..activation.placement.hosted_classes import hosting_features
 from ..durable.early_release import release_idle
 from ..reports.reports import Reports
 from ..reports.stalls import StallServer
@@ -185,7 +185,7 @@ class Run:
             raise
         self.forget_definitions = on_defined(self._class_defined)
         self._class_defined()  # announce classes that were defined while joining
-        self.watchdog.start(self.loop, self._host.runners.forget_turns, self.reports.mark, self._host.dates.check)
+        self.watchdog.start(self.loop, self._host.runners.forget_turns, self.reports.mark, self._host.wall_clock.check)
         self._host.background(self._leave_with_loop())
         self._host.background(self._follow_trust())
         self._router.stopped = None

@@ -13,14 +13,14 @@ from ..transport import rpc
 from .rows import Row
 
 if TYPE_CHECKING:
-    from ..activation.background import Background
+    from ..activation.host_services import HostServices
     from ..routing.node_calls import NodeCalls
 
 
 class ClassFetcher:
     """Requests missing by-value classes from other members, and serves this node's classes to them."""
 
-    def __init__(self, host: Background, system: NodeCalls) -> None:
+    def __init__(self, host: HostServices, system: NodeCalls) -> None:
         """Install the request handler."""
         self._host = host
         self._system = system

@@ -20,7 +20,7 @@ from .leader import Leader
 from .rows import Row
 
 if TYPE_CHECKING:
-    from ..activation.background import Background
+    from ..activation.host_services import HostServices
     from ..routing.node_calls import NodeCalls
 
 
@@ -29,7 +29,7 @@ class HostChoice:
 
     def __init__(
         self,
-        host: Background,
+        host: HostServices,
         system: NodeCalls,
         leader: Leader,
         execute: Callable[[Iterable[Effect]], None],

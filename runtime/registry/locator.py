@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import NOT_SENT, ActorStopped, CallError, RingcastError, Unreachable
 
 from ...actors.ref import display
-from ..activation.envelope import Envelope
-from ..activation.mailbox import charge, uncharge
+from ..activation.messages.envelope import Envelope
+from ..activation.messages.mailbox import charge, uncharge
 from ..links.link import Link
 from ..routing.deadlines import NO_NODE
 from ..routing.node_calls import Again, NodeCalls
@@ -26,8 +26,8 @@ from ..transport import rpc
 from .rows import partition_of_path
 
 if TYPE_CHECKING:
-    from ..activation.background import Background
-    from ..activation.kinds import Kind
+    from ..activation.host_services import HostServices
+    from ..activation.placement.hosted_classes import HostedClass
     from ..links.route import Route
     from ..routing.router import Router
     from .registry import Registry
@@ -45,7 +45,7 @@ HeldMessage = tuple["Link | None", Envelope, int, "str | None"]
 class Locator:
     """Looks up spawned actors for the messages of one node."""
 
-    def __init__(self, host: Background, router: Router, system: NodeCalls, registry: Registry) -> None:
+    def __init__(self, host: HostServices, router: Router, system: NodeCalls, registry: Registry) -> None:
         """Start with no held messages."""
         self._host = host
         self._router = router
@@ -67,7 +67,9 @@ class Locator:
 
     # ---- held messages ---------------------------------------------------------------------------
 
-    def seek(self, link: Link | None, kind: Kind, key: Any, envelope: Envelope, hops: int, once: str | None) -> None:
+    def seek(
+        self, link: Link | None, kind: HostedClass, key: Any, envelope: Envelope, hops: int, once: str | None
+    ) -> None:
         """Hold a message until its actor is found."""
         if self._registry.locations.is_over(kind.name, key):
             self._routes.incoming.place(link, kind, key, envelope, hops, once)
@@ -80,7 +82,7 @@ class Locator:
         elif len(held) == 1:
             self._host.background(self._seek(kind, key, held))
 
-    async def _seek(self, kind: Kind, key: Any, held: list[HeldMessage]) -> None:
+    async def _seek(self, kind: HostedClass, key: Any, held: list[HeldMessage]) -> None:
         async def look_up() -> str | Again | None:
             host, _ = await self._registry.find(kind.name, key)
             if host is not None and host[0] == self._host.node_id and key not in kind.cells:
@@ -99,16 +101,16 @@ class Locator:
         for name, key in list(self._held):
             self._pass_on(self._host.kinds.named(name), key)
 
-    def _pass_on(self, kind: Kind, key: Any) -> None:
+    def _pass_on(self, kind: HostedClass, key: Any) -> None:
         """Send the held messages to where the actor was last seen, or else to its row's leader, which looks it up."""
         leaders = self._registry.holders(partition_of_path(key[1]))
         self._release(kind, key, self._registry.locations.of(kind.name, key, leaders[0] if leaders else ""))
 
-    def started_here(self, kind: Kind, key: Any) -> None:
+    def started_here(self, kind: HostedClass, key: Any) -> None:
         """Deliver the held messages of an actor that has just got its cell, before later ones can overtake them."""
         self._release(kind, key, self._host.node_id)
 
-    def _release(self, kind: Kind, key: Any, to: str | None) -> None:
+    def _release(self, kind: HostedClass, key: Any, to: str | None) -> None:
         incoming = self._routes.incoming
         for link, envelope, hops, once in self._held.pop((kind.name, key), ()):
             uncharge(envelope)
@@ -188,7 +190,7 @@ class Locator:
             self._looked_up.add(actor)
             self._host.background(self._look_up(route.kind, route.key))
 
-    async def _look_up(self, kind: Kind, key: Any) -> None:
+    async def _look_up(self, kind: HostedClass, key: Any) -> None:
         routes = self._routes
         try:
             host, _ = await self._registry.find(kind.name, key)

@@ -396,7 +396,7 @@ class Registry:
         kinds = self._host.kinds
         name, key, hint = ref._type_name, ref._key, ref._node
         if hint is None:
-            await self._host.hosted(kinds.named(name))
+            await self._host.wait_until_hosted(kinds.named(name))
             return kinds.owner(kinds.named(name), key, None)
         known = None if afresh else self.known_host(ref)
         if known is not None:

@@ -26,7 +26,7 @@ from .serving import Server
 from .starting import RETRY
 
 if TYPE_CHECKING:
-    from ..activation.background import Background
+    from ..activation.host_services import HostServices
     from ..routing.node_calls import NodeCalls
 
 MOVED_DELAY = 0.02
@@ -45,7 +45,7 @@ Request = tuple[str, RowId, list[Any], asyncio.Future[list[Any]]]
 class Requests:
     """The pending registry requests of one node."""
 
-    def __init__(self, host: Background, system: NodeCalls, replicas: Replicas, server: Server) -> None:
+    def __init__(self, host: HostServices, system: NodeCalls, replicas: Replicas, server: Server) -> None:
         """Install the handler for early replies. `server` takes the requests for rows that this node leads."""
         self._host = host
         self._system = system

@@ -27,7 +27,7 @@ from .leader import Leader
 from .rows import RowId, notes_from_wire, row_from_wire, rows_from_wire
 
 if TYPE_CHECKING:
-    from ..activation.background import Background
+    from ..activation.host_services import HostServices
     from ..routing.node_calls import NodeCalls
 
 REQUEST_TIMEOUT = 10.0
@@ -52,7 +52,7 @@ class Server:
 
     def __init__(
         self,
-        host: Background,
+        host: HostServices,
         system: NodeCalls,
         leader: Leader,
         execute: Callable[[Iterable[Effect]], None],

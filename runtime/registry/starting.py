@@ -34,7 +34,7 @@ from .replicas import BATCH
 from .rows import Row, RowId, rows_from_wire, rows_to_wire
 
 if TYPE_CHECKING:
-    from ..activation.background import Background
+    from ..activation.host_services import HostServices
     from ..routing.node_calls import NodeCalls
 
 RETRY = 0.5
@@ -72,7 +72,7 @@ class Starts:
 
     def __init__(
         self,
-        host: Background,
+        host: HostServices,
         system: NodeCalls,
         leader: Leader,
         execute: Callable[[Iterable[Effect]], None],

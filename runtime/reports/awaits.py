@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
 
-from ..activation.runner import resumed
+from ..activation.tasks.runner import resumed
 from ..links.calls import Call
 from ..routing.node_calls import SYSTEM
 from .frames import is_application, place_of

@@ -14,7 +14,7 @@ from .wording import clipped
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
-    from ..activation.kinds import Kind
+    from ..activation.placement.hosted_classes import HostedClass
     from ..supervision.lifecycle import Lifecycle
 
 T = TypeVar("T")
@@ -59,7 +59,7 @@ class Census:
             siblings = _siblings(row["supervisor"], row["class"])
             self.supervised[row["actor"]] = {**siblings, "count": 1, "inactive": 1, "listed": [row]}
 
-    async def count(self, kind: Kind) -> ClassReport:
+    async def count(self, kind: HostedClass) -> ClassReport:
         """Walk over the activations of a class. The durations in the result are left empty."""
         found: ClassReport = {
             "name": kind.name,

@@ -23,7 +23,7 @@ from .wording import clipped, counted
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
-    from ..activation.kinds import Kind, Kinds
+    from ..activation.placement.hosted_classes import HostedClass, HostedClasses
     from .meter import Meter
     from .reports import Reports
 
@@ -88,7 +88,7 @@ async def describe(node: Reports, meter: Meter, name: str) -> ActorDetail:
     return found
 
 
-def _place_keyed(found: ActorDetail, kinds: Kinds, kind: Kind, key: Any) -> None:
+def _place_keyed(found: ActorDetail, kinds: HostedClasses, kind: HostedClass, key: Any) -> None:
     placement = kind.actor.options.placement if kind.is_here else None
     found["node"] = owner = kinds.owner_or_none(kind, key)
     if owner is None:
@@ -131,7 +131,7 @@ def _labels(placement: Labels) -> str:
     return ", ".join(f"{name}={value}" for name, value in placement.wanted)
 
 
-def _carried(placement: Labels, kinds: Kinds, owner: str) -> str:
+def _carried(placement: Labels, kinds: HostedClasses, owner: str) -> str:
     wanted = set(placement.wanted)
     others = [one.id for one in kinds.members.values() if one.id != owner and wanted <= set(one.labels.items())]
     who = f"this node and {clipped(', '.join(others))} carry" if others else "only this node carries"
@@ -143,7 +143,7 @@ def _add_activation(found: ActorDetail, cell: Cell, node: Reports, turn_seconds:
     found["doing"], found["waits_for"] = activities(cell), awaited(cell)
     found["mailbox"], found["callers"] = rows.waiting(cell), _callers(cell)
     found["supervisor"], found["restarts"] = supervisor_of(cell), rows.restarts(cell)
-    if cell.is_kept:
+    if cell.is_always_on:
         found["keeps_running"] = True
     found["failure"] = rows.failure(cell)["why"] if cell.life.failures else None
     if cell.actor is not None:

@@ -16,7 +16,7 @@ from .walk import Slices
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
-    from ..activation.kinds import Kinds
+    from ..activation.placement.hosted_classes import HostedClasses
     from ..supervision.lifecycle import Lifecycle
 
 STATES: Final = ("active", "starting", "restarting", "failing", "ending", "waiting")
@@ -46,7 +46,7 @@ def _has_state(cell: Cell, lifecycle: Lifecycle, state: str) -> bool:
     return rows.state(cell, lifecycle) == state or (state == "failing" and bool(rows.failing_reminders(cell)))
 
 
-async def list_actors(kinds: Kinds, lifecycle: Lifecycle, request: Mapping[str, Any]) -> dict[str, Any]:
+async def list_actors(kinds: HostedClasses, lifecycle: Lifecycle, request: Mapping[str, Any]) -> dict[str, Any]:
     """Answer an ``actors`` request with the number of matching actors, and up to ``limit`` rows."""
     wanted, state, sort = request.get("class"), request.get("state"), request.get("sort")
     least, limit = int(request.get("waiting", 0)), min(int(request.get("limit", MAX_LISTED)), MAX_LISTED)

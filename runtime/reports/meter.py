@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from ...actors.messages import Message
     from ..activation.cell import Cell
     from ..activation.host import Host
-    from ..activation.kinds import Kind
+    from ..activation.placement.hosted_classes import HostedClass
 
 LINGER = 65.0
 """Seconds of measuring after the last request. It exceeds Prometheus' default scrape interval of one minute."""
@@ -52,7 +52,7 @@ class Meter:
         self._writes = self.saves.probes[SAVE] = Probe(CALLS_BUDGET)
         self._turns: dict[int, Probe] = {}
         """The probes of `handlers`, by message number."""
-        self._sampled: dict[tuple[Kind, Any], tuple[float, int]] = {}
+        self._sampled: dict[tuple[HostedClass, Any], tuple[float, int]] = {}
         self._in_window: list[Probe] = []
         self._window_left = 0
         self._until = 0.0

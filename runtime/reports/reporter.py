@@ -28,7 +28,7 @@ from .wording import clipped
 
 if TYPE_CHECKING:
     from ...discovery.member import View
-    from ..activation.kinds import Kind
+    from ..activation.placement.hosted_classes import HostedClass
 
 TREE_ROWS = 200
 LETTERS_READ, LETTERS_LISTED = 1000, 20
@@ -66,7 +66,7 @@ class Reporter:
             case _:
                 raise ValueError(f"it asks for {what!r:.50}; there are {', '.join(REQUESTS)}")
 
-    def _kinds(self) -> list[Kind]:
+    def _kinds(self) -> list[HostedClass]:
         return [kind for kind in self._host.kinds.by_name.values() if kind.name != SYSTEM]
 
     async def _report(self) -> Report:

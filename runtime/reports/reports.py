@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from ...discovery.membership import Membership
     from ...security.trust import Trust
     from ..activation.host import Host
-    from ..activation.kinds import Kind
+    from ..activation.placement.hosted_classes import HostedClass
     from ..durable.access.node_store import NodeStore
     from ..durable.layer import DurableLayer
     from ..durable.workflows.operator_requests import OperatorRequests
@@ -209,7 +209,7 @@ class Reports:
         except Exception as error:  # whatever the other node raised
             raise RefusedError(str(error)) from None
 
-    def kind(self, wanted: str) -> Kind:
+    def kind(self, wanted: str) -> HostedClass:
         """Return the class with this full or short name; see `full_name`."""
         from .names import full_name, is_named
 

@@ -18,7 +18,7 @@ from .wording import clipped
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
-    from ..activation.envelope import Envelope
+    from ..activation.messages.envelope import Envelope
     from ..registry.rows import Row
     from ..supervision.lifecycle import Lifecycle
 
@@ -75,7 +75,7 @@ def keeps_failing(cell: Cell) -> bool:
 
 def state(cell: Cell, lifecycle: Lifecycle) -> str:
     """Return the `state` of an activation's row."""
-    if cell.life.is_going:
+    if cell.life.is_ending_permanently:
         return "ending"
     if lifecycle.supervisors.is_failing(cell, monotonic()):
         return "failing"
@@ -100,7 +100,7 @@ def describe_cell(cell: Cell, lifecycle: Lifecycle) -> ActorRow:
     }
     if row["state"] == "failing" or keeps_failing(cell):
         row["failing"] = failure(cell)
-    if cell.is_kept:
+    if cell.is_always_on:
         row["keeps_running"] = True
     if reminders := failing_reminders(cell):
         row["failing_reminders"] = reminders

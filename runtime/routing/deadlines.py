@@ -27,7 +27,7 @@ GATEWAY = "gateway"
 """The peer name of a client's only link, whichever node it is connected to."""
 
 if TYPE_CHECKING:
-    from ..activation.lease import LeaseWatch
+    from ..activation.placement.lease import LeaseWatch
     from ..links.route import Route
 
 SWEEP = 0.025

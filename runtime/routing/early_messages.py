@@ -15,12 +15,12 @@ from ringcast.clock import monotonic
 from ringcast.errors import NodeStopped
 
 from ...actors.ref import display
-from ..activation.envelope import Envelope
-from ..activation.mailbox import charge, uncharge
+from ..activation.messages.envelope import Envelope
+from ..activation.messages.mailbox import charge, uncharge
 
 if TYPE_CHECKING:
-    from ..activation.background import Background
-    from ..activation.kinds import Kind
+    from ..activation.host_services import HostServices
+    from ..activation.placement.hosted_classes import HostedClass
     from ..links.link import Link
 
 HOLD = 0.25
@@ -37,7 +37,7 @@ class EarlyMessage(NamedTuple):
     """A received message, with its hop count, its idempotency key and the number of its sender's view."""
 
     link: Link | None
-    kind: Kind
+    kind: HostedClass
     key: Any
     envelope: Envelope
     hops: int
@@ -48,16 +48,18 @@ class EarlyMessage(NamedTuple):
 class EarlyMessages:
     """The messages that wait on one node for a view, oldest first."""
 
-    def __init__(self, host: Background, place: Callable[[EarlyMessage], None]) -> None:
+    def __init__(self, host: HostServices, place: Callable[[EarlyMessage], None]) -> None:
         """Start empty. `place` gets each message when its view has come or its time is up."""
         self._host, self._place = host, place
         self._held: deque[tuple[float, EarlyMessage]] = deque()
         self._is_timed = False
 
-    def is_early(self, kind: Kind, key: Any, view: int) -> bool:
+    def is_early(self, kind: HostedClass, key: Any, view: int) -> bool:
         """Return whether a keyed actor is not this node's, but a view that is on its way may assign it here."""
         host, kinds = self._host, self._host.kinds
-        return (view > host.view_number or kinds.is_coming(kind)) and kinds.owner_or_none(kind, key) != host.node_id
+        return (view > host.view_number or kinds.is_about_to_host(kind)) and kinds.owner_or_none(
+            kind, key
+        ) != host.node_id
 
     def hold(self, early: EarlyMessage) -> None:
         """Keep a message until it is no longer early, or its time is up."""

@@ -21,14 +21,14 @@ from weakref import WeakValueDictionary
 from ringcast.clock import monotonic
 from ringcast.errors import RingcastError
 
-from ..activation.idempotency import callers_of
+from ..activation.messages.idempotency import callers_of
 from ..flow.slices import TASK, Job
 from ..links.sealed_calls import SealedReplies
 from ..transport import rpc
 
 if TYPE_CHECKING:
-    from ..activation.background import Background
-    from ..activation.envelope import Envelope
+    from ..activation.host_services import HostServices
+    from ..activation.messages.envelope import Envelope
     from ..links.calls import Call
     from .node_calls import NodeCalls
 
@@ -43,7 +43,7 @@ class ForwardedCalls:
     """The forwarded calls that one node holds, and those that it waits for."""
 
     def __init__(
-        self, host: Background, calls: dict[int, Call], system: NodeCalls, give_up: Callable[[Call], None]
+        self, host: HostServices, calls: dict[int, Call], system: NodeCalls, give_up: Callable[[Call], None]
     ) -> None:
         """Start with none. `calls` are the node's pending calls, by number, and `give_up` ends or repeats one."""
         self._host, self._calls, self._system, self._give_up = host, calls, system, give_up

@@ -13,14 +13,14 @@ from ringcast.clock import monotonic
 from ringcast.errors import CodecError
 
 from ...actors.ref import display
-from ..activation.envelope import Envelope
+from ..activation.messages.envelope import Envelope
 from ..links.calls import Forwarded
 from ..links.sealed_calls import PASSING, SealedReplies
 from ..transport import frames as wire
 
 if TYPE_CHECKING:
-    from ..activation.background import Background
-    from ..activation.kinds import Kind
+    from ..activation.host_services import HostServices
+    from ..activation.placement.hosted_classes import HostedClass
     from ..links.link import Link
 
 
@@ -30,7 +30,14 @@ class ForwardedMessage(Forwarded):
     __slots__ = ("_host", "_link", "envelope", "hops", "once")
 
     def __init__(
-        self, host: Background, link: Link, kind: Kind, key: Any, envelope: Envelope, hops: int, once: str | None
+        self,
+        host: HostServices,
+        link: Link,
+        kind: HostedClass,
+        key: Any,
+        envelope: Envelope,
+        hops: int,
+        once: str | None,
     ) -> None:
         """Wrap a message for forwarding.
 

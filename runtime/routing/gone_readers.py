@@ -17,8 +17,8 @@ from ..transport import rpc
 from .forwarded_calls import FAR, SEARCH_EVERY
 
 if TYPE_CHECKING:
-    from ..activation.envelope import Sink
     from ..activation.host import Host
+    from ..activation.messages.envelope import Sink
     from ..links.calls import Call
     from .node_calls import NodeCalls
 

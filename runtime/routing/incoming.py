@@ -19,7 +19,7 @@ from ringcast.errors import NOT_SENT, CallError, Certainty, CodecError, NotAllow
 from ...actors.messages import Message
 from ...actors.ref import display, is_spawned
 from ...discovery.partitions.ring import check_key
-from ..activation.envelope import Envelope, ErrorSink
+from ..activation.messages.envelope import Envelope, ErrorSink
 from ..codec.digests import digest_of, either
 from ..codec.explain import without_data
 from ..flow.slices import BUDGET, CHECK
@@ -32,7 +32,7 @@ from .forwarding import ForwardedMessage
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.host import Host
-    from ..activation.kinds import Kind
+    from ..activation.placement.hosted_classes import HostedClass
     from ..links.authorization import Guard
     from ..links.calls import OutboundMessage
     from ..links.link import Link
@@ -75,7 +75,7 @@ class Incoming:
 
     # ---- requests and tells ------------------------------------------------------------------------
 
-    def message(self, link: Link | None, kind: Kind, message: Message, frame: list[Any]) -> None:
+    def message(self, link: Link | None, kind: HostedClass, message: Message, frame: list[Any]) -> None:
         """Deliver or forward an ask or a tell. `link` is None if this node reroutes the message itself."""
         code = frame[0]
         args: list[Any]
@@ -200,7 +200,14 @@ class Incoming:
         envelope.args, envelope.kwargs, envelope.sealed = args, kwargs or None, None
 
     def _place(
-        self, link: Link | None, kind: Kind, key: Any, envelope: Envelope, version: int, hops: int, once: str | None
+        self,
+        link: Link | None,
+        kind: HostedClass,
+        key: Any,
+        envelope: Envelope,
+        version: int,
+        hops: int,
+        once: str | None,
     ) -> None:
         """Deliver or forward a message, first locating a spawned actor that is not on this node."""
         if link is not None and link.cancelled and self.drop_if_cancelled(link, key, envelope):
@@ -219,7 +226,7 @@ class Incoming:
     def place(
         self,
         link: Link | None,
-        kind: Kind,
+        kind: HostedClass,
         key: Any,
         envelope: Envelope,
         hops: int,
@@ -286,7 +293,7 @@ class Incoming:
         else:
             self.host.refuse(envelope, key, error)
 
-    def _unknown(self, kind: Kind, key: Any, message: Message) -> CallError:
+    def _unknown(self, kind: HostedClass, key: Any, message: Message) -> CallError:
         if not kind.is_here:
             what = f"node {self.node_id}, which owns it, {kind.why_not_here}"
         else:
@@ -313,7 +320,7 @@ class Incoming:
 
     # ---- cancels -------------------------------------------------------------------------------------
 
-    def cancel(self, link: Link, kind: Kind, message: Message, number: int, key: Any, expired: bool) -> None:
+    def cancel(self, link: Link, kind: HostedClass, message: Message, number: int, key: Any, expired: bool) -> None:
         """Cancel a peer's call. A call that has not arrived yet is dropped on arrival."""
         if self.host.cancel(kind, key, link, number, expired):
             return

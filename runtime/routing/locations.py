@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from ...discovery.member import Identity
 
 if TYPE_CHECKING:
-    from ..activation.kinds import Kinds
+    from ..activation.placement.hosted_classes import HostedClasses
 
 KNOWN_MAX = 100_000
 """Maximum cached locations. The oldest is evicted, and looked up again when needed."""
@@ -24,7 +24,7 @@ OVER_MAX = 10_000
 class Locations:
     """The known locations of the spawned actors that this node calls."""
 
-    def __init__(self, node_id: str, kinds: Kinds) -> None:
+    def __init__(self, node_id: str, kinds: HostedClasses) -> None:
         """Create an empty cache."""
         self._me = node_id
         self._kinds = kinds

@@ -26,7 +26,7 @@ from ..transport import frames as wire
 from ..transport.rpc import Request, RpcMethod
 
 if TYPE_CHECKING:
-    from ..activation.background import Background
+    from ..activation.host_services import HostServices
     from ..links.link import Link
     from ..links.peers import Peers
     from .router import Router
@@ -61,7 +61,7 @@ Wait = Callable[[float], Awaitable[None]]
 class NodeCalls:
     """Calls between nodes."""
 
-    def __init__(self, node_id: str, router: Router, host: Background, timeout: float) -> None:
+    def __init__(self, node_id: str, router: Router, host: HostServices, timeout: float) -> None:
         """Start with no RPC methods. `peers` must be set before use."""
         self.rpc_handlers: dict[str, Callable[..., Awaitable[Any]]] = {}
         """The handlers, by the names of their RPC methods."""

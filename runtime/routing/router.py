@@ -35,9 +35,9 @@ from ...actors.ref import ActorRef, display
 from ...actors.supervision import Fatal
 from ...actors.turn import AskingStep, ChainEntry, Turn, new_chain, running_turn
 from ..activation.cell import NOT_NOW, SUSPENDED
-from ..activation.context import open_transaction
-from ..activation.envelope import Envelope
-from ..activation.ownership import check_not_fenced
+from ..activation.context.activation_context import open_transaction
+from ..activation.messages.envelope import Envelope
+from ..activation.placement.ownership import check_not_fenced
 from ..codec.exceptions import error_from_wire, error_to_wire, is_control_flow
 from ..flow.in_flight import InFlight
 from ..links.calls import (
@@ -61,12 +61,12 @@ from .routes import Routes
 from .streams import StreamReader
 
 if TYPE_CHECKING:
-    from ..activation.background import Background
-    from ..activation.carry import Carry
     from ..activation.cell import Cell
     from ..activation.host import Host
-    from ..activation.interfaces import Transaction
-    from ..activation.lease import LeaseWatch
+    from ..activation.host_services import HostServices
+    from ..activation.interfaces import TransactionPort
+    from ..activation.placement.lease import LeaseWatch
+    from ..activation.turns.carry import CarriedVariables
     from ..links.link import Link
 
 C = TypeVar("C", bound=Call)
@@ -88,7 +88,7 @@ class Router:
         self.local: Host
         """The activations of a node. A client has none, for each of its routes leads to a link."""
 
-    def prepare(self, host: Background, lease_watch: LeaseWatch) -> None:
+    def prepare(self, host: HostServices, lease_watch: LeaseWatch) -> None:
         """Get ready for one run of a node or client, in the stopped state. Refs stay bound from one run to the next.
 
         Args:
@@ -99,7 +99,7 @@ class Router:
         self.host = host
         self.node_id = node_id = host.node_id
         self.gate, self.lease_watch = lease_watch.gate, lease_watch
-        self.carry: Carry | None = None
+        self.carry: CarriedVariables | None = None
         self.tracer = host.tracer
         # Start at a random number, so that a late reply to an earlier run of this node matches no call.
         self.number = self._first_number = int.from_bytes(os.urandom(4)) >> 2
@@ -219,7 +219,7 @@ class Router:
 
     def _saves_inline(self, envelope: Envelope, now: float) -> bool:
         may_begin = envelope.message.is_transaction and self.loop.is_running()
-        return may_begin and not self.local.crowd.is_long(envelope, now)
+        return may_begin and not self.local.turn_queue.must_queue(envelope, now)
 
     def _ask_remote(
         self,
@@ -383,7 +383,7 @@ class Router:
         outbound.is_nested = turn is not None
         return self._sent(route, outbound, limit)
 
-    def _defer(self, transaction: Transaction, send: Callable[[], None]) -> None:
+    def _defer(self, transaction: TransactionPort, send: Callable[[], None]) -> None:
         """Send a tell once its turn has been saved, with the carried variables and the span that are current now."""
         transaction.defer(send if self.carry is None and self.tracer is None else partial(copy_context().run, send))
 

@@ -23,8 +23,8 @@ from ringcast.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, ActorStopped, CallError, CodecError, NodeStopped, Unreachable
 
 from ...actors.ref import display, is_spawned
-from ..activation.envelope import Envelope, Sink
-from ..activation.idempotency import Remembered
+from ..activation.messages.envelope import Envelope, Sink
+from ..activation.messages.idempotency import IdempotentCall
 from ..flow.refusals import early
 from ..flow.remote_load import TELLS, RemoteLoad
 from ..flow.slices import BUDGET, CHECK, TASK, TASKS_PER_SLICE, Job, consume
@@ -38,9 +38,9 @@ from .node_calls import SYSTEM
 from .resending import may_run_again, queue_again, with_time_left, with_view
 
 if TYPE_CHECKING:
-    from ..activation.background import Background
-    from ..activation.kinds import Kind
-    from ..activation.lease import LeaseWatch
+    from ..activation.host_services import HostServices
+    from ..activation.placement.hosted_classes import HostedClass
+    from ..activation.placement.lease import LeaseWatch
     from ..links.link import Link
     from .forwarded_calls import ForwardedCalls
     from .incoming import Incoming
@@ -73,7 +73,9 @@ class Locator(Protocol):
         """Look up a route's actor, and then send the route's queued messages."""
         ...
 
-    def seek(self, link: Link | None, kind: Kind, key: Any, envelope: Envelope, hops: int, once: str | None) -> None:
+    def seek(
+        self, link: Link | None, kind: HostedClass, key: Any, envelope: Envelope, hops: int, once: str | None
+    ) -> None:
         """Hold a message until its actor is found."""
         ...
 
@@ -115,7 +117,7 @@ class Routes:
     """One node's routes and their queued messages."""
 
     def __init__(
-        self, host: Background, calls: dict[int, Call], lease_watch: LeaseWatch, is_over: Callable[[Call], bool]
+        self, host: HostServices, calls: dict[int, Call], lease_watch: LeaseWatch, is_over: Callable[[Call], bool]
     ) -> None:
         """Create an empty table. The attributes that are only declared here must be set before the first call.
 
@@ -230,7 +232,7 @@ class Routes:
         if route.node is None:  # a keyed actor, the common case
             kinds = self.host.kinds
             owner = kinds.owner_or_none(route.kind, route.key)
-            if owner is None and kinds.is_coming(route.kind):
+            if owner is None and kinds.is_about_to_host(route.kind):
                 return None
             return owner or kinds.owner(route.kind, route.key, None)
         if not self.has_registry or not is_spawned(route.key):  # on a client, or for a node-to-node call
@@ -751,7 +753,7 @@ class Routes:
     # ---- forwarding ----------------------------------------------------------------------------
 
     def forward(
-        self, kind: Kind, key: Any, envelope: Envelope, hops: int, once: str | None = None, to: str | None = None
+        self, kind: HostedClass, key: Any, envelope: Envelope, hops: int, once: str | None = None, to: str | None = None
     ) -> None:
         """Forward a queued or received message to the actor's owner. `to` is the node of a spawned actor.
 
@@ -762,7 +764,7 @@ class Routes:
             Unreachable: If the actor has no owner, or the message has been forwarded too often.
         """
         message, sink, number = envelope.message, envelope.sink, envelope.number
-        if isinstance(sink, Remembered):
+        if isinstance(sink, IdempotentCall):
             for waiting, waiter in sink.waiting():
                 self.forward(kind, key, replace(envelope, sink=waiting, number=waiter), hops, sink.key, to)
             return

@@ -12,7 +12,7 @@ from ringcast.errors import MAYBE_EXECUTED, CallError
 from ...actors.messages import Message
 from ...actors.ref import ActorRef
 from ...actors.turn import holding_back
-from ..activation.streams import WINDOW
+from ..activation.turns.streams import WINDOW
 
 if TYPE_CHECKING:
     from .router import Router

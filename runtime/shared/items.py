@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
-from ..activation.context import cell_of
+from ..activation.context.activation_context import cell_of
 from ..stores.sorted_items import SortedItems
 from ..stores.versions import versions_of
 from .shared import shared_of

@@ -19,7 +19,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, NodeStopped, RingcastError
 
 from ...actors.actor import Actor, actor_type
-from ..activation.context import cell_of
+from ..activation.context.activation_context import cell_of
 from ..flow.wakeup import Signal
 from ..routing.node_calls import Again
 from ..transport import rpc

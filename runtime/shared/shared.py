@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, ParamSpec, TypeVar, cast
 from ringcast.errors import NOT_SENT, CallError, NodeStopped, NotAllowed
 
 from ...discovery.partitions.groups import SHARED
-from ..activation.context import cell_of
+from ..activation.context.activation_context import cell_of
 from ..transport import rpc
 from ..transport.rpc import Request, RpcMethod
 from .catalog import HANDLES, SERVICES, built_in_class, load

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from ringcast.errors import StoreError
 
-from ..activation.timers import CellTimer
+from ..activation.context.timers import CellTimer
 from ..durable.durable_cell import DurableCell
 from .machine import ProcessGone
 
@@ -52,7 +52,7 @@ class Skip:
         while (left := end - world.skipped - world.now * slowest) > 0:
             world.skipped += min(await self._next_stop(), left) + _PAST
             for node in self._nodes():
-                node.process.app.call_soon_threadsafe(node._host.dates.announce)
+                node.process.app.call_soon_threadsafe(node._host.wall_clock.announce)
             await self._rest()
 
     def _nodes(self) -> list[SimulatedNode]:

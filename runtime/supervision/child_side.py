@@ -12,14 +12,14 @@ from ringcast.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, Unreachable
 
 from ...actors.ref import SPAWNED, ActorRef, is_spawned
-from ..activation.life import FENCED
+from ..activation.lifecycle.life import FENCED
 from ..transport import rpc
 from .spawn_state import require_spawn_state, spawn_state_of
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
-    from ..activation.envelope import Envelope
     from ..activation.host import Host
+    from ..activation.messages.envelope import Envelope
     from ..routing.node_calls import NodeCalls
     from .lifecycle import Lifecycle
 
@@ -92,7 +92,7 @@ class ChildSide:
     ) -> bool:
         """Start an actor in its existing cell; return False if it has ended or is moving. See `directives.Start`."""
         cell = self._host.kinds.named(name).cells.get(key)
-        if cell is None or cell.spawn_state is None or cell.life.is_going:
+        if cell is None or cell.spawn_state is None or cell.life.is_ending_permanently:
             return False
         spawn_state = require_spawn_state(cell)
         self._lifecycle.returns.ordered(cell)
@@ -156,7 +156,7 @@ class ChildSide:
             cell.retire("restarting")
             self._cancel_turns_later(cell)
         while cells.get(key) is cell and (cell.life.is_ending or not spawn_state.is_down):
-            await self._host.retired(cell)
+            await self._host.wait_until_retired(cell)
         return cells.get(key) is cell or None
 
     async def _on_take_over(self, name: str, key: Any) -> str | None:
@@ -169,8 +169,8 @@ class ChildSide:
         cells = self._host.kinds.named(name).cells
         cell = cells.get(key)
         while cell is not None and cells.get(key) is cell and cell.life.reason == "restarting":
-            await self._host.retired(cell)
-        if cell is None or cells.get(key) is not cell or cell.life.is_going:
+            await self._host.wait_until_retired(cell)
+        if cell is None or cells.get(key) is not cell or cell.life.is_ending_permanently:
             return None
         self._lifecycle.supervisors.adopt(cell)
         self._lifecycle.returns.taken(cell)
@@ -212,7 +212,7 @@ class ChildSide:
         elif cell.current is not None and not was_ending:
             self._host.loop.call_later(self._lifecycle.stop_timeout, self._warn_of_turn, cell, cell.current)
         while kind.cells.get(key) is cell:
-            await self._host.retired(cell)
+            await self._host.wait_until_retired(cell)
         if cell.spawn_state is None and cell.life.is_fenced:  # its next owner and its watchers know of no stop
             node = self._host.node_id
             what = f"the stop of {cell.name} was cut short, because node {node} was declared lost: stop it again"
@@ -245,7 +245,7 @@ class ChildSide:
                 methods = ", ".join(envelope.message.name for envelope in running)
                 what = "turns are cancelled because their actor must stop"
                 self._host.log.warning(what, actor=cell.name, methods=methods, after=stop_timeout)
-                self._host.hurry(cell)
+                self._host.cancel_overdue_turns(cell)
                 self._host.loop.call_later(max(stop_timeout, 1.0), give_up)  # a turn may catch its cancellation
 
         if cell.current is not None or cell.side:

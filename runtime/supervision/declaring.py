@@ -236,7 +236,7 @@ class Declarer:
         If a restart would change its spec, return that with which it runs and the one before, and otherwise none.
         """
         cell = self._host.kinds.named(name).cells.get(key)
-        if cell is None or cell.life.is_going or cell.spawn_state is None:
+        if cell is None or cell.life.is_ending_permanently or cell.spawn_state is None:
             return None
         spawn_state = require_spawn_state(cell)
         spawn_state.restart, spawn_state.terms = Restart(restart), Terms.among(terms)
@@ -260,7 +260,7 @@ class Declarer:
     async def _on_renew(self, name: str, key: Any, args: Any, kwargs: dict[str, Any]) -> bool:
         """Replace the arguments of a child that is down: one that is local, or whose supervisor is of release 0.3."""
         cell = self._host.kinds.named(name).cells.get(key)
-        if cell is None or cell.life.is_going or cell.spawn_state is None:
+        if cell is None or cell.life.is_ending_permanently or cell.spawn_state is None:
             return False
         spawn_state = require_spawn_state(cell)
         if spawn_state.is_down:

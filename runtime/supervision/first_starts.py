@@ -69,7 +69,7 @@ class FirstStarts:
     async def _on_first_start(self, name: str, key: Any) -> list[Exception] | None:
         """Start an actor. Return no error once it is up, or its error once it has ended; None if it is not here."""
         cell = self._host.kinds.named(name).cells.get(key)
-        if cell is None or cell.life.is_going:
+        if cell is None or cell.life.is_ending_permanently:
             return None
         if not require_spawn_state(cell).is_down:
             return []
@@ -78,7 +78,7 @@ class FirstStarts:
             self._lifecycle.supervisors.child_side.revive(name, key, 0.0, None, 0, False)
         if errors := await asyncio.shield(outcome):
             while cell.is_registered:
-                await self._host.retired(cell)
+                await self._host.wait_until_retired(cell)
             await self._lifecycle.spawner.reported(name, key)
         return errors
 

@@ -16,7 +16,7 @@ import itertools
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from ..activation.life import FENCED, STOPPED_REASONS
+from ..activation.lifecycle.life import FENCED, STOPPED_REASONS
 from ..routing.node_calls import Again, NodeCalls
 from ..transport import rpc
 from .stop_log import STOPS_MAX, Origin, Target, origin_in
@@ -114,7 +114,7 @@ class Keeper:
     def removed(self, cell: Cell, reason: str) -> None:
         """Follow a keyed actor whose cell was removed, if it keeps running."""
         actor = cell.kind.name, cell.key
-        if reason not in STOPPED_REASONS and reason != FENCED and cell.is_kept:
+        if reason not in STOPPED_REASONS and reason != FENCED and cell.is_always_on:
             self._follow(actor, self._duties.get(actor) or _Duty(self._host.view_number, None))
 
     async def take_over(self, actor: Target, since: int, origin: Origin | None) -> None:

@@ -31,9 +31,9 @@ if TYPE_CHECKING:
     from ...actors.supervision import Strategy
     from ...actors.supervisor import ChildSpec
     from ..activation.cell import Cell
-    from ..activation.envelope import Envelope
     from ..activation.host import Host
-    from ..activation.mailbox import Mailbox
+    from ..activation.messages.envelope import Envelope
+    from ..activation.messages.mailbox import Mailbox
     from ..routing.node_calls import NodeCalls
     from ..routing.router import Router
     from ..transport.rpc import RpcMethod

@@ -11,9 +11,9 @@ from collections.abc import Generator
 from typing import TYPE_CHECKING
 
 from ...actors.ref import ActorRef, is_spawned, spawned_path
-from ..activation import alongside
-from ..activation.envelope import Envelope, key_of
-from ..activation.mailbox import uncharge
+from ..activation.messages.envelope import Envelope, key_of
+from ..activation.messages.mailbox import uncharge
+from ..activation.turns import side_runner
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
@@ -36,8 +36,8 @@ class Lookups:
             for envelope in [one for one in queued or () if one.message.name == "child"]:
                 if self._is_due(cell, envelope) and cell.withdraw(key_of(envelope)) is not None:
                     uncharge(envelope)
-                    cell.room()
-                    alongside.start(cell, envelope)
+                    cell.use_freed_room()
+                    side_runner.start(cell, envelope)
             yield
         finally:
             awaited.remove(child)
@@ -48,7 +48,7 @@ class Lookups:
         """Run a call that has just arrived if it is such a lookup, and return whether it was."""
         if cell not in self._waiting or not self._is_due(cell, envelope):
             return False
-        alongside.start(cell, envelope)
+        side_runner.start(cell, envelope)
         return True
 
     def _is_due(self, cell: Cell, envelope: Envelope) -> bool:

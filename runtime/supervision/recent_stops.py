@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
     from ...discovery.member import Identity
-    from ..activation.background import Background
+    from ..activation.host_services import HostServices
     from ..routing.node_calls import NodeCalls
 
 BATCH = 200
@@ -33,7 +33,7 @@ BATCH = 200
 class RecentStops:
     """The last stops of keyed actors on one node, and the way to ask other nodes for theirs."""
 
-    def __init__(self, host: Background, system: NodeCalls) -> None:
+    def __init__(self, host: HostServices, system: NodeCalls) -> None:
         """Install the request handler."""
         self._host = host
         self._system = system

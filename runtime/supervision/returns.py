@@ -28,7 +28,7 @@ from .spawn_state import children_of, require_spawn_state, spawn_state_of
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.host import Host
-    from ..activation.kinds import Kind
+    from ..activation.placement.hosted_classes import HostedClass
     from .lifecycle import Lifecycle
 
 TAKEN, BUSY, FREE = "taken", "busy", "free"
@@ -46,12 +46,12 @@ BUSY_MAX = 60
 """Seconds after which a child starts without a supervisor that stays busy, or waits for a node."""
 
 
-def orders_children(kind: Kind) -> bool:
+def orders_children(kind: HostedClass) -> bool:
     """Return whether the order of an actor's children matters: it declares them, or restarts them in groups."""
     return kind.supervises or isinstance(kind.actor.options.supervision, OneForAll | RestForOne)
 
 
-def _turn_max(parent: Kind) -> float:
+def _turn_max(parent: HostedClass) -> float:
     """Return the seconds for which a child waits for its turn. One that restarts with its group has no limit."""
     strategy = parent.actor.options.supervision if parent.is_here else OneForAll()  # unknown on this node
     if restarts_on_loss(strategy):

@@ -176,7 +176,7 @@ class Revival:
     async def _on_row_of(self, name: str, path: str) -> list[Any] | None:
         cell = self._host.kinds.named(name).cells.get((SPAWNED, path))
         state = spawn_state_of(cell)
-        if cell is None or state is None or state.row is None or cell.life.is_going:
+        if cell is None or state is None or state.row is None or cell.life.is_ending_permanently:
             return None
         return state.row.to_wire()
 
@@ -280,7 +280,7 @@ class Revival:
             return False
         # After a takeover by the store the old generation cannot serve, so even an unnamed actor cannot run twice.
         is_takeover = view.lineage != absence.left.lineage and is_decided_by_store(absence.left)
-        if is_takeover and self._host.dates.since(founded_at(view.lineage)) < HEIR_SECONDS:
+        if is_takeover and self._host.wall_clock.since(founded_at(view.lineage)) < HEIR_SECONDS:
             return True
         # A row without an origin was spawned by an earlier release, so its stop may not be in the log.
         is_sure = knows_all_stops and origin_in(row.claim) is not None

@@ -16,14 +16,14 @@ from .declaration import Terms
 from .spawn_state import SpawnState
 
 if TYPE_CHECKING:
-    from ..activation.background import Background
+    from ..activation.host_services import HostServices
     from ..registry.registry import Registry
 
 
 class RowNotes:
     """Writes the notes of one node's actors to the registry."""
 
-    def __init__(self, host: Background, registry: Registry) -> None:
+    def __init__(self, host: HostServices, registry: Registry) -> None:
         """Start with no writes in flight."""
         self._host = host
         self._registry = registry

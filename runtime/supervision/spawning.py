@@ -51,8 +51,8 @@ from ...actors.supervision import PERMANENT, TEMPORARY, TRANSIENT, Restart
 from ...actors.supervisor import Supervisor
 from ...discovery.member import Identity
 from ..activation.cell import Cell
-from ..activation.context import open_transaction
-from ..activation.life import FENCED, Life
+from ..activation.context.activation_context import open_transaction
+from ..activation.lifecycle.life import FENCED, LifeState
 from ..registry.host_choice import placement_to_wire
 from ..registry.rows import NONE, Notes, Row, RowId
 from ..routing.node_calls import AT_ONCE, Again, NodeCalls
@@ -86,7 +86,7 @@ _FINISHED = "ended", TRANSIENT
 
 if TYPE_CHECKING:
     from ..activation.host import Host
-    from ..activation.kinds import Kind
+    from ..activation.placement.hosted_classes import HostedClass
     from ..routing.router import Router
     from .lifecycle import Lifecycle
 
@@ -141,7 +141,7 @@ class Spawner:
             raise TypeError(f"name={name!r}: a spawned actor's name is a string of 1 to 200 characters")
         check_on(on)
         kind = self._host.kinds.of(actor_type(props.cls))
-        await self._host.hosted(kind)
+        await self._host.wait_until_hosted(kind)
         key = key_of(parent, name)
         ref = self.ref(kind, key)
         was_child = parent is not None and parent.children is not None and ref in parent.children
@@ -412,7 +412,7 @@ class Spawner:
             spawn_state.set_removed(child_name(parent.me, ref), is_removed=False)
         children.add(ref, restart, is_up=is_up, is_named=is_named)
 
-    def ref(self, kind: Kind, key: Any, node: str | None = None) -> ActorRef:
+    def ref(self, kind: HostedClass, key: Any, node: str | None = None) -> ActorRef:
         """Return the ref of a spawned actor that is on `node`, by default on this one."""
         return ref_class(kind.actor)(self._router, kind.name, key, node or self._host.node_id)
 
@@ -512,9 +512,9 @@ class Spawner:
         while (cell := kind.cells.get(key)) is not None and (
             cell.spawn_state is None
             or (held := require_spawn_state(cell).row) is None
-            or (cell.life.is_going and held.claim != row.claim)
+            or (cell.life.is_ending_permanently and held.claim != row.claim)
         ):
-            await self._host.retired(cell)  # wait for the previous actor of this name to end
+            await self._host.wait_until_retired(cell)  # wait for the previous actor of this name to end
         if cell is not None:
             require_spawn_state(cell).row = row
             return
@@ -663,7 +663,7 @@ class Spawner:
         here = self._host.node_id
         return any(member.id != here and not member.leaving for member in self._host.kinds.members.values())
 
-    def _start(self, kind: Kind, key: Any, spawn_state: SpawnState) -> Cell:
+    def _start(self, kind: HostedClass, key: Any, spawn_state: SpawnState) -> Cell:
         if not kind.is_here:
             raise Unreachable(
                 f"{display(kind.name, key)} cannot be started: node {self._host.node_id} {kind.why_not_here}",
@@ -672,7 +672,7 @@ class Spawner:
                 node=self._host.node_id,
             )
         cell = self._host.make_cell(kind, key)
-        cell.spawn_state, cell.life = spawn_state, Life(is_spawned=True)
+        cell.spawn_state, cell.life = spawn_state, LifeState(is_spawned=True)
         if self._host.spawned_while_fencing is not None:
             self._host.spawned_while_fencing.append(cell)
         if spawn_state.parent is None:
@@ -687,7 +687,7 @@ class Spawner:
     async def _on_has(self, name: str, key: Any) -> bool | None:
         """Return whether an actor is up, or None if it is not here. An orphan is returned to its parent."""
         cell = self._host.kinds.named(name).cells.get(key)
-        if cell is None or cell.life.is_going:
+        if cell is None or cell.life.is_ending_permanently:
             return None
         return self._lifecycle.supervisors.adopt(cell)
 

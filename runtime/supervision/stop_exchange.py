@@ -83,7 +83,7 @@ class StopExchange:
     def now_ms(self) -> int:
         """The Unix time, but not before the start of any member, in case this machine's clock is far behind."""
         starts = [member.started_ms for member in self._host.kinds.members.values()]
-        return max([int(self._host.dates.now() * 1000), *starts])
+        return max([int(self._host.wall_clock.now() * 1000), *starts])
 
     @property
     def _generation(self) -> str:

@@ -28,7 +28,7 @@ from ringcast.errors import CallError
 from ...actors.ref import SPAWNED, ActorRef, child_name, is_spawned, spawned_path
 from ...actors.supervision import TEMPORARY, TRANSIENT, Restart, Strategy
 from ...actors.supervisor import Supervisor
-from ..activation.life import RESTARTABLE_REASONS
+from ..activation.lifecycle.life import RESTARTABLE_REASONS
 from ..flow.slices import CHECK, TASK, TASKS_PER_SLICE, UPDATE, Job, consume, run_to_end
 from ..registry.replicas import BATCH
 from ..routing.node_calls import AT_ONCE, Again, NodeCalls
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from ...discovery.member import Identity
     from ..activation.cell import Cell
     from ..activation.host import Host
-    from ..activation.kinds import Kind
+    from ..activation.placement.hosted_classes import HostedClass
     from ..registry.rows import Row
     from .lifecycle import Lifecycle
 
@@ -167,7 +167,7 @@ class SupervisorSide:
         spawn_state.earlier = spawn_state.outdated if spawn_state.is_outdated else spawn_state.earlier
         spawn_state.outdated = None
         cell.life.stay_down()
-        self._host.note_retired(cell)
+        self._host.signal_retired(cell)
         if event != "halted":
             spawn_state.why = why
             if error is None or not self._lifecycle.first_starts.failed(cell, error):
@@ -480,7 +480,7 @@ class SupervisorSide:
             children = parent.children = self._new_children(parent.kind, parent.me, declares=parent.kind.supervises)
         return children
 
-    def _new_children(self, kind: Kind, parent: ActorRef, *, declares: bool) -> Children:
+    def _new_children(self, kind: HostedClass, parent: ActorRef, *, declares: bool) -> Children:
         name_of = partial(_name_after, f"{spawned_path(parent)}/")
         return Children(kind.actor.options.supervision, self._rng, declares=declares, name_of=name_of)
 
@@ -570,7 +570,7 @@ class SupervisorSide:
         steps = children.abandon()
         self._host.run_in_slices(forget())
 
-    async def restore_children(self, kind: Kind, key: Any, rows: Iterable[Row]) -> Children:
+    async def restore_children(self, kind: HostedClass, key: Any, rows: Iterable[Row]) -> Children:
         """Return the children of a supervisor that restarts here after its node left or was lost."""
         kinds, here = self._host.kinds, self._host.node_id
         children = self._new_children(kind, kinds.ref_by_name(kind.name, key, here), declares=True)

@@ -54,7 +54,7 @@ class Survivors:
         state, me = require_spawn_state(cell), self._registry.me
 
         def is_here() -> bool:
-            return cell.is_registered and not cell.life.is_going and self._registry.me == me
+            return cell.is_registered and not cell.life.is_ending_permanently and self._registry.me == me
 
         async def has_lost_row() -> bool:
             host, _ = await self._registry.find(cell.kind.name, cell.key)

@@ -126,7 +126,7 @@ class TreeChanges:
         """Apply changes to a supervisor. Return False if it is not here, or has not declared its children yet."""
         cell = self._host.kinds.named(name).cells.get((SPAWNED, path))
         state = spawn_state_of(cell)
-        if cell is None or state is None or cell.life.is_going:
+        if cell is None or state is None or cell.life.is_ending_permanently:
             return False
         if not cell.kind.supervises:
             return True  # any other parent spawns its children itself

@@ -32,7 +32,7 @@ from .stop_log import Target
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from ..activation.background import Background
+    from ..activation.host_services import HostServices
     from .lifecycle import Lifecycle
 
 BACKUPS = 2
@@ -92,7 +92,7 @@ def record_from_wire(parts: list[Any]) -> WatchRecord:
 class WatchHandover:
     """The watch records that one node has created, and those that it stores as a backup."""
 
-    def __init__(self, host: Background, system: NodeCalls, lifecycle: Lifecycle) -> None:
+    def __init__(self, host: HostServices, system: NodeCalls, lifecycle: Lifecycle) -> None:
         """Install the request handlers."""
         self._host = host
         self._lifecycle = lifecycle

@@ -24,7 +24,7 @@ from .stop_log import Target
 from .tree_changes import MERGED
 
 if TYPE_CHECKING:
-    from ..activation.background import Background
+    from ..activation.host_services import HostServices
     from ..routing.node_calls import NodeCalls
     from .lifecycle import Lifecycle
 
@@ -36,7 +36,7 @@ POLL_TIMEOUT = 2.0
 class WatchedSide:
     """The watches that others hold on the actors of one node."""
 
-    def __init__(self, host: Background, system: NodeCalls, lifecycle: Lifecycle) -> None:
+    def __init__(self, host: HostServices, system: NodeCalls, lifecycle: Lifecycle) -> None:
         """Install the request handlers."""
         self._host = host
         self._lifecycle = lifecycle

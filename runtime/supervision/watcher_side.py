@@ -35,8 +35,8 @@ from ringcast.errors import CallError
 
 from ...actors.ref import ActorRef, is_spawned, require_ref
 from ...discovery.member import Identity, View
-from ..activation.envelope import Envelope
-from ..activation.life import FENCED
+from ..activation.lifecycle.life import FENCED
+from ..activation.messages.envelope import Envelope
 from ..flow.slices import CHECK, TASK, Job, consume, run_to_end
 from ..registry.registry import HasEnded
 from ..routing.node_calls import AT_ONCE, Again, NodeCalls
@@ -48,7 +48,7 @@ from .stop_log import Target, origin_in
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.host import Host
-    from ..activation.mailbox import Mailbox
+    from ..activation.messages.mailbox import Mailbox
     from .lifecycle import Lifecycle
 
 RETRY_DELAY = 0.5

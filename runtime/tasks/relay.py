@@ -20,7 +20,7 @@ from .jobs import PAYLOAD_BYTES, Group, Job, Sink, Span, TaskOptions
 from .options import checked_options, declaration_of, name_of, unwrapped
 
 if TYPE_CHECKING:
-    from ..activation.background import Background
+    from ..activation.host_services import HostServices
     from ..codec.codec import Codec
     from ..routing.node_calls import NodeCalls
     from ..routing.router import Router
@@ -73,7 +73,7 @@ class Relay:
 
     slots = most_slots = AT_ONCE
 
-    def __init__(self, host: Background, codec: Codec, send: Send, task_bytes: int) -> None:
+    def __init__(self, host: HostServices, codec: Codec, send: Send, task_bytes: int) -> None:
         """Run on the loop of `host`, and pack with a `codec` of its own."""
         self.loop, self.task_bytes = host.loop, task_bytes
         self.packing: Packing = PlainPacking(codec)
@@ -164,7 +164,7 @@ def through_gateway(router: Router) -> Send:
     return send
 
 
-def through_members(host: Background, calls: NodeCalls, codec: Codec) -> Send:
+def through_members(host: HostServices, calls: NodeCalls, codec: Codec) -> Send:
     """Return how a limited node sends a task: to the most senior member that exposes the function."""
     numbers = itertools.count()
 

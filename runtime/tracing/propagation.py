@@ -17,7 +17,7 @@ from opentelemetry.context import Context
 from opentelemetry.trace import NonRecordingSpan, SpanContext, TraceFlags, get_current_span, set_span_in_context
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from ..activation.carry import MARK
+from ..activation.turns.carry import MARK
 from ..routing.incoming import TEXT_MAX
 
 _HEADERS = ("traceparent", "baggage", "tracestate")

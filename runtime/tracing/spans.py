@@ -28,7 +28,7 @@ from .propagation import attach, detach
 
 if TYPE_CHECKING:
     from ...actors.messages import Message
-    from ..activation.kinds import Kinds
+    from ..activation.placement.hosted_classes import HostedClasses
 
 _OPERATIONS = {SpanKind.PRODUCER: "send", SpanKind.CONSUMER: "process"}
 
@@ -83,7 +83,7 @@ def is_traced(class_name: str) -> bool:
 class Spans:
     """Starts the spans of one node."""
 
-    def __init__(self, node_id: str, kinds: Kinds, *, has_keys: bool) -> None:
+    def __init__(self, node_id: str, kinds: HostedClasses, *, has_keys: bool) -> None:
         """Use the global tracer provider, which the application may also set later."""
         self._tracer = get_tracer("ringcast", __version__)
         self._node_id, self._kinds, self._has_keys = node_id, kinds, has_keys

@@ -19,8 +19,8 @@ from ringcast.clock import monotonic
 
 from ...actors.actor import Actor
 from ...actors.turn import running_turn
-from ..activation.carry import MARK
-from ..activation.delivery import Delivery
+from ..activation.messages.delivery import DeliveryAttempt
+from ..activation.turns.carry import MARK
 from ..links.sealed_calls import SealedReplies
 from ..logs.trace_ids import trace_ids
 from .propagation import attach, chain_name, current_context, decode, detach, encode, has_span, is_sampled
@@ -29,10 +29,10 @@ from .spans import OpenSpan, Spans, is_traced
 if TYPE_CHECKING:
     from ...actors.messages import Message
     from ..activation.cell import Cell
-    from ..activation.envelope import Envelope, Sink
-    from ..activation.handlers import Invoke
-    from ..activation.kinds import Kinds
-    from ..activation.tracer import Step
+    from ..activation.messages.envelope import Envelope, Sink
+    from ..activation.placement.hosted_classes import HostedClasses
+    from ..activation.tracer import TracedStep
+    from ..activation.turns.handlers import Invoke
     from ..routing.streams import StreamReader
 
 
@@ -93,7 +93,7 @@ class CallSpan(OpenSpan):
 class Tracer:
     """The tracing hook of one node; `activation.tracer.Tracer` describes its methods."""
 
-    def __init__(self, node_id: str, kinds: Kinds, *, has_keys: bool) -> None:
+    def __init__(self, node_id: str, kinds: HostedClasses, *, has_keys: bool) -> None:
         """Record spans of the node `node_id`, with the actors' keys if it `has_keys`."""
         self.context: Any = current_context
         self.chain_name, self.log_fields = chain_name, trace_ids
@@ -187,7 +187,7 @@ class Tracer:
 
     # ---- the other steps of an activation --------------------------------------------------------
 
-    def step(self, step: Step, cell: Cell) -> OpenSpan | None:
+    def step(self, step: TracedStep, cell: Cell) -> OpenSpan | None:
         """Start the span of a load, a start or a save, if that gets one."""
         if not is_traced(cell.kind.name):
             return None
@@ -207,11 +207,11 @@ def _kind_of(envelope: Envelope, cause: Cause) -> SpanKind:
     if cause.queued_at is None:
         return SpanKind.INTERNAL
     sink = envelope.sink
-    is_told = sink is None or isinstance(sink, Delivery) or (isinstance(sink, SealedReplies) and sink.is_told)
+    is_told = sink is None or isinstance(sink, DeliveryAttempt) or (isinstance(sink, SealedReplies) and sink.is_told)
     return SpanKind.CONSUMER if is_told else SpanKind.SERVER
 
 
-def _start_has_span(step: Step, cell: Cell) -> bool:
+def _start_has_span(step: TracedStep, cell: Cell) -> bool:
     """Return whether a step is the one that stands for a restart, or an `on_start` hook that has a cause."""
     if step == "make":  # the only step of a class that can start inline
         return cell.life.failures > 0 and cell.kind.can_start_inline

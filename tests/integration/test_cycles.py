@@ -239,7 +239,7 @@ async def test_nothing_grows_with_the_cycles_that_have_ended(monkeypatch: pytest
     monkeypatch.setattr("ringcast.discovery.transport.seal.STARTS_MAX", 2 * N)  # above the nodes that run
     monkeypatch.setattr("ringcast.runtime.shared.shared.GUARDED_MAX", 0)
     monkeypatch.setattr("ringcast.runtime.supervision.watch_handover.partition_of", bool)  # one of the 1,024
-    monkeypatch.setattr("ringcast.runtime.activation.runner.PARKED_MAX", 1)
+    monkeypatch.setattr("ringcast.runtime.activation.tasks.runner.PARKED_MAX", 1)
     monkeypatch.setattr("ringcast.runtime.shared.owner.SHARDS", 1)
     monkeypatch.setattr("ringcast.runtime.registry.rows._partition_of_tree", len)  # a few of them
     store = CountingStore()

@@ -22,9 +22,9 @@ from ringcast.discovery.partitions.handoff import Handoff
 from ringcast.discovery.partitions.ring import key_hash, partition_of
 from ringcast.discovery.storage.archive import Archive
 from ringcast.runtime.activation import cell as cells
-from ringcast.runtime.activation import ownership
 from ringcast.runtime.activation.cell import Cell
-from ringcast.runtime.activation.ownership import Ownership
+from ringcast.runtime.activation.placement import ownership
+from ringcast.runtime.activation.placement.ownership import PartitionOwnership
 from ringcast.runtime.links.link import Link
 from ringcast.runtime.registry.messages import Digests, InSync
 from ringcast.runtime.registry.replicas import Replica, ReplicaEffect, Replicas, Send
@@ -73,7 +73,7 @@ def no_drain_barrier(patch: Patch) -> None:
 def unlocked_partition(patch: Patch) -> None:
     """Checking that a partition is open and counting the activation are not atomic."""
 
-    def look_and_count(self: Ownership, cell: Cell) -> bool:
+    def look_and_count(self: PartitionOwnership, cell: Cell) -> bool:
         kind = cell.kind
         self._kinds.owners(kind)
         share = kind.share or self._share(kind)
@@ -85,7 +85,7 @@ def unlocked_partition(patch: Patch) -> None:
         cell.partition, cell.epoch = partition, number << 32
         return True
 
-    patch.setattr(Ownership, "enter", look_and_count)
+    patch.setattr(PartitionOwnership, "enter", look_and_count)
 
 
 def stale_forward(patch: Patch) -> None:

@@ -15,7 +15,7 @@ import pydantic
 import pytest
 
 from ringcast import Actor, Node
-from ringcast.runtime.activation import runner
+from ringcast.runtime.activation.tasks import runner
 
 
 class Shape(Protocol): ...

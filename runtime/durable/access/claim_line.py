@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from ringcast.clock import monotonic
 
-from ...activation.outcomes import not_loaded
+from ...activation.messages.call_errors import not_loaded
 from ...flow.overload import Line
 
 if TYPE_CHECKING:
@@ -89,7 +89,7 @@ class ClaimLine:
             left = _deadline(head) - now if place.is_for_callers else math.inf
             if left <= 0:
                 line.missed(now)
-                head.expire_rest()
+                head.expire_waiting()
             elif line.starts(_CLAIM, left, len(self._waiting), self._latest - now, now):
                 self._running[head] = now
             else:
@@ -98,7 +98,7 @@ class ClaimLine:
             self._line = None
 
     def _refuse(self, cell: Cell) -> None:
-        cell.refuse_rest(partial(not_loaded, cell, len(self._waiting)))
+        cell.refuse_waiting(partial(not_loaded, cell, len(self._waiting)))
 
 
 def _deadline(cell: Cell) -> float:

@@ -26,7 +26,7 @@ from ....actors.actor import ActorType, actor_type, imported_type, imported_type
 from ....actors.durable import DurableActor
 from ....actors.props import unsubscripted
 from ....actors.ref import is_spawned
-from ...activation.traits import traits_of
+from ...activation.placement.traits import traits_of
 from ...stores import (
     Claim,
     Claimed,
@@ -56,7 +56,7 @@ from .store_failures import StoreFailures
 
 if TYPE_CHECKING:
     from ...activation.host import Host
-    from ...activation.kinds import Kind
+    from ...activation.placement.hosted_classes import HostedClass
     from ...codec.codec import Codec
     from ...transport.rpc import Request
     from .store_use import Use
@@ -441,7 +441,7 @@ class NodeStore:
 
     async def _outwaits(self, error: StoreError) -> bool:
         had_no_effect = error.certainty is NOT_SENT and not isinstance(error, StaleActivation)
-        return had_no_effect and await self._host.lease_watch.outwaits()
+        return had_no_effect and await self._host.lease_watch.wait_out_gap()
 
     def saved(self) -> None:
         """Count a committed write that did not go through `write`."""
@@ -450,13 +450,13 @@ class NodeStore:
     async def reply(self, row: str, key: str) -> bytes | None:
         """See `Store.reply`."""
         assert self._made is not None, "a claim has opened the store"
-        found = await self.across_gaps(functools.partial(self._made.reply, row, key, self._host.dates.earliest()))
+        found = await self.across_gaps(functools.partial(self._made.reply, row, key, self._host.wall_clock.earliest()))
         self._counts["state_replays"] += found is not None
         return found
 
     async def replies(self, row: str, keys: Sequence[str]) -> dict[str, bytes | None]:
         """Return what `reply` would for each key. A store with the method ``replies`` is asked only once."""
-        store, now = self._made, self._host.dates.earliest()
+        store, now = self._made, self._host.wall_clock.earliest()
         assert store is not None, "a claim has opened the store"
         found: Sequence[bytes | None]
         if self._read_replies is not None:
@@ -557,7 +557,7 @@ class NodeStore:
             self._spans[actor] = span
         return self._spans[actor]
 
-    def kind_of_rows(self, name: str) -> Kind | None:
+    def kind_of_rows(self, name: str) -> HostedClass | None:
         """Return the durable class that has this name in rows, if this node hosts it."""
         actor = self.class_of(name)
         return kind if actor is not None and (kind := self._host.kinds.of(actor)).is_here else None

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 from ringcast.clock import monotonic
 
-from ...activation.envelope import Envelope
-from ...activation.outcomes import not_saved_in_time
+from ...activation.messages.call_errors import not_saved_in_time
+from ...activation.messages.envelope import Envelope
 from ...flow.overload import Line
 from ...flow.refusals import early
 
@@ -44,7 +44,7 @@ class SaveLine:
         if self.line is not None:
             self.line.served("save", now := monotonic())
             if not self.pending or self.line.is_over(now):
-                self.line = self._host.turns_away = None
+                self.line = self._host.refuse_if_store_is_late = None
 
     def missed(self) -> None:
         """Note that a call has missed its deadline while its turn was being saved."""
@@ -52,7 +52,7 @@ class SaveLine:
             now = monotonic()
             self.line = self.line or Line(now)
             self.line.missed(now)
-            self._host.turns_away = self._turns_away
+            self._host.refuse_if_store_is_late = self._turns_away
 
     def _turns_away(self, cell: Cell, envelope: Envelope) -> bool:
         line, message, sink, now = self.line, envelope.message, envelope.sink, monotonic()

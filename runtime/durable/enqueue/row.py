@@ -17,7 +17,7 @@ from .outbox import EnqueuedOutbox
 
 if TYPE_CHECKING:
     from ...activation.host import Host
-    from ...activation.kinds import Kind
+    from ...activation.placement.hosted_classes import HostedClass
     from ...stores.memory_enqueued import MemoryEnqueued
     from ...stores.postgresql_enqueued import PostgreSQLEnqueued
     from ..access.node_store import NodeStore
@@ -46,7 +46,7 @@ class EnqueuedRow:
         self._relay = relay
 
     @property
-    def _kind(self) -> Kind:
+    def _kind(self) -> HostedClass:
         return self.host.kinds.of(actor_type(Enqueuer))
 
     @property

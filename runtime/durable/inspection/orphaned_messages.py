@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import CodecError, ConfigError, StoreError
 
 from ....actors.ref import display, is_spawned
-from ...activation.traits import traits_of
+from ...activation.placement.traits import traits_of
 from ...stores import Claim, Write
 from ..access import scan
 from ..outbox.outbox import MESSAGES, Sent, mark_key

@@ -15,7 +15,7 @@ from ....actors.actor import Actor, ActorType, imported_type
 from ....actors.durable import DurableActor
 from ....actors.naming import MAIN_MODULES
 from ....actors.ref import display
-from ...activation.traits import traits_of
+from ...activation.placement.traits import traits_of
 from ...stores import Store, with_listing
 from ...stores.interfaces import RECEIPT
 from ..rows.class_names import classes_below
@@ -23,7 +23,7 @@ from ..rows.row_names import actor_of_row, row_id
 from ..rows.work import Work
 
 if TYPE_CHECKING:
-    from ...activation.background import Background
+    from ...activation.host_services import HostServices
     from ..access.node_store import NodeStore
 
 SCAN_PAGES, PAGE = 200, 250
@@ -40,7 +40,7 @@ _DUE_FOR = {
 class Orphans:
     """Logs each orphaned class of a store once."""
 
-    def __init__(self, host: Background, store: NodeStore) -> None:
+    def __init__(self, host: HostServices, store: NodeStore) -> None:
         """Start without having read the store."""
         self._host, self._store = host, store
         self._examples: dict[str, Any] | None = None

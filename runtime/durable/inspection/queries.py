@@ -21,7 +21,7 @@ from .printed_values import value_of
 
 if TYPE_CHECKING:
     from ....actors.actor import ActorType
-    from ...activation.kinds import Kind
+    from ...activation.placement.hosted_classes import HostedClass
     from ..indexes.node_indexes import NodeIndexes
 
 TIMEOUT = 1.0
@@ -30,7 +30,7 @@ TIMEOUT = 1.0
 PAGE_BYTES = 1 << 20
 
 
-async def answer(indexes: NodeIndexes, kind: Kind, request: dict[str, Any]) -> dict[str, Any]:
+async def answer(indexes: NodeIndexes, kind: HostedClass, request: dict[str, Any]) -> dict[str, Any]:
     """Return ``lines`` of JSON and the ``after`` of the next request, or a ``count``."""
     if not kind.is_durable or not kind.traits.is_inspectable:
         raise ConfigError(f"{kind.name} is not one of the application's durable classes on node {indexes.host.node_id}")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from ....actors.messages import Message
 
 if TYPE_CHECKING:
-    from ...activation.kinds import Kind
+    from ...activation.placement.hosted_classes import HostedClass
 
 Arguments: TypeAlias = tuple[tuple[Any, ...], dict[str, Any]]
 
@@ -20,12 +20,12 @@ class RejectedError(Exception):
     """A message from SQL does not fit its target. Trying again is useless, so it is put aside at once."""
 
 
-def takes_sql(kind: Kind) -> bool:
+def takes_sql(kind: HostedClass) -> bool:
     """Return whether a class has any handler that SQL may reach."""
     return kind.is_here and any(message.is_from_sql for message in kind.actor.messages.values())
 
 
-def checked_call(kind: Kind, handler: str, body: bytes, read_json: JsonReader) -> tuple[Message, Arguments]:
+def checked_call(kind: HostedClass, handler: str, body: bytes, read_json: JsonReader) -> tuple[Message, Arguments]:
     """Return the message and the arguments of a call from SQL to a class that is here, or raise `RejectedError`."""
     message = kind.actor.messages.get(handler)
     if message is None:

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ...activation.delivery import Delivery
+from ...activation.messages.delivery import DeliveryAttempt
 from ..turn.transaction import transact
 
 if TYPE_CHECKING:
-    from ...activation.envelope import Envelope
+    from ...activation.messages.envelope import Envelope
     from ..turn.cell import TransactionalCell
     from .relay import Relay
 
 
-async def run_sent_message(relay: Relay, cell: TransactionalCell, delivery: Delivery, envelope: Envelope) -> None:
+async def run_sent_message(
+    relay: Relay, cell: TransactionalCell, delivery: DeliveryAttempt, envelope: Envelope
+) -> None:
     """Run a sent message unless it was handled before, and save the new receipt with its effect."""
     if delivery.is_held_up():
         delivery.end_with(("the message before it has not taken effect", False))
@@ -41,6 +43,6 @@ async def run_sent_message(relay: Relay, cell: TransactionalCell, delivery: Deli
 
 async def prefetch_receipts(relay: Relay, cell: TransactionalCell, envelopes: list[Envelope]) -> None:
     """Read the receipts of several messages that share a commit."""
-    if senders := [one.sink.sender for one in envelopes if isinstance(one.sink, Delivery)]:
+    if senders := [one.sink.sender for one in envelopes if isinstance(one.sink, DeliveryAttempt)]:
         await cell.open_items().load_receipts(senders)
         await relay.look_ahead(cell, (one.sink for one in envelopes), cell.open_items().lacks_receipt)

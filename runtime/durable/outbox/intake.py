@@ -7,8 +7,8 @@ from contextvars import Context
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from ...activation.delivery import Delivery
-from ...activation.envelope import Envelope
+from ...activation.messages.delivery import DeliveryAttempt
+from ...activation.messages.envelope import Envelope
 from ..turn.savepoint import SHARED_MAX
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ class _Door:
 
     def __init__(self) -> None:
         self.inside = 0
-        self.waiting: deque[tuple[Delivery, Envelope]] = deque()
+        self.waiting: deque[tuple[DeliveryAttempt, Envelope]] = deque()
 
 
 class Intake:
@@ -40,9 +40,9 @@ class Intake:
     def __init__(self) -> None:
         """Start without any."""
         self._doors: dict[Cell, _Door] = {}
-        self._inside: dict[Delivery, Cell] = {}
+        self._inside: dict[DeliveryAttempt, Cell] = {}
 
-    def add(self, cell: Cell, delivery: Delivery, envelope: Envelope) -> None:
+    def add(self, cell: Cell, delivery: DeliveryAttempt, envelope: Envelope) -> None:
         """Queue a message now, or when its turn is near. `ended` must follow."""
         if envelope.message.is_side:  # it holds up nobody, however long it runs
             cell.host.admit(cell, envelope)
@@ -52,12 +52,12 @@ class Intake:
         self._doors[cell].waiting.append((delivery, envelope))
         self._let_in(cell)
 
-    def waiting_for(self, cell: Cell, most: int) -> list[Delivery]:
+    def waiting_for(self, cell: Cell, most: int) -> list[DeliveryAttempt]:
         """Return the first messages that wait to be let into a mailbox."""
         door = self._doors.get(cell)
         return [] if door is None else [delivery for delivery, _ in islice(door.waiting, most)]
 
-    def ended(self, delivery: Delivery) -> None:
+    def ended(self, delivery: DeliveryAttempt) -> None:
         """Note the end of a delivery."""
         if (cell := self._inside.pop(delivery, None)) is None:
             return

@@ -38,8 +38,8 @@ from ....actors.method_names import own_message
 from ....actors.ref import POOL, ActorRef, display
 from ....actors.signatures import why_not_bound
 from ....actors.verbs import message_parts
-from ...activation.context import ActivationContext
-from ...activation.delivery import Delivery
+from ...activation.context.activation_context import ActivationContext
+from ...activation.messages.delivery import DeliveryAttempt
 from ..rows.row_items import OUTBOX, Extent, RowItems, decode, encode
 from ..rows.row_names import row_id
 from ..turn.participant import TurnParticipant
@@ -320,7 +320,7 @@ class Outbox(TurnParticipant):
                     count += 1
         return count
 
-    def is_cancelled(self, delivery: Delivery) -> bool:
+    def is_cancelled(self, delivery: DeliveryAttempt) -> bool:
         """Return whether a message comes from this outbox, and `cancel` has reached it."""
         sent = self._stored.get(delivery.number)
         return sent is not None and sent.id == delivery.message_id.removesuffix(_CANCELLED) + _CANCELLED

@@ -21,8 +21,8 @@ from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, MailboxFull, NotAllowed, RingcastError, StoreError
 
 from ....actors.ref import ActorRef, display, is_spawned
-from ...activation.delivery import Delivery, Failure
-from ...activation.envelope import Envelope
+from ...activation.messages.delivery import DeliveryAttempt, DeliveryFailure
+from ...activation.messages.envelope import Envelope
 from ...stores import enqueued_items
 from ...stores.interfaces import RECEIPT
 from ...transport import rpc
@@ -39,7 +39,7 @@ from .outbox import Outbox, Sent
 if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
-    from ...activation.kinds import Kind
+    from ...activation.placement.hosted_classes import HostedClass
     from ...stores import Claimed
     from ..access.node_store import NodeStore
     from ..turn.cell import TransactionalCell
@@ -58,7 +58,7 @@ AHEAD = 64
 """The waiting messages whose receipts and senders a target reads at once."""
 
 
-class Mail(Delivery):
+class Mail(DeliveryAttempt):
     """The delivery of a message from an outbox.
 
     Attributes:
@@ -69,7 +69,7 @@ class Mail(Delivery):
     __slots__ = ("is_rejected", "origin")
 
     def __init__(self, origin: Origin | None, *parts: Any) -> None:
-        """See `Delivery` for the other arguments."""
+        """See `DeliveryAttempt` for the other arguments."""
         super().__init__(*parts)
         self.origin = origin
         self.is_rejected = False
@@ -119,7 +119,7 @@ class Relay(DurableFeature):
         self.delivered = 0
         self.survived: OrderedDict[str, int] = OrderedDict()
         self._host, self._store = host, store
-        self._running: dict[str, Delivery] = {}
+        self._running: dict[str, DeliveryAttempt] = {}
         self._intake = Intake()
         self._recent: OrderedDict[str, None] = OrderedDict()
         self._waiting: dict[asyncio.Future[None], float] = {}
@@ -217,12 +217,12 @@ class Relay(DurableFeature):
 
     # ---- on the target's node ----------------------------------------------------------------------
 
-    async def is_waiting(self, delivery: Delivery) -> bool:
+    async def is_waiting(self, delivery: DeliveryAttempt) -> bool:
         """Return whether a message is still in its sender's row. Call it only after missing its receipt."""
         assert isinstance(delivery, Mail)
         return await self._holds(delivery.origin, delivery.sender, delivery.number)
 
-    def note_origin(self, delivery: Delivery) -> None:
+    def note_origin(self, delivery: DeliveryAttempt) -> None:
         """Remember where a message is stored whose receipt was saved."""
         if self.senders is not None and isinstance(delivery, Mail) and delivery.origin is not None:
             self.senders.note_origin(delivery.sender, delivery.origin[0], delivery.number)
@@ -244,7 +244,7 @@ class Relay(DurableFeature):
         if len(firsts) > 1:  # the tasks must not belong to the running turn
             await Context().run(asyncio.gather, *map(look, firsts.values()))
 
-    async def prepare(self, cell: TransactionalCell, delivery: Delivery) -> None:
+    async def prepare(self, cell: TransactionalCell, delivery: DeliveryAttempt) -> None:
         """In the turn of a message from a new sender, read at once what it and those behind it need."""
         if behind := self._intake.waiting_for(cell, AHEAD):
             items, mails = cell.open_items(), [delivery, *behind]
@@ -265,7 +265,7 @@ class Relay(DurableFeature):
     ) -> list[Any]:
         kind = self._host.kinds.learn(name, blob)
         end = monotonic() + min(self._system.timeout / 2, ANSWER)  # the sender's next call finds what still runs
-        begun: dict[str, Delivery] = {}
+        begun: dict[str, DeliveryAttempt] = {}
         for done, (number, id, method, packed) in enumerate(messages):
             if id in self._recent:
                 continue
@@ -292,15 +292,15 @@ class Relay(DurableFeature):
 
     def _begin_shared(
         self,
-        kind: Kind,
+        kind: HostedClass,
         key: Any,
         origin: Origin | None,
         sender: str,
         messages: Iterable[list[Any]],
         traces: dict[str, str],
-    ) -> dict[str, Delivery]:
+    ) -> dict[str, DeliveryAttempt]:
         """Start the first messages of a batch together, as far as they can share a commit."""
-        begun: dict[str, Delivery] = {}
+        begun: dict[str, DeliveryAttempt] = {}
         before = None
         for number, id, method, packed in messages:
             if (
@@ -315,7 +315,7 @@ class Relay(DurableFeature):
             before = begun[id] = delivery
         return begun
 
-    async def _outcome(self, delivery: Delivery, end: float) -> tuple[Outcome | None, str]:
+    async def _outcome(self, delivery: DeliveryAttempt, end: float) -> tuple[Outcome | None, str]:
         """Wait for a delivery until the monotonic time `end`. The outcome is None if it has taken effect."""
         if not delivery.is_over:
             waiter = delivery.ended()
@@ -341,7 +341,7 @@ class Relay(DurableFeature):
 
     def _begin(
         self,
-        kind: Kind,
+        kind: HostedClass,
         key: Any,
         origin: Origin | None,
         id: str,
@@ -350,12 +350,12 @@ class Relay(DurableFeature):
         method: str,
         packed: bytes,
         trace: str | None,
-    ) -> Delivery:
+    ) -> DeliveryAttempt:
         """Start a message on its way into its target's mailbox, or fail it at once."""
         host, message, cell = self._host, kind.message(method), None
         failures = self._store.failures.count
 
-        def judge(error: BaseException) -> Failure:
+        def judge(error: BaseException) -> DeliveryFailure:
             is_ending = cell is not None and (cell.actor is None or cell.life.is_ending)
             is_outage = isinstance(error, StoreError) and self._store.failures.count != failures
             is_outage |= isinstance(error, CallError | StoreError) and kind.traits.fails_by_outage
@@ -388,7 +388,7 @@ class Relay(DurableFeature):
         self._intake.add(cell, delivery, Envelope(message, tuple(args), kwargs or None, delivery, trace=trace))
         return delivery
 
-    def _ended(self, delivery: Delivery) -> None:
+    def _ended(self, delivery: DeliveryAttempt) -> None:
         del self._running[delivery.message_id]
         self._intake.ended(delivery)
         if delivery.failure is None and not delivery.has_receipt:
@@ -396,7 +396,7 @@ class Relay(DurableFeature):
             if len(self._recent) > RECENT:
                 self._recent.popitem(last=False)
 
-    async def _reject(self, kind: Kind, key: Any, mail: Mail, end: float) -> Outcome | None:
+    async def _reject(self, kind: HostedClass, key: Any, mail: Mail, end: float) -> Outcome | None:
         """Give up a message from SQL that does not fit, unless it took effect under code that it did fit."""
         if takes_sql(kind) or not kind.is_durable:
             return await self._give_up(kind, key, mail.origin, mail.message_id, mail.sender, mail.number, end)
@@ -411,14 +411,14 @@ class Relay(DurableFeature):
         return None if (number, was_given_up) == (mail.number, False) or number > mail.number else Outcome.GIVEN_UP
 
     async def _give_up(
-        self, kind: Kind, key: Any, origin: Origin | None, id: str, sender: str, number: int, end: float
+        self, kind: HostedClass, key: Any, origin: Origin | None, id: str, sender: str, number: int, end: float
     ) -> Outcome | None:
         """Have a durable target record that a message will not take effect, unless another attempt has succeeded."""
         if not kind.is_durable:
             return Outcome.GIVEN_UP
         host = self._host
 
-        def judge(error: BaseException) -> Failure:
+        def judge(error: BaseException) -> DeliveryFailure:
             return "", False
 
         delivery = Mail(origin, host.node_id, id, sender, number, judge)
@@ -430,7 +430,7 @@ class Relay(DurableFeature):
             return Outcome.WAITS
         return (await self._outcome(delivery, end))[0]
 
-    def cell_of(self, kind: Kind, key: Any) -> Cell:
+    def cell_of(self, kind: HostedClass, key: Any) -> Cell:
         """Return the cell of a target, or raise `CallError` if this node is not the one to run it."""
         host, cell = self._host, kind.cells.get(key)
         if cell is None and not (host.is_leaving or host.router.stopped or is_spawned(key)):

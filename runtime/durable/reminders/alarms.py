@@ -19,7 +19,7 @@ from ..rows.agenda import Agenda
 
 if TYPE_CHECKING:
     from ...activation.host import Host
-    from ...activation.kinds import Kind
+    from ...activation.placement.hosted_classes import HostedClass
     from ..access.node_store import NodeStore
     from ..turn.cell import TransactionalCell
 
@@ -43,23 +43,23 @@ class Alarms:
     """Schedules work by Unix time.
 
     Attributes:
-        set_back: The seconds by which the date has been taken back so far; see `DateWatch`.
+        set_back: The seconds by which the date has been taken back so far; see `WallClock`.
     """
 
     def __init__(self, host: Host, store: NodeStore) -> None:
         """Start with nothing scheduled and no timer."""
         self._host, self._store = host, store
         self._callbacks: Agenda[Callable[[], None]] = Agenda()
-        self._idle: Agenda[tuple[Kind, Any]] = Agenda()
+        self._idle: Agenda[tuple[HostedClass, Any]] = Agenda()
         self._timer: asyncio.Handle | None = None
         self._armed_for = math.inf
         self.set_back = 0.0
         self._noted: deque[tuple[float, str, str]] = deque(maxlen=NOTED_MAX)
-        self.diverts: Callable[[Kind, Any], bool] = lambda kind, key: False
+        self.diverts: Callable[[HostedClass, Any], bool] = lambda kind, key: False
         """Takes over an actor that may be due only to expire, and returns whether it has."""
         self.is_diverted: Callable[[], bool] = lambda: False
         """Returns whether such work is under way."""
-        host.dates.listen(self._on_step)
+        host.wall_clock.listen(self._on_step)
 
     @property
     def earliest(self) -> float:
@@ -72,7 +72,7 @@ class Alarms:
 
     def note_set(self, actor: str, reminder: str) -> None:
         """Remember that a reminder was given a fixed time, which may have been computed from a wrong date."""
-        self._noted.append((self._host.dates.now(), actor, reminder))
+        self._noted.append((self._host.wall_clock.now(), actor, reminder))
 
     def _on_step(self, fall: float) -> None:
         """Set the timer anew. After a step back, have each actor look at its times."""
@@ -80,7 +80,7 @@ class Alarms:
             self.set_back += fall
             for callback in list(self._callbacks):
                 self._callbacks.put(callback, 0.0)
-            now = self._host.dates.now()
+            now = self._host.wall_clock.now()
             while self._noted and self._noted[-1][0] > now:
                 _, actor, reminder = self._noted.pop()
                 what = "a reminder was set while the date was ahead; if its time came from that date, it fires late"
@@ -98,7 +98,7 @@ class Alarms:
         """Remove a callback if it is scheduled."""
         self._callbacks.discard(callback)
 
-    def expect(self, kind: Kind, key: Any, due: float) -> None:
+    def expect(self, kind: HostedClass, key: Any, due: float) -> None:
         """Activate a keyed actor at the Unix time `due`, if this node still owns it then.
 
         Times more than `LOOKAHEAD` seconds away are left to a later poll.
@@ -107,7 +107,7 @@ class Alarms:
             self._idle.put((kind, key), due)
             self._arm(due)
 
-    def forget(self, kind: Kind, key: Any) -> None:
+    def forget(self, kind: HostedClass, key: Any) -> None:
         """Undo `expect`."""
         self._idle.discard((kind, key))
 
@@ -122,7 +122,7 @@ class Alarms:
             return
         if self._timer is not None:
             self._timer.cancel()
-        loop, wait = self._host.loop, due - self._host.dates.now()
+        loop, wait = self._host.loop, due - self._host.wall_clock.now()
         self._armed_for = due if wait > 0 else -math.inf
         if wait <= 0 and self._store.paced < STORE_REQUESTS_MAX:
             self._timer = loop.call_soon(self._ring, context=Context())
@@ -130,7 +130,7 @@ class Alarms:
             self._timer = loop.call_later(min(max(wait, MIN_DELAY), MAX_DELAY), self._ring, context=Context())
 
     def _ring(self) -> None:
-        now, self._armed_for = self._host.dates.now(), -math.inf
+        now, self._armed_for = self._host.wall_clock.now(), -math.inf
         try:
             for _ in range(BATCH if self._store.paced < STORE_REQUESTS_MAX else 1):
                 if (callback := self._callbacks.take(now)) is not None:
@@ -141,11 +141,11 @@ class Alarms:
             self._timer, self._armed_for = None, math.inf
             self._arm(self._first)
 
-    def _owns(self, kind: Kind, key: Any) -> bool:
+    def _owns(self, kind: HostedClass, key: Any) -> bool:
         host = self._host
         return kind.is_here and host.router.stopped is None and host.kinds.owner_or_none(kind, key) == host.node_id
 
-    def wake(self, kind: Kind, key: Any) -> None:
+    def wake(self, kind: HostedClass, key: Any) -> None:
         """Activate a keyed actor now, if this node owns it."""
         if not self._owns(kind, key):
             return

@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING
 
 from ringcast.clock import monotonic
 
-from ...activation.date_watch import STEP_MIN
+from ...activation.wall_clock import JUMP_MIN
 from ...stores import Claim, Outcome, Store, Write
 
 if TYPE_CHECKING:
-    from ...activation.date_watch import DateWatch
+    from ...activation.wall_clock import WallClock
 
 ROW = '["ringcast:latest-date"]'
 
@@ -29,7 +29,7 @@ HOLD = 300.0
 class DateMark:
     """One node's use of the mark."""
 
-    def __init__(self, dates: DateWatch, node: str) -> None:
+    def __init__(self, dates: WallClock, node: str) -> None:
         """Start without having seen a mark."""
         self._dates, self._node = dates, node
         self._seen = 0.0
@@ -46,9 +46,9 @@ class DateMark:
         """Find the mark in a poll. If a search should begin, return by how many seconds it is ahead, otherwise 0."""
         seen = next((-due for due, row in first_page if row == ROW), 0.0)
         ahead = seen - self._dates.latest()
-        if seen != self._seen or ahead < STEP_MIN:
+        if seen != self._seen or ahead < JUMP_MIN:
             self._seen, self._searched_at, self._is_spent = seen, None, False
-        if ahead < STEP_MIN or self._is_spent:
+        if ahead < JUMP_MIN or self._is_spent:
             return 0.0
         if self._searched_at is None:
             self._searched_at = monotonic()
@@ -60,14 +60,14 @@ class DateMark:
         """Raise the mark after a step, or remove it if it is spent. What fails is left to the next call."""
         dates = self._dates
         peak = dates.peak
-        if not (peak or self._is_spent or (dates.has_stepped and not self._seen)):  # this date may still be wrong
+        if not (peak or self._is_spent or (dates.has_jumped and not self._seen)):  # this date may still be wrong
             return
         claimed = await store.claim(Claim(ROW, uuid.uuid4().hex, 0, self._node))
         assert claimed is not None, "each claim is of a generation of its own"
         date = float(claimed.payload or 0.0)
         if self._is_spent and date == self._seen:
             date = 0.0
-        if dates.has_stepped:
+        if dates.has_jumped:
             date = max(date, peak, dates.now())
         payload, due = (repr(date).encode(), -date) if date else (None, None)
         if (

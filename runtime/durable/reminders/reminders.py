@@ -26,8 +26,8 @@ from ringcast.errors import CodecError, StoreError
 from ....actors.blame import Blame, blame
 from ....actors.method_names import own_message
 from ....actors.reminders import At, Schedule
-from ...activation.envelope import Envelope
-from ...activation.timers import require_arguments
+from ...activation.context.timers import require_arguments
+from ...activation.messages.envelope import Envelope
 from ..rows.agenda import Agenda
 from ..rows.reminder_table import NO_REMINDERS, Reminder, ReminderTable
 from ..rows.row_format import pages_of, with_pages, with_reminders
@@ -249,13 +249,13 @@ class Reminders(TurnParticipant):
             args = cast("tuple[Any, ...]", codec.copy(args))
         except CodecError:
             raise codec.explain(args, "args") from None
-        reminder = Reminder.at(name, when, cell.host.dates.now(), message.name, args)
+        reminder = Reminder.at(name, when, cell.host.wall_clock.now(), message.name, args)
         if reminder.every is None:
             old = self.known.get(name)
             is_same = old is not None and replace(reminder, misfire=old.misfire) == old
             reminder = old if old and is_same else replace(reminder, misfire=f"once@{cell.row.version}")
         self.keep(reminder)
-        if cell.host.dates.has_stepped and isinstance(when, At) and cell.kind.traits.is_guarded:
+        if cell.host.wall_clock.has_jumped and isinstance(when, At) and cell.kind.traits.is_guarded:
             self._alarms.note_set(cell.name, name)
         if cell.host.tracer is not None:
             causes = self._causes or {}
@@ -304,7 +304,7 @@ class Reminders(TurnParticipant):
 
     def _follow_date(self) -> None:
         """Bring forward what was planned at a date that has been taken back."""
-        cell, set_back, now = self._cell, self._alarms.set_back, self._cell.host.dates.latest()
+        cell, set_back, now = self._cell, self._alarms.set_back, self._cell.host.wall_clock.latest()
         for name in list(self._pauses) if self._set_back is not None else ():
             self._pauses.put(name, self._pauses[name][0] - (set_back - (self._set_back or 0.0)))
         self._set_back = set_back
@@ -317,7 +317,7 @@ class Reminders(TurnParticipant):
 
     def needs_restart(self, reminder: Reminder) -> bool:
         """Return whether a reminder's next tick only plans it anew."""
-        return reminder.every is not None and reminder.needs_restart(self._cell.host.dates.latest())
+        return reminder.every is not None and reminder.needs_restart(self._cell.host.wall_clock.latest())
 
     def disarm(self) -> None:
         """Cancel the alarm."""
@@ -327,7 +327,7 @@ class Reminders(TurnParticipant):
 
     def _fire(self) -> None:
         """Put some of the ticks that are due into the mailbox."""
-        cell, now = self._cell, self._cell.host.dates.now()
+        cell, now = self._cell, self._cell.host.wall_clock.now()
         if cell.life.is_ending:
             return
         if not cell.host.gate.is_open:
@@ -370,7 +370,7 @@ class Reminders(TurnParticipant):
 
     async def run_tick(self, name: str, envelope: Envelope) -> None:
         """Run a reminder's tick, and save its next due time in the same transaction."""
-        cell, now = self._cell, self._cell.host.dates.now()
+        cell, now = self._cell, self._cell.host.wall_clock.now()
         try:
             reminder = self.due_by(name, envelope, now)
             if reminder is None:
@@ -422,7 +422,7 @@ class Reminders(TurnParticipant):
         self.failures[name] = Failure(times, why)
         cell = self._cell
         pause = cell.kind.actor.options.supervision.backoff.delay(times, cell.host.rng)
-        self._pauses.put(name, self._cell.host.dates.now() + pause)
+        self._pauses.put(name, self._cell.host.wall_clock.now() + pause)
         return pause
 
     def raised(self, name: str, method: str, error: Exception) -> None:
@@ -459,7 +459,7 @@ class Reminders(TurnParticipant):
         """Take the ticks out of the mailbox, and fire them again after a pause, if this activation lives on."""
         if self.ticks:
             for name in self.ticks:
-                self._pauses.put(name, self._cell.host.dates.now() + seconds)
+                self._pauses.put(name, self._cell.host.wall_clock.now() + seconds)
             self.forget_ticks()
             if self._cell.actor is not None:
                 self.arm()

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from ringcast.clock import boot_time, monotonic, unix_time
 from ringcast.errors import NodeStopped, RingcastError, StoreError, Unreachable
 
-from ...activation.date_watch import STEP_MIN
+from ...activation.wall_clock import JUMP_MIN
 from ...transport import rpc
 from .rules import agreed
 
@@ -28,7 +28,7 @@ PEERS = 4
 """The most members that are asked."""
 
 TIMEOUT = 1.0
-"""Seconds for a witness to answer. This bounds the error of its date, which must stay below `STEP_MIN`."""
+"""Seconds for a witness to answer. This bounds the error of its date, which must stay below `JUMP_MIN`."""
 
 FRESH, STALE = 5.0, 60.0
 """Seconds for which the answers serve for a deletion, and for a save."""
@@ -54,13 +54,13 @@ class AgreedDate:
 
     def earliest(self) -> float:
         """Return the Unix time that has surely come, as far as the witnesses were asked."""
-        return min(self._host.dates.earliest(), time.time() + self._leads()[0])
+        return min(self._host.wall_clock.earliest(), time.time() + self._leads()[0])
 
     def latest(self) -> float:
         """Return the Unix time from which a span is to count."""
         if monotonic() > self._asked_at + STALE:
             self._ask()
-        return max(self._host.dates.latest(), time.time() + self._leads()[1])
+        return max(self._host.wall_clock.latest(), time.time() + self._leads()[1])
 
     async def known(self) -> None:
         """Wait until the witnesses were asked once."""
@@ -69,13 +69,13 @@ class AgreedDate:
 
     async def has_passed(self, due: float) -> bool:
         """Return whether a Unix time has surely come. If this node thinks so, it asks the witnesses."""
-        if due <= self._host.dates.earliest() and monotonic() > self._asked_at + FRESH:
+        if due <= self._host.wall_clock.earliest() and monotonic() > self._asked_at + FRESH:
             await asyncio.wait([self._ask()])
         return due <= self.earliest()
 
     def _leads(self) -> tuple[float, float]:
         own = unix_time() - boot_time()
-        return agreed([None if one is None else one - own for one in self._offsets.values()], STEP_MIN)
+        return agreed([None if one is None else one - own for one in self._offsets.values()], JUMP_MIN)
 
     def _ask(self) -> asyncio.Task[None]:
         if self._asking is None or self._asking.done():

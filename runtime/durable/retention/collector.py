@@ -35,7 +35,7 @@ from .rules import SPAN, may_remove_row
 
 if TYPE_CHECKING:
     from ...activation.host import Host
-    from ...activation.kinds import Kind
+    from ...activation.placement.hosted_classes import HostedClass
     from ..access.node_store import NodeStore
 
 K = TypeVar("K")
@@ -92,7 +92,7 @@ class Collector:
         """Work on the node's open store."""
         self.store, self.senders = store, Senders(store, node_store.codec)
         self._host, self._node_store = host, node_store
-        self._rows: _Noted[str, tuple[Kind, Any]] = _Noted(ROUND)
+        self._rows: _Noted[str, tuple[HostedClass, Any]] = _Noted(ROUND)
         self._receipts: _Noted[tuple[str, str], bytes] = _Noted(RECEIPT_REST)
         self._put_off: dict[str, Row] = {}
         self._next_walk = 0.0
@@ -112,7 +112,7 @@ class Collector:
     def _has_work(self) -> bool:
         return bool(self._rows.waiting or self._receipts.waiting or self._put_off)
 
-    def note_row(self, row: str, kind: Kind, key: Any) -> None:
+    def note_row(self, row: str, kind: HostedClass, key: Any) -> None:
         """Remove an actor's row soon, if it is empty then and the actor has ended."""
         self._rows.add(row, (kind, key))
         self.resume()
@@ -190,7 +190,7 @@ class Collector:
         if lacking := self.lacking:
             raise StoreError(f"node {lacking[0]} runs an earlier release of ringcast", certainty=NOT_SENT)
 
-    async def _remove_rows(self, noted: dict[str, tuple[tuple[Kind, Any], int]]) -> None:
+    async def _remove_rows(self, noted: dict[str, tuple[tuple[HostedClass, Any], int]]) -> None:
         """Remove the rows that are empty. Leave only those in `noted` that are worth another look."""
         empty: list[Row] = []
         for ids in _batches(list(noted)):
@@ -222,7 +222,7 @@ class Collector:
             removed += await self.store.remove_rows([(row.id, row.ver) for row in rows])
         return removed
 
-    def _is_unused(self, row: Row, kind: Kind, key: Any) -> bool:
+    def _is_unused(self, row: Row, kind: HostedClass, key: Any) -> bool:
         host = self._host
         if row.schema and self._node_store.has_former_names(kind.actor, key):  # it hides their states
             return False
@@ -231,7 +231,7 @@ class Collector:
         claimant = row.owner.partition(" ")[0]
         return may_remove_row(claimant, host.node_id, host.kinds.members, is_owner=is_owner, is_active=is_active)
 
-    def _owns(self, kind: Kind, key: Any) -> bool:
+    def _owns(self, kind: HostedClass, key: Any) -> bool:
         return not is_spawned(key) and self._host.kinds.owner_or_none(kind, key) == self._host.node_id
 
     async def _remove_all_receipts(self) -> None:
@@ -281,7 +281,7 @@ class Collector:
         self._next_walk = monotonic() + WALK_PRICE * (pages.pages - 1)
 
 
-def _is_ending(kind: Kind, key: Any) -> bool:
+def _is_ending(kind: HostedClass, key: Any) -> bool:
     return (cell := kind.cells.get(key)) is not None and cell.life.is_ending
 
 

@@ -33,7 +33,7 @@ from .time_to_live import TimeToLive
 if TYPE_CHECKING:
     from ....actors.actor import ActorType
     from ...activation.host import Host
-    from ...activation.kinds import Kind
+    from ...activation.placement.hosted_classes import HostedClass
     from ...stores import Claimed
     from ..durable_cell import DurableCell
     from ..turn.cell import TransactionalCell
@@ -57,10 +57,10 @@ class Expiry:
     def __init__(self, retention: Retention) -> None:
         """Start without work."""
         self._retention, self._host, self._store = retention, retention.host, retention.store
-        self._waiting: dict[tuple[Kind, Any], bool] = {}
-        self._in_hand: set[tuple[Kind, Any]] = set()
+        self._waiting: dict[tuple[HostedClass, Any], bool] = {}
+        self._in_hand: set[tuple[HostedClass, Any]] = set()
         self._workers = self._reading = 0
-        self._walks: dict[Kind, bool] = {}
+        self._walks: dict[HostedClass, bool] = {}
         """The classes whose rows are being walked, with whether another walk must follow."""
         self.date, self.alarms = AgreedDate(self._host, self._store), retention.alarms
         self._unlogged = Counter[str]()
@@ -94,7 +94,7 @@ class Expiry:
 
     async def is_behind(self, actor: ActorType) -> bool:
         """Return whether a class may have states that have expired, and are not deleted yet."""
-        page = await self._store.index_store().due(self._host.dates.earliest(), (EARLIEST_DATE, ""), _OVERDUE_PAGE)
+        page = await self._store.index_store().due(self._host.wall_clock.earliest(), (EARLIEST_DATE, ""), _OVERDUE_PAGE)
         return len(page) == _OVERDUE_PAGE or any(row.startswith(row_prefix(stored_name(actor))) for _, row in page)
 
     # ---- deleting ----------------------------------------------------------------------------------
@@ -114,7 +114,7 @@ class Expiry:
         cell.join(TimeToLive(self, cell, span, due))
         return claimed
 
-    def note_deletion(self, kind: Kind) -> None:
+    def note_deletion(self, kind: HostedClass) -> None:
         """Count a state that has expired. The log gets no key, because that may be what had to go."""
         self._retention.expired += 1
         is_logging = kind.name in self._unlogged
@@ -122,7 +122,7 @@ class Expiry:
         if not is_logging:
             self._host.background(self._keep_logging(kind.name))
 
-    def warn_of_background_call(self, kind: Kind) -> None:
+    def warn_of_background_call(self, kind: HostedClass) -> None:
         """Warn, once for each class, that a state has expired under a call which may still write to it."""
         if kind.name not in self._warned_classes:
             self._warned_classes.add(kind.name)
@@ -139,7 +139,7 @@ class Expiry:
             await asyncio.sleep(LOG_INTERVAL)
         del self._unlogged[name]
 
-    def look(self, kind: Kind, key: Any, *, is_due: bool = True) -> None:
+    def look(self, kind: HostedClass, key: Any, *, is_due: bool = True) -> None:
         """Expire an actor, or correct its row's `due`. If it `is_due` for another reason, activate it."""
         self._waiting[kind, key] = is_due or self._waiting.get((kind, key), False)
         if self._workers < WORKERS:
@@ -163,14 +163,14 @@ class Expiry:
         finally:
             self._workers -= 1
 
-    def walk(self, kind: Kind) -> None:
+    def walk(self, kind: HostedClass) -> None:
         """Look at the rows of a class whose `due` may not stand for its span, if this node owns them."""
         is_walking = kind in self._walks
         self._walks[kind] = True
         if not is_walking:
             self._host.background(self._keep_walking(kind))
 
-    async def _keep_walking(self, kind: Kind) -> None:
+    async def _keep_walking(self, kind: HostedClass) -> None:
         while self._walks[kind]:
             self._walks[kind] = False
             self._reading += 1
@@ -185,7 +185,7 @@ class Expiry:
             await asyncio.sleep(pause)
         del self._walks[kind]
 
-    async def _walk(self, store: IndexStore, kind: Kind) -> None:
+    async def _walk(self, store: IndexStore, kind: HostedClass) -> None:
         host, span = self._host, self._store.span_of(kind.actor)
         async for page in scan.heads(store, row_prefix(stored_name(kind.actor)), is_paced=True):
             keys = {head[0]: found[1] for head in page if head[4] and (found := actor_of_row(head[0]))}
@@ -198,7 +198,7 @@ class Expiry:
                 await asyncio.sleep(0.01)
 
 
-def _owns(host: Host, kind: Kind, key: Any) -> bool:
+def _owns(host: Host, kind: HostedClass, key: Any) -> bool:
     return host.kinds.owner_or_none(kind, key) == host.node_id
 
 

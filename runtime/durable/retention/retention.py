@@ -14,7 +14,7 @@ from ..turn.participant import DurableFeature
 if TYPE_CHECKING:
     from ....actors.ref import ActorRef
     from ...activation.host import Host
-    from ...activation.kinds import Kind
+    from ...activation.placement.hosted_classes import HostedClass
     from ...stores import Claimed, Store
     from ..access.node_store import NodeStore
     from ..indexes.indexing import Indexing
@@ -89,7 +89,7 @@ class Retention(DurableFeature):
         self.alarms.is_diverted = lambda: expiry.is_busy
         return expiry
 
-    def _diverts(self, kind: Kind, key: Any) -> bool:
+    def _diverts(self, kind: HostedClass, key: Any) -> bool:
         if self.store.store_id is None or self.store.span_of(kind.actor) is None:
             return False
         self.expiry.look(kind, key)

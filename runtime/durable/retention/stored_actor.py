@@ -24,7 +24,7 @@ from ..workflows.history.reader import stored_runs
 
 if TYPE_CHECKING:
     from ....discovery.member import View
-    from ...activation.kinds import Kind
+    from ...activation.placement.hosted_classes import HostedClass
     from ..durable_cell import DurableCell
     from .retention import Retention
 
@@ -40,7 +40,7 @@ SWEEP_SECONDS = 0.5
 class StoredActor:
     """Access to one row from outside its activations."""
 
-    def __init__(self, retention: Retention, kind: Kind, key: Any) -> None:
+    def __init__(self, retention: Retention, kind: HostedClass, key: Any) -> None:
         """Raise `ConfigError` unless `kind` is a durable class of the application."""
         host, store = retention.host, retention.store
         if not kind.is_durable or not kind.traits.is_inspectable:

@@ -21,7 +21,7 @@ from ...codec.codec import Codec
 from .class_names import by_value_class
 
 if TYPE_CHECKING:
-    from ...activation.kinds import Kinds
+    from ...activation.placement.hosted_classes import HostedClasses
 
 _BY_VALUE = re.compile(r"([^@]+@[0-9a-f]{16})(?:=(.+))?", re.DOTALL)
 
@@ -29,7 +29,7 @@ _BY_VALUE = re.compile(r"([^@]+@[0-9a-f]{16})(?:=(.+))?", re.DOTALL)
 class StoredRefs:
     """Converts the refs of one node to and from their stored form."""
 
-    def __init__(self, kinds: Kinds) -> None:
+    def __init__(self, kinds: HostedClasses) -> None:
         """Work with the node's classes and view."""
         self._kinds = kinds
         self._given: dict[str, str] = {}
@@ -59,7 +59,7 @@ class StoredRefs:
         return [name, kinds.wire_key(ref._key), ref._node]
 
     def loaded(self, parts: list[Any]) -> ActorRef:
-        """Return the ref of a stored form. Raise as `Kinds.ref_from_wire` does."""
+        """Return the ref of a stored form. Raise as `HostedClasses.ref_from_wire` does."""
         name, key, node = parts
         if type(name) is str and len(name) <= NAME_MAX and node is None and (found := _BY_VALUE.fullmatch(name)):
             name = self._present_name(name, found[1], found[2])

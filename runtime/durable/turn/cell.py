@@ -18,10 +18,10 @@ from ringcast.errors import NOT_SENT, Certainty, ConfigError, RingcastError, Sto
 from ....actors.actor import Actor
 from ....actors.turn import IN_A_METHOD, Turn, current_turn, refuse_between_steps
 from ...activation.cell import NOT_NOW, Cell
-from ...activation.context import open_transaction
-from ...activation.delivery import Delivery, Unanswered
-from ...activation.envelope import Envelope
-from ...activation.handler_tasks import GuardedCoroutine
+from ...activation.context.activation_context import open_transaction
+from ...activation.messages.delivery import DeliveryAttempt, WorkflowSink
+from ...activation.messages.envelope import Envelope
+from ...activation.tasks.handler_tasks import GuardedCoroutine
 from ...stores import Claimed
 from ..rows.row_items import RowItems
 from .maintenance import MaintenanceTurns
@@ -34,7 +34,7 @@ from .transaction import Transaction, transact
 
 if TYPE_CHECKING:
     from ...activation.host import Host
-    from ...activation.kinds import Kind
+    from ...activation.placement.hosted_classes import HostedClass
     from ..access.node_store import NodeStore
 
 P = TypeVar("P", bound=TurnParticipant)
@@ -78,7 +78,9 @@ class TransactionalCell(Cell):
         "transaction",
     )
 
-    def __init__(self, store: NodeStore, features: Sequence[DurableFeature], host: Host, kind: Kind, key: Any) -> None:
+    def __init__(
+        self, store: NodeStore, features: Sequence[DurableFeature], host: Host, kind: HostedClass, key: Any
+    ) -> None:
         super().__init__(host, kind, key)
         self.transaction = None  # pyright: ignore[reportIncompatibleVariableOverride]
         self.shared = None  # pyright: ignore[reportIncompatibleVariableOverride]
@@ -122,7 +124,7 @@ class TransactionalCell(Cell):
 
     # ---- beginning -------------------------------------------------------------------------------
 
-    async def _prepare(self) -> bool:
+    async def prepare_start(self) -> bool:
         """Claim the row; return False if the actor cannot start now."""
         self.row.is_stale = self._is_renewed = False
         self.state, self.items, self.participants = StateTracker(self), None, ()
@@ -138,7 +140,7 @@ class TransactionalCell(Cell):
             if isinstance(error, StoreError):
                 refusal = self.failure(f"{what}. Nothing was done: the call can be made again", type(error))
                 refusal.is_transient = True
-            self.refuse_rest(lambda envelope: refusal)
+            self.refuse_waiting(lambda envelope: refusal)
             self.life.start_at(monotonic() + CLAIM_RETRY_DELAY)
             return False
         return self._claimed is not None
@@ -151,10 +153,10 @@ class TransactionalCell(Cell):
             claimed = loaded
         return claimed
 
-    def _next_epoch(self) -> int:
+    def next_epoch(self) -> int:
         return self.row.version
 
-    async def _run_on_start(self, actor: Actor) -> None:
+    async def run_on_start(self, actor: Actor) -> None:
         turn = current_turn.get()
         assert turn is not None
         await transact(self, actor.on_start(), turn.envelope)
@@ -166,7 +168,7 @@ class TransactionalCell(Cell):
         """Start a turn inline like `Cell.run_now`, unless the state must first be loaded again or checked."""
         if self.row.is_stale or self.is_dormant or (self.state.has_unchecked_reads and not envelope.message.is_side):
             return NOT_NOW
-        if self.host.turns_away is not None:  # `Host.admit` decides
+        if self.host.refuse_if_store_is_late is not None:  # `Host.admit` decides
             return NOT_NOW
         if self.guard_start is not None and self.guard_start():
             return NOT_NOW
@@ -177,8 +179,8 @@ class TransactionalCell(Cell):
         if self.guard_start is None or not self.guard_start() or self.task is None:
             super().start()
 
-    def _note_miss(self) -> None:
-        super()._note_miss()
+    def record_missed_deadline(self) -> None:
+        super().record_missed_deadline()
         if self.is_saving:
             self.store.saves.missed()
 
@@ -201,7 +203,7 @@ class TransactionalCell(Cell):
             if message.streams and message.name in self.kind.actor.verbs:  # it runs none of the actor's code
                 return self.invoke(envelope)
             return self.read_guard.run(super().run_handler, envelope)
-        if isinstance(sink, Delivery) and not sink.sender:  # the work of `MaintenanceTurns.run`
+        if isinstance(sink, DeliveryAttempt) and not sink.sender:  # the work of `MaintenanceTurns.run`
             return _run_work(self, envelope)
         return self._recorded_turn(envelope) or transact(self, super().run_handler(envelope), envelope)
 
@@ -227,16 +229,16 @@ class TransactionalCell(Cell):
     async def prefetch(self, envelopes: list[Envelope]) -> None:
         """Read at once what several turns that share a commit would each read. It may raise `StoreError`."""
 
-    def _can_share(self, envelope: Envelope, following: Envelope) -> bool:
+    def can_share_commit(self, envelope: Envelope, following: Envelope) -> bool:
         return self.may_share(following) and self.may_share(envelope)
 
-    async def _share(self, envelope: Envelope) -> bool:
+    async def run_shared_commit(self, envelope: Envelope) -> bool:
         return await SharedCommit(self).run(envelope)
 
-    def note_task_step(self) -> None:
+    def record_task_step(self) -> None:
         """Record that a task which a writing turn started is about to run."""
         if self.transaction is None or self.is_saving:
-            self.state.note_task_step()
+            self.state.record_task_step()
         elif open_transaction() is not self.transaction:
             is_own_block = self.requests and self.requests[0].task is asyncio.current_task()  # about to enter it
             self.transaction.has_company |= not is_own_block
@@ -248,7 +250,7 @@ class TransactionalCell(Cell):
     def is_in_plain_step(self) -> bool:
         """Return whether the running code is a step of a run that holds no turn."""
         turn = current_turn.get()
-        if turn is None or not isinstance(turn.envelope.sink, Unanswered):
+        if turn is None or not isinstance(turn.envelope.sink, WorkflowSink):
             return False
         return turn.envelope.message.options.background and not self.is_in_transaction()
 
@@ -306,16 +308,16 @@ class TransactionalCell(Cell):
         """Whether the actor exists, and its state is known to match its row."""
         return self.actor is not None and not self.life.is_fenced and not self.row.is_stale
 
-    def raised(self, envelope: Envelope, error: BaseException) -> bool:
-        """Handle a turn's error like `Cell.raised`, and end a stale activation so that the row is claimed again.
+    def report_error(self, envelope: Envelope, error: BaseException) -> bool:
+        """Handle a turn's error like `Cell.report_error`, and end a stale activation so that the row is claimed again.
 
         For a keyed actor, being fenced does not count as a failure: it is reactivated without a backoff.
         """
         if not self.row.is_stale or self._is_renewed:
-            return super().raised(envelope, error)
+            return super().report_error(envelope, error)
         sink = envelope.sink
         if self.spawn_state is not None:
-            if not super().raised(envelope, error):
+            if not super().report_error(envelope, error):
                 self.host.failed(self, error, envelope)
             return True
         self.host.log.warning("an activation ends because another may own its row", actor=self.name, error=str(error))

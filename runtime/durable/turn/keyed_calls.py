@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import CodecError, WrongArguments
 
-from ...activation.envelope import Envelope
-from ...activation.idempotency import KEEP, OTHER_ARGUMENTS, Remembered, is_step_ask
-from ...activation.retried_arguments import is_retry
+from ...activation.messages.envelope import Envelope
+from ...activation.messages.idempotency import OTHER_ARGUMENTS, REPLY_TTL, IdempotentCall, is_step_ask
+from ...activation.messages.retried_arguments import is_retry
 from ...stores import Reply
 from ..rows.row_names import reply_key
 from .step_receipts import STEP_RECEIPT, StepAsk, lift_deadline, reply_in_receipt, stage_receipt
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from .cell import TransactionalCell
 
 
-async def run_keyed(cell: TransactionalCell, sink: Remembered, envelope: Envelope) -> Any:
+async def run_keyed(cell: TransactionalCell, sink: IdempotentCall, envelope: Envelope) -> Any:
     """Answer a call that has an idempotency key from its stored reply, or run its handler and store the reply.
 
     Args:
@@ -44,7 +44,7 @@ async def run_keyed(cell: TransactionalCell, sink: Remembered, envelope: Envelop
     def encode_reply(value: Any) -> Reply:
         """Return what the transaction stores of the handler's result. Raising here undoes the handler's changes."""
         try:
-            reply = _new_reply(cell, key, [sink.arguments, value], KEEP)
+            reply = _new_reply(cell, key, [sink.arguments, value], REPLY_TTL)
         except CodecError as error:
             assert cell.transaction is not None
             why = f"its reply cannot be stored with its key: {error}"
@@ -80,7 +80,7 @@ async def prefetch_replies(cell: TransactionalCell, envelopes: list[Envelope]) -
     reply_keys: list[str] = []
     receipt_keys: list[str] = []
     for envelope in envelopes:
-        if not isinstance(envelope.sink, Remembered):  # It has no idempotency key.
+        if not isinstance(envelope.sink, IdempotentCall):  # It has no idempotency key.
             continue
         key = reply_key(envelope.message.name, envelope.sink.key)
         if cell.row.may_have_reply(key):
@@ -115,12 +115,12 @@ def stored_result(
 
 def _new_reply(cell: TransactionalCell, key: str, parts: list[object], seconds: float) -> Reply:
     """Encode a reply that expires after `seconds`. A recent jump of the wall clock backwards does not shorten that."""
-    expires = cell.host.dates.latest() + seconds
+    expires = cell.host.wall_clock.latest() + seconds
     return Reply(key, cell.store.codec.pack(parts), expires)
 
 
 async def stored_reply(
-    cell: TransactionalCell, sink: Remembered, envelope: Envelope, *, raises: bool = True
+    cell: TransactionalCell, sink: IdempotentCall, envelope: Envelope, *, raises: bool = True
 ) -> tuple[Any] | None:
     """Return ``(result,)`` if an earlier call with the same idempotency key has a stored reply, and otherwise None.
 
@@ -156,7 +156,7 @@ async def _read_reply(cell: TransactionalCell, key: str) -> bytes | None:
     return None
 
 
-def check_same_arguments(cell: TransactionalCell, arguments: Any, sink: Remembered, envelope: Envelope) -> None:
+def check_same_arguments(cell: TransactionalCell, arguments: Any, sink: IdempotentCall, envelope: Envelope) -> None:
     """Raise `WrongArguments` if a call reuses an idempotency key with other arguments than the first call had.
 
     `arguments` is the stored digest of the first call's arguments.

@@ -18,7 +18,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import CodecError, StoreError
 
 from ...activation.cell import UPKEEP
-from ...activation.delivery import Delivery
+from ...activation.messages.delivery import DeliveryAttempt
 
 if TYPE_CHECKING:
     from .cell import TransactionalCell
@@ -134,9 +134,9 @@ class MaintenanceTurns:
         await (delivery := self.post(work)).ended()
         return None if delivery.failure is None else delivery.failure[0]
 
-    def post(self, work: Callable[[], Awaitable[None]]) -> Delivery:
+    def post(self, work: Callable[[], Awaitable[None]]) -> DeliveryAttempt:
         """Queue `work` like `run`, without waiting for it."""
         cell = self._cell
-        delivery = Delivery(cell.host.node_id, "", "", 0, lambda error: (str(error), False))
+        delivery = DeliveryAttempt(cell.host.node_id, "", "", 0, lambda error: (str(error), False))
         cell.post(replace(cell.kind.hooks["on_start"], name=UPKEEP), (work,), sink=delivery)
         return delivery

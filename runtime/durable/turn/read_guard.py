@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import CodecError, StoreError
 
-from ...activation.envelope import Envelope
+from ...activation.messages.envelope import Envelope
 
 if TYPE_CHECKING:
     from .cell import TransactionalCell

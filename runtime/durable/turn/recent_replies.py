@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ...activation.idempotency import REMEMBERED_MAX
+from ...activation.messages.idempotency import REMEMBERED_MAX
 from ...stores import Reply
 from .savepoint import SHARED_MAX
 

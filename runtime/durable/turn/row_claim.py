@@ -17,7 +17,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, StaleActivation, StoreError
 
 from ....actors.stored import declared_in
-from ...activation.idempotency import REMEMBERED_MAX
+from ...activation.messages.idempotency import REMEMBERED_MAX
 from ...activation.tracer import NO_SPAN
 from ...stores import Claimed, Reply, Write, Written
 from ..rows.row_format import is_only_head, split_head

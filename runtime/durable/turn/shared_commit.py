@@ -24,10 +24,10 @@ from ringcast.errors import CodecError, StoreError
 
 from ....actors.blame import Blame, blame
 from ....actors.turn import Turn, set_turn
-from ...activation.delivery import Delivery, Unanswered
-from ...activation.envelope import Envelope
-from ...activation.mailbox import uncharge
-from ...activation.outcomes import classify_error
+from ...activation.messages.call_errors import classify_error
+from ...activation.messages.delivery import DeliveryAttempt, WorkflowSink
+from ...activation.messages.envelope import Envelope
+from ...activation.messages.mailbox import uncharge
 from .savepoint import NO_CHANGES, SHARED_MAX, Savepoint
 from .transaction import Transaction
 
@@ -155,8 +155,8 @@ class SharedCommit:
         uncharge(envelope)
         if cell.backlog is not None:
             cell.backlog.turns += 1
-        if cell.parked or cell.deferred:
-            cell.room()
+        if cell.parked or cell.withheld_credit:
+            cell.use_freed_room()
 
     def _begin(self, envelope: Envelope) -> None:
         cell = self._cell
@@ -182,7 +182,7 @@ class SharedCommit:
             self.is_closed |= bool(whose & Blame.SUPERVISOR) or not _SCALARS.issuperset(map(type, parts))
             self._held.append(_Held(envelope, None, error))
         else:
-            if isinstance(sink, Delivery):
+            if isinstance(sink, DeliveryAttempt):
                 sink.is_staged = True
             elif sink is not None and type(value) not in _SCALARS:
                 with contextlib.suppress(CodecError):  # its sink reports that
@@ -255,7 +255,7 @@ class SharedCommit:
             self._fail(self._failure)
         elif whole is not None:
             # No caller can cancel this turn, which belongs to all.
-            self._begin(Envelope(first.message, sink=Unanswered(cell.host.node_id, "", None), cause=first.cause))
+            self._begin(Envelope(first.message, sink=WorkflowSink(cell.host.node_id, "", None), cause=first.cause))
             cell.shared, cell.transaction, cell.state.parts = None, whole, self._parts
             whole.turn = Turn(cell, cell.turn, cell.current)
             try:
@@ -277,7 +277,7 @@ class SharedCommit:
         held, self._held = self._held, []
         for envelope, value, error in held:
             if error is not None:
-                self._has_failed_actor |= self._cell.raised(envelope, error)
+                self._has_failed_actor |= self._cell.report_error(envelope, error)
             elif envelope.sink is not None:
                 envelope.sink.reply(envelope.number, value)
 

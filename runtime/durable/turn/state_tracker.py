@@ -156,7 +156,7 @@ class StateTracker:
 
     # ---- stray changes ---------------------------------------------------------------------------
 
-    def note_task_step(self) -> None:
+    def record_task_step(self) -> None:
         """Record that a handler's task is about to run outside a transaction."""
         cell = self._cell
         self._background_ver = cell.row.version + cell.is_saving

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from ringcast.errors import MAYBE_EXECUTED, CallTimeout, StepInterrupted
 
 from ....actors.turn import STEP_ASK, ChainEntry
-from ...activation.envelope import Envelope
-from ...activation.idempotency import Remembered, is_step_ask
+from ...activation.messages.envelope import Envelope
+from ...activation.messages.idempotency import IdempotentCall, is_step_ask
 from ...stores.interfaces import RECEIPT
 from ..rows.row_items import decode, encode
 from .stored_errors import mark_final
@@ -64,7 +64,7 @@ class StepAsk(NamedTuple):
     def of(cls, envelope: Envelope) -> StepAsk | None:
         """Return the description that an ask carries, or None if the ask is not a well-formed step of a workflow."""
         sink = envelope.sink
-        if not (is_step_ask(envelope) and isinstance(sink, Remembered)):  # The latter has the idempotency key.
+        if not (is_step_ask(envelope) and isinstance(sink, IdempotentCall)):  # The latter has the idempotency key.
             return None
         # The key becomes part of a receipt's name, so anything but a step's id is treated as an ordinary call.
         if not _STEP_ID.fullmatch(sink.key):

@@ -25,7 +25,7 @@ from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CodecError, StaleActivatio
 
 from ....actors.turn import Turn
 from ...activation.cell import NOT_NOW, UPKEEP
-from ...activation.envelope import Envelope
+from ...activation.messages.envelope import Envelope
 from ...stores import Reply, Write, Written
 from .awaited_calls import AwaitedCalls
 from .inline_save import InlineSave
@@ -34,8 +34,8 @@ from .state_tracker import SLICED_STATE
 from .write_carrier import WriteCarrier
 
 if TYPE_CHECKING:
-    from ...activation.runner import Runner
-    from ...activation.timers import CellTimer
+    from ...activation.context.timers import CellTimer
+    from ...activation.tasks.runner import TurnRunner
     from .cell import TransactionalCell
 
 Effect = Callable[[], Awaitable[None] | None]
@@ -191,7 +191,7 @@ class Transaction:
         if self.effects:
             await self.release()
 
-    def save_inline(self, runner: Runner) -> Any:
+    def save_inline(self, runner: TurnRunner) -> Any:
         """Save a turn whose handler has returned inline, by a callback of the store and without a task.
 
         Returns:

@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 
     from ....actors.messages import Message
     from ....actors.supervision import Backoff
-    from ...activation.conditions import Conditions
-    from ...activation.envelope import Envelope
+    from ...activation.context.conditions import WaitingConditions
+    from ...activation.messages.envelope import Envelope
     from ..access.node_store import NodeStore
     from ..reminders.alarms import Alarms
 
@@ -154,6 +154,6 @@ class ActorHost(Protocol):
         """End what `begin_background_call` has begun."""
         ...
 
-    def conditions(self) -> Conditions:
+    def conditions(self) -> WaitingConditions:
         """Return the conditions that are evaluated after each turn of the actor, in order to add one."""
         ...

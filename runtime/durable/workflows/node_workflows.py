@@ -19,7 +19,7 @@ from .lifecycle.parent_wakeups import ParentWakeups
 
 if TYPE_CHECKING:
     from ...activation.host import Host
-    from ...activation.kinds import Kind
+    from ...activation.placement.hosted_classes import HostedClass
     from ...stores import Claimed
     from ..access.node_store import NodeStore
     from ..outbox.relay import Relay
@@ -51,7 +51,7 @@ class NodeWorkflows(DurableFeature):
         self.parents = ParentWakeups(host, store)
         self.index = RunIndex(host, store)
         self.unsaved_steps = UnsavedSteps()
-        self.failed: dict[tuple[Kind, Any], FailedRuns] = {}
+        self.failed: dict[tuple[HostedClass, Any], FailedRuns] = {}
         self.warned: set[tuple[str, str]] = set()
         self.replays = False
 
@@ -84,7 +84,7 @@ class NodeWorkflows(DurableFeature):
 
     # ---- failed and blocked runs ----
 
-    def forget(self, kind: Kind, key: Any) -> None:
+    def forget(self, kind: HostedClass, key: Any) -> None:
         """Stop listing an actor's failed runs, because its row is read anew or deleted."""
         self.failed.pop((kind, key), None)
 
@@ -98,7 +98,7 @@ class NodeWorkflows(DurableFeature):
             runs.close(None)
 
     async def resolve_failed(
-        self, kind: Kind, key: Any, ids: Collection[str] | None, *, is_retry: bool
+        self, kind: HostedClass, key: Any, ids: Collection[str] | None, *, is_retry: bool
     ) -> tuple[list[str], str | None]:
         """Retry or drop an actor's failed runs with these ids, or all. Return their ids, or why that was not saved."""
         try:
@@ -140,6 +140,6 @@ class NodeWorkflows(DurableFeature):
         if why_not_saved is not None:
             raise CallError(f"{display(class_name, key)} could not be woken: {why_not_saved}", certainty=NOT_SENT)
 
-    def _activate(self, kind: Kind, key: Any) -> TransactionalCell:
+    def _activate(self, kind: HostedClass, key: Any) -> TransactionalCell:
         """Return the activation of a durable actor, creating it if needed. Raise `CallError` if it cannot be here."""
         return cast("TransactionalCell", self.relay.cell_of(kind, key))

@@ -38,7 +38,7 @@ from .lifecycle.run import WorkflowRun
 
 if TYPE_CHECKING:
     from ...activation.host import Host
-    from ...activation.kinds import Kind
+    from ...activation.placement.hosted_classes import HostedClass
     from ..access.node_store import NodeStore
     from ..turn.cell import TransactionalCell
     from .lifecycle.runner import WorkflowRunner
@@ -70,7 +70,7 @@ class _RunDetails(NamedTuple):
 class OperatorRequests:
     """An operator's access to the runs of one class."""
 
-    def __init__(self, host: Host, store: NodeStore, node: NodeWorkflows, kind: Kind) -> None:
+    def __init__(self, host: Host, store: NodeStore, node: NodeWorkflows, kind: HostedClass) -> None:
         """Raise `ValueError` unless `kind` is a durable class that this node has."""
         if not kind.is_durable:
             raise ValueError(f"{kind.name} is not a durable class on node {host.node_id}")
@@ -139,7 +139,7 @@ class OperatorRequests:
     async def shown(self, request: Mapping[str, Any]) -> Answer:
         """Describe one run with its steps, without activating its actor. Raise `UnknownRun` if there is none."""
         key, id = await self._key_and_id(request)
-        now = self._host.dates.now()
+        now = self._host.wall_clock.now()
         run = await self._details_from_memory(key, id) or await self._details_from_store(key, id, now)
         if run is None:
             raise self._unknown_run(key, id)
@@ -257,7 +257,7 @@ class OperatorRequests:
 
     async def _archived(self, cell: TransactionalCell, id: str) -> ArchivedRun | None:
         """Return an actor's archived run, unless it may have expired, so that a sweep could be removing it."""
-        found = await find_archived(self._store, cell.row.name, [archive_item(id)], cell.host.dates.latest())
+        found = await find_archived(self._store, cell.row.name, [archive_item(id)], cell.host.wall_clock.latest())
         return found[0][1] if found else None
 
 

@@ -34,7 +34,7 @@ from .invocation import Invocation
 from .user_call import UserCall
 
 if TYPE_CHECKING:
-    from ...activation.tracer import Tracer
+    from ...activation.tracer import TracerPort
 
 
 class NodeBackend:
@@ -166,7 +166,7 @@ def _check_values(sealed: bytes, config: NodeConfig) -> None:
             raise too_many_values(config.client_max_values)
 
 
-def _start_span(tracer: Tracer, call: UserCall, invocation: Invocation) -> str | None:
+def _start_span(tracer: TracerPort, call: UserCall, invocation: Invocation) -> str | None:
     """Trace a call under the current span or the request's ``traceparent``; return the message's trace field."""
     route = call.route
     span = tracer.call(call.message, route.key, route.link, invocation.is_told, invocation.trace)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
 
-from ...activation.context import cell_of
+from ...activation.context.activation_context import cell_of
 from ...flow.wakeup import Signal
 from ..shared import Service, Shared, shared_of
 from .lru import Lru

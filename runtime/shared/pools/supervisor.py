@@ -18,7 +18,7 @@ from ....actors.props import Props, props
 from ....actors.ref import POOL, ActorRef
 from ....actors.shared import NAME_MAX, checked_name
 from ....actors.supervision import PERMANENT, OneForOne
-from ...activation.context import cell_of
+from ...activation.context.activation_context import cell_of
 from ...durable.rows.value_format import checked_count
 from ...registry.host_choice import placement_from_wire, placement_to_wire
 from ...transport import rpc
@@ -137,7 +137,7 @@ async def start_pool(
     host = shared.host
     kind = host.kinds.of(actor_type(actors.cls))
     path = _path(kind.name, uuid.uuid4().hex[:12] if name is None else checked_name("pool", name))
-    await host.hosted(kind)
+    await host.wait_until_hosted(kind)
     host.kinds.owner(kind, path, host.node_id if isinstance(on, Local) else None)  # raises if no member hosts the class
     is_local = isinstance(on, Local) or (kind.actor.by_value and kind.group is None)
     spec = [kind.name, None if is_local else host.kinds.blob(kind.name), actors.args, actors.kwargs]

@@ -18,7 +18,7 @@ from ....actors.actor import Actor
 from ....actors.context import Timer
 from ....actors.durable import DurableActor
 from ....actors.reminders import At
-from ...activation.context import cell_of
+from ...activation.context.activation_context import cell_of
 from ...stores.interfaces import RECEIPT
 from ...transport import rpc
 from ..items import MemoryItems, StoredItems
@@ -256,7 +256,7 @@ class LogOwner(DurableOwner, name="ringcast:Log"):
         return LogLedger(StoredItems(self))
 
     def _date(self) -> float:
-        return self._cell.host.dates.steady()  # a moment at a wrong date must not delete messages
+        return self._cell.host.wall_clock.steady()  # a moment at a wrong date must not delete messages
 
     async def _guard(self) -> None:
         await self._shared.guard(self._cell.kind.name, "topic", self._cell.key[0])

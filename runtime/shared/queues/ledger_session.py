@@ -27,7 +27,7 @@ from ringcast.errors import (
 )
 
 from ....actors.turn import running_turn
-from ...activation.ownership import check_not_fenced
+from ...activation.placement.ownership import check_not_fenced
 from ...flow.wakeup import Signal
 from ...routing.node_calls import Again
 from ...stores.interfaces import settle

@@ -18,7 +18,7 @@ from ringcast.errors import NOT_SENT, CallError, CodecError, NotAllowed
 from ....actors.actor import Actor
 from ....actors.messages import handler
 from ....actors.topics import TOPIC_ENDPOINT, Inbox, Topic
-from ...activation.context import cell_of
+from ...activation.context.activation_context import cell_of
 from ...clients.queues import queue_not_exposed
 from ...clients.topics import not_exposed
 from ...flow.wakeup import Signal

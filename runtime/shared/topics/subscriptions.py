@@ -32,9 +32,9 @@ from ....actors.shared import NAME_MAX
 from ....actors.spawned import is_spawned
 from ....actors.topics import Cursor, Inbox, Topic, WhenFull
 from ....actors.verbs import using
-from ...activation.context import open_transaction
-from ...activation.envelope import Envelope
-from ...activation.ownership import check_not_fenced
+from ...activation.context.activation_context import open_transaction
+from ...activation.messages.envelope import Envelope
+from ...activation.placement.ownership import check_not_fenced
 from ...durable.durable_cell import DurableCell
 from ...durable.reminders.reminders import SUBSCRIPTION
 from ...durable.rows.reminder_table import Reminder

@@ -15,8 +15,8 @@ from ringcast.errors import NOT_SENT, CallTimeout, CodecError, MailboxFull
 from ....actors.actor import Actor
 from ....actors.topics import Inbox, Topic, WhenFull
 from ....actors.turn import running_turn
-from ...activation.context import open_transaction
-from ...activation.ownership import check_not_fenced
+from ...activation.context.activation_context import open_transaction
+from ...activation.placement.ownership import check_not_fenced
 from ...codec.codec import Codec
 from ...flow.inbox import BufferedInbox, let_readers_run, room_in
 from ...flow.wakeup import Signal

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from ringcast.actors.step_policy import StepPolicy
-from ringcast.runtime.activation import idempotency
+from ringcast.runtime.activation.messages import idempotency
 from ringcast.runtime.durable.turn import keyed_calls
 from ringcast.runtime.durable.workflows.history import event_log
 from ringcast.runtime.durable.workflows.history.archive import ArchivedRun

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 from ringcast.errors import CodecError, MailboxFull, WrongArguments
 
 from .....actors.signatures import why_not_bound
-from ....activation.context import caller_of
+from ....activation.context.activation_context import caller_of
 
 if TYPE_CHECKING:
-    from ....activation.envelope import Envelope
+    from ....activation.messages.envelope import Envelope
     from ...turn.cell import TransactionalCell
     from ..lifecycle.run_table import RunTable
 

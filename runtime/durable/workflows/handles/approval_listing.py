@@ -103,7 +103,7 @@ class ApprovalListing:
 
         found: list[PendingApproval] = []
         stale: list[tuple[str, str, bytes]] = []
-        now = self._host.dates.now()
+        now = self._host.wall_clock.now()
         for entry, row in page:
             header_item = items[row].get(entry.header_key)
             note_item = items[row].get(entry.note_key)

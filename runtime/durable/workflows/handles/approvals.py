@@ -14,8 +14,8 @@ from ringcast.errors import NOT_SENT, ApprovalClosed, CodecError, WrongArguments
 
 from .....actors.approvals import APPROVAL_BYTES_MAX, BY_MAX
 from .....security.audit import audit
-from ....activation.context import caller_of
-from ....activation.idempotency import Remembered
+from ....activation.context.activation_context import caller_of
+from ....activation.messages.idempotency import IdempotentCall
 from ...rows.printable import printable
 from ...turn.stored_errors import mark_final
 from ...turn.transaction import transact
@@ -29,7 +29,7 @@ from .lookup import Found, find_run
 from .senders import is_from_member
 
 if TYPE_CHECKING:
-    from ....activation.envelope import Envelope
+    from ....activation.messages.envelope import Envelope
     from ....codec.codec import Codec
     from ..lifecycle.runner import WorkflowRunner
 
@@ -139,7 +139,7 @@ def _refusal_text(answer: Answer, why: str) -> str:
 
 def _authenticated_name(call: Envelope) -> str | None:
     """Return the name that the sender of a message has proved. None for this node itself, and without certificates."""
-    sink = call.sink.first if isinstance(call.sink, Remembered) else call.sink
+    sink = call.sink.first if isinstance(call.sink, IdempotentCall) else call.sink
     identity = caller_of(call) or getattr(sink, "identity", None)
     return None if identity is None else identity.name
 

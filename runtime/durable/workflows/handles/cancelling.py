@@ -4,7 +4,7 @@ The request of a handle is a message, and normally gets its turn like any other.
 a full mailbox while the run goes on. So at a busy actor it is saved with the runs' own records, which go first.
 
 The *cell* is the actor's activation. To *stage* a change is to add it to the actor's open transaction. The *sink* of a
-message is where its reply goes, and is a `Remembered` if the message has an idempotency key.
+message is where its reply goes, and is a `IdempotentCall` if the message has an idempotency key.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from ringcast.errors import MAYBE_EXECUTED, CallTimeout, NotAllowed, Unreachable
 
 from .....actors.run_handle import ACTOR_IS_BUSY
 from .....actors.run_verbs import split_verb
-from ....activation.envelope import Envelope
-from ....activation.idempotency import Remembered
+from ....activation.messages.envelope import Envelope
+from ....activation.messages.idempotency import IdempotentCall
 from ...turn.transaction import transact
 from ..history.format import cancellations
 from ..history.records import Cancellation
@@ -154,7 +154,7 @@ class Overtaking:
             return False
         id, request = parsed
         # The following get an ordinary turn, which deals with the idempotency key, or refuses the forced cancellation.
-        if isinstance(envelope.sink, Remembered):
+        if isinstance(envelope.sink, IdempotentCall):
             return False
         try:
             if request.force and not is_from_member(runner, envelope):

@@ -211,7 +211,7 @@ class RunIndex:
 
         runs: list[FoundRun] = []
         stale: list[_Listed] = []
-        now = self._host.dates.earliest()
+        now = self._host.wall_clock.earliest()
         salt = _cursor_salt(actor)
         for listed in page:
             entry, row = listed

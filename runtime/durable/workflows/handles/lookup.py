@@ -21,9 +21,9 @@ from ringcast.errors import NOT_SENT, RunCancelled, UnknownRun
 from .....actors.messages import Message, run_options
 from .....actors.run_handle import ID_MAX
 from .....security.identity import HTTP_SIGNER
-from ....activation.context import caller_of
-from ....activation.envelope import Envelope
-from ....activation.idempotency import Remembered
+from ....activation.context.activation_context import caller_of
+from ....activation.messages.envelope import Envelope
+from ....activation.messages.idempotency import IdempotentCall
 from ...rows.row_names import reply_key
 from ...turn.stored_errors import mark_final, rebuild_error
 from ..history.archive import ArchivedRun, find_archived, stored_outcome
@@ -76,8 +76,8 @@ def key_prefix_of(envelope: Envelope) -> str | None:
     client = caller_of(envelope)
     if client is not None:
         return None if client.signed_by == HTTP_SIGNER else f"client {client.name}: "
-    # The sink is where the reply goes. If the message has an idempotency key, a `Remembered` wraps that.
-    sink = envelope.sink.first if isinstance(envelope.sink, Remembered) else envelope.sink
+    # The sink is where the reply goes. If the message has an idempotency key, a `IdempotentCall` wraps that.
+    sink = envelope.sink.first if isinstance(envelope.sink, IdempotentCall) else envelope.sink
     node = getattr(sink, "identity", None)  # Only the link to another node has one.
     # The certificate of a limited node lists what it may call. That of a full member has no such list.
     is_limited_node = node is not None and node.allow is not None
@@ -204,7 +204,7 @@ class _Search:
         if not items:
             return []
         cell = self._cell
-        found = await find_archived(cell.store, cell.row.name, items, cell.host.dates.earliest())
+        found = await find_archived(cell.store, cell.row.name, items, cell.host.wall_clock.earliest())
         return [(item, run) for item, run in found if run.header.method in self._names]
 
     async def _own_reply(self) -> StoredReply | None:

@@ -9,7 +9,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import WrongArguments
 
 from .....actors.run_verbs import RunVerb
-from ....activation.envelope import Envelope
+from ....activation.messages.envelope import Envelope
 from ..history.archive import ArchivedRun, stored_records
 from ..history.status import RunStatus
 from ..lifecycle.run import WorkflowRun

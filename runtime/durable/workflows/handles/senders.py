@@ -3,8 +3,8 @@
 Only those may cancel a run by force, or answer an approval that is not exposed. An ``authorize`` hook cannot grant
 either: one that allows the verb ``cancel`` must not let a user skip a refund.
 
-The *sink* of a message is where its reply goes, and so tells who has sent it. A `Remembered` wraps the sinks of calls
-with an idempotency key.
+The *sink* of a message is where its reply goes, and so tells who has sent it. A `IdempotentCall` wraps the sinks of
+calls with an idempotency key.
 """
 
 from __future__ import annotations
@@ -13,20 +13,20 @@ from typing import TYPE_CHECKING
 
 from ringcast.errors import NOT_SENT, Unreachable
 
-from ....activation.delivery import Delivery, Unanswered
-from ....activation.idempotency import Remembered
+from ....activation.messages.delivery import DeliveryAttempt, WorkflowSink
+from ....activation.messages.idempotency import IdempotentCall
 from .lookup import MEMBER, key_prefix_of
 
 if TYPE_CHECKING:
-    from ....activation.envelope import Envelope
+    from ....activation.messages.envelope import Envelope
     from ..lifecycle.runner import WorkflowRunner
 
 
 def is_from_member(runner: WorkflowRunner, call: Envelope) -> bool:
     """Return whether a request is known to come from a full member. Raise `Unreachable` if that cannot be told yet."""
-    sender = call.sink.first if isinstance(call.sink, Remembered) else call.sink
+    sender = call.sink.first if isinstance(call.sink, IdempotentCall) else call.sink
     # A handle always asks. A tell and a sent message do not show who has made them.
-    if sender is None or isinstance(sender, Delivery | Unanswered):
+    if sender is None or isinstance(sender, DeliveryAttempt | WorkflowSink):
         return False
     # Clients, HTTP users and limited nodes, which may make only some calls, have another prefix for their keys.
     if key_prefix_of(call) != MEMBER:

@@ -18,9 +18,9 @@ from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled
 
 from .....actors.messages import run_options
 from .....actors.run_verbs import split_verb
-from ....activation.delivery import Delivery
-from ....activation.envelope import ClientSink, Envelope, Sink
-from ....activation.idempotency import Remembered
+from ....activation.messages.delivery import DeliveryAttempt
+from ....activation.messages.envelope import ClientSink, Envelope, Sink
+from ....activation.messages.idempotency import IdempotentCall
 from ...outbox.outbox import Outbox
 from ...turn.keyed_calls import check_same_arguments, stored_reply
 from ...turn.step_receipts import StepAsk
@@ -45,8 +45,8 @@ JOINED_MAX = 100
 class RunStarter:
     """Starts the runs of one activation.
 
-    Throughout, a message has an idempotency key if its sink is a `Remembered`, which holds the key and the digest of
-    the arguments. A message from ``context.send`` has a `Delivery` as its sink, and a tell has none.
+    Throughout, a message has an idempotency key if its sink is a `IdempotentCall`, which holds the key and the digest
+    of the arguments. A message from ``context.send`` has a `DeliveryAttempt` as its sink, and a tell has none.
     """
 
     def __init__(self, runner: WorkflowRunner) -> None:
@@ -60,7 +60,7 @@ class RunStarter:
         name, verb = split_verb(envelope.message.name)
         if verb is None:
             return await self._ask_or_tell(envelope)
-        if isinstance(envelope.sink, Remembered):
+        if isinstance(envelope.sink, IdempotentCall):
             envelope.sink.forget()  # The activation must not answer a retry from its cache, since runs change.
         call = envelope.copy()
         call.message = self._cell.kind.actor.messages[name]
@@ -79,7 +79,7 @@ class RunStarter:
         # This describes the step of another workflow that has made the call, and is None for any other caller.
         parent_step = StepAsk.of(envelope)
         run = None
-        if isinstance(sink, Remembered):
+        if isinstance(sink, IdempotentCall):
             # The key of a parent's step finds its child under any name, because a deployment may have changed the step.
             run = self._live_run(None if parent_step else envelope.message.name, sink, envelope)
             if run is None:
@@ -97,7 +97,7 @@ class RunStarter:
             self._leave_waiting(envelope, run, is_from_parent=parent_step is not None, is_new=is_new)
         return None
 
-    def _live_run(self, method: str | None, sink: Remembered, envelope: Envelope) -> WorkflowRun | None:
+    def _live_run(self, method: str | None, sink: IdempotentCall, envelope: Envelope) -> WorkflowRun | None:
         """Return the live run that has a call's idempotency key, at `method` or its aliases, or with None at any.
 
         Raises:
@@ -110,7 +110,7 @@ class RunStarter:
         return run
 
     async def _outcome_if_ended(
-        self, sink: Remembered, envelope: Envelope, parent_step: StepAsk | None
+        self, sink: IdempotentCall, envelope: Envelope, parent_step: StepAsk | None
     ) -> tuple[Any] | None:
         """If the run of an ask's idempotency key has ended, return ``(result,)`` or raise its exception.
 
@@ -137,13 +137,13 @@ class RunStarter:
             raise error
         return (result,)
 
-    async def _archived_run(self, sink: Remembered, envelope: Envelope) -> ArchivedRun | None:
+    async def _archived_run(self, sink: IdempotentCall, envelope: Envelope) -> ArchivedRun | None:
         """Return the archived run that has a call's idempotency key. Raise `WrongArguments` if the key is reused."""
         cell = self._cell
         if cell.row.is_new and not self._table.has_archived:
             return None  # This saves a read for an actor that was never stored before.
         items = [key_item(name, sink.key) for name in cell.kind.actor.names_of(envelope.message.name)]
-        found = await find_archived(cell.store, cell.row.name, items, cell.host.dates.earliest())
+        found = await find_archived(cell.store, cell.row.name, items, cell.host.wall_clock.earliest())
         if not found:
             return None
         _, archived = found[0]
@@ -170,7 +170,7 @@ class RunStarter:
     def _leave_waiting(self, envelope: Envelope, run: WorkflowRun, *, is_from_parent: bool, is_new: bool) -> None:
         """Have an ask answered when its run ends, and not when this turn does. `is_new`: the ask has begun the run."""
         runner = self._runner
-        if isinstance(envelope.sink, Remembered):
+        if isinstance(envelope.sink, IdempotentCall):
             envelope.sink.forget()  # A retry must get a turn of its own, so that it waits with its own deadline.
         runner.callers.add(run, envelope.copy())
         envelope.sink = None  # So the end of this turn sends no reply.
@@ -191,7 +191,7 @@ class RunStarter:
         """
         sink = envelope.sink
         run = None
-        if isinstance(sink, Remembered):
+        if isinstance(sink, IdempotentCall):
             run = self._live_run(envelope.message.name, sink, envelope)
             if run is None:
                 archived = await self._archived_run(sink, envelope)
@@ -214,7 +214,7 @@ class RunStarter:
             self._table.stage_metadata(run, is_started=True)
         return run
 
-    async def _has_stored_reply(self, sink: Remembered, envelope: Envelope) -> bool:
+    async def _has_stored_reply(self, sink: IdempotentCall, envelope: Envelope) -> bool:
         """Return whether an ask with the call's idempotency key has had a run, which has ended and left a reply."""
         try:
             return await stored_reply(self._cell, sink, envelope, raises=False) is not None
@@ -234,7 +234,7 @@ class RunStarter:
         name = envelope.message.name
         call = self._admission.encode_call(envelope)
         # `send` has returned this id to the application, which may look the run up as if it had called `start`.
-        sent_id = sink.run_id if isinstance(sink, Delivery) else None
+        sent_id = sink.run_id if isinstance(sink, DeliveryAttempt) else None
 
         # A run that begins as cancelled only compensates, so it neither joins nor replaces another.
         is_cancelled = self._was_cancelled_in_outbox(sink)
@@ -247,8 +247,8 @@ class RunStarter:
             # The others are cancelled, and the new run waits in the queue until they have ended.
             self._stage_replacement(name)
 
-        header = RunHeader(name, table.next_began(self._cell.host.dates.now()))
-        if isinstance(sink, Remembered):
+        header = RunHeader(name, table.next_began(self._cell.host.wall_clock.now()))
+        if isinstance(sink, IdempotentCall):
             header = header._replace(key=sink.key, arguments=sink.arguments)
         run = WorkflowRun(sent_id or os.urandom(16).hex(), header, call, cause=envelope.cause)
         table.stage_new(run, is_queued=queues.must_wait(name), is_started=is_started or sent_id is not None)
@@ -261,7 +261,7 @@ class RunStarter:
 
     def _was_cancelled_in_outbox(self, sink: Sink | None) -> bool:
         """Return whether the actor has sent this call to itself, and has cancelled the workflow before it arrived."""
-        if not isinstance(sink, Delivery):
+        if not isinstance(sink, DeliveryAttempt):
             return False
         outbox = self._cell.participant(Outbox)
         return outbox is not None and outbox.is_cancelled(sink)
@@ -272,7 +272,7 @@ class RunStarter:
         # The call still shares the run, but a retry of it will not find the run by its key.
         if len(joined) >= JOINED_MAX:
             return
-        if isinstance(sink, Remembered):
+        if isinstance(sink, IdempotentCall):
             joined = {sink.key: sink.arguments} | joined
             self._table.stage_metadata(run, joined=tuple(joined.items()))
         elif sent_id is not None:

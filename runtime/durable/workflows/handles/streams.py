@@ -28,8 +28,8 @@ from ringcast.errors import MAYBE_EXECUTED, CallError, WrongArguments
 from .....actors.messages import Message
 from .....actors.run_handle import AT_ONCE, HEARTBEAT, WITH_STATUS
 from .....actors.run_verbs import split_verb
-from ....activation.envelope import ClientSink, Envelope, Sink
-from ....activation.streams import serve_stream
+from ....activation.messages.envelope import ClientSink, Envelope, Sink
+from ....activation.turns.streams import serve_stream
 from ...turn.stored_errors import mark_final, rebuild_error
 from ..history.archive import ArchivedRun, stored_events
 from ..history.event_log import Follower, FollowerEvent

@@ -13,15 +13,15 @@ from ringcast.errors import Certainty, Unreachable
 
 from .....actors.method_names import own_message
 from .....actors.turn import Turn
-from ....activation import alongside
-from ....activation.conditions import Conditions, conditions_of
-from ....activation.explicit_turn import ExplicitTurn
+from ....activation.context.conditions import WaitingConditions, conditions_of
+from ....activation.context.explicit_turn import ExplicitTurn
+from ....activation.turns import side_runner
 from ..actor_host import ActorHost, ErrorT, TurnT
 
 if TYPE_CHECKING:
     from .....actors.messages import Message
     from .....actors.supervision import Backoff
-    from ....activation.envelope import Envelope
+    from ....activation.messages.envelope import Envelope
     from ...reminders.alarms import Alarms
     from ...turn.cell import TransactionalCell
 
@@ -40,7 +40,7 @@ class CellHost(ActorHost):
 
     def now(self) -> float:
         """Return the wall-clock time, as a Unix time."""
-        return self._node.dates.now()
+        return self._node.wall_clock.now()
 
     def background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start a task that belongs to the node."""
@@ -154,12 +154,12 @@ class CellHost(ActorHost):
 
     def begin_background_call(self, turn: Turn, task: asyncio.Task[Any]) -> None:
         """Count `task` as a running call of the actor, for which a move waits."""
-        alongside.add(self._cell, turn.number, turn.envelope, task)
+        side_runner.add(self._cell, turn.number, turn.envelope, task)
 
     def end_background_call(self, turn: Turn) -> None:
         """End what `begin_background_call` has begun."""
-        alongside.end(self._cell, turn.number)
+        side_runner.end(self._cell, turn.number)
 
-    def conditions(self) -> Conditions:
+    def conditions(self) -> WaitingConditions:
         """Return the conditions that are evaluated after each turn of the actor."""
         return conditions_of(self._cell)

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
-    from ....activation.kinds import Kind
+    from ....activation.placement.hosted_classes import HostedClass
     from .run import WorkflowRun
 
 
@@ -21,10 +21,10 @@ class FailedRunsOfNode(Protocol):
         failed: The list of each actor that has any such run, by the actor's class and key.
     """
 
-    failed: dict[tuple[Kind, Any], FailedRuns]
+    failed: dict[tuple[HostedClass, Any], FailedRuns]
 
     async def resolve_failed(
-        self, kind: Kind, key: Any, ids: Collection[str] | None, *, is_retry: bool
+        self, kind: HostedClass, key: Any, ids: Collection[str] | None, *, is_retry: bool
     ) -> tuple[list[str], str | None]:
         """Retry or drop runs of an actor, activating it if necessary. Return their ids, or why that was not saved."""
         ...
@@ -38,7 +38,7 @@ class FailedRuns:
         due: Once the activation has gone idle, the Unix time at which the actor has other work. None before that.
     """
 
-    def __init__(self, node: FailedRunsOfNode, kind: Kind, key: Any) -> None:
+    def __init__(self, node: FailedRunsOfNode, kind: HostedClass, key: Any) -> None:
         self.aside: dict[str, dict[str, Any]] = {}
         self.due: float | None = None
         self._node = node

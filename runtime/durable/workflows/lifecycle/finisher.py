@@ -23,7 +23,7 @@ from ringcast.delays import delays
 from ringcast.errors import MAYBE_EXECUTED, CallError, CodecError, RunCancelled, StoreError, Unreachable
 
 from .....actors.messages import RunOptions, run_options
-from ....activation.idempotency import KEEP, Remembered
+from ....activation.messages.idempotency import REPLY_TTL, IdempotentCall
 from ...turn.keyed_calls import stored_result
 from ...turn.step_receipts import StepAsk, stage_receipt
 from ...turn.stored_errors import leaves, mark_final, stored_error, unstored_result
@@ -37,7 +37,7 @@ from .parent_parking import ParentParking
 from .parent_wakeups import ParentWakeups, parent_in
 
 if TYPE_CHECKING:
-    from ....activation.envelope import Envelope
+    from ....activation.messages.envelope import Envelope
     from ....stores import Reply
     from ...turn.cell import TransactionalCell
     from .history_writer import HistoryWriter
@@ -205,7 +205,7 @@ class RunFinisher:
         has_events = run.metadata.events or (unsaved_log is not None and unsaved_log.events)
         # `needs` lists the features that the run has used. `is_started` says that `start` has returned a handle for it.
         has_approvals = NEEDS_APPROVAL in run.extras.needs  # an approver may repeat the answer that has ended it
-        return KEEP if has_events or has_approvals or self._table.metadata(run).is_started else None
+        return REPLY_TTL if has_events or has_approvals or self._table.metadata(run).is_started else None
 
     async def _read_back_and_save_end(
         self, run: WorkflowRun, result: Any, error: BaseException | None, outcome: RunOutcome
@@ -226,7 +226,7 @@ class RunFinisher:
         table = self._table
         header = run.header
         archive_seconds = self._archive_seconds(run)
-        replies = self._replies_to_keys(run, result, outcome, min(archive_seconds or KEEP, KEEP))
+        replies = self._replies_to_keys(run, result, outcome, min(archive_seconds or REPLY_TTL, REPLY_TTL))
 
         def stage() -> None:
             assert cell.transaction is not None
@@ -242,7 +242,7 @@ class RunFinisher:
                 if error is not None and outcome.status == RunStatus.FAILED:
                     self._stage_rewind(run, error)
                 table.stage_emitted(run)
-                stage_archive(table, run, outcome, cell.host.dates.latest(), archive_seconds)
+                stage_archive(table, run, outcome, cell.host.wall_clock.latest(), archive_seconds)
             table.stage_end(run, is_archived=bool(archive_seconds))
             # If the handler has an `overlap` option, the same write lets its next queued run begin.
             self._queues.stage_next(header.method)
@@ -380,7 +380,7 @@ class RunFinisher:
         assert caller.sink is not None
         # The actor was stopped, and the node is holding its row in order to delete it.
         is_being_deleted = cell.life.reason == "stopped" and cell.row.name in cell.store.held_rows
-        has_idempotency_key = isinstance(caller.sink, Remembered)
+        has_idempotency_key = isinstance(caller.sink, IdempotentCall)
         if is_being_deleted:
             # At a next activation the ask would find nothing, and start the run anew.
             text = f"{self._name(run)} was stopped, because its actor is being deleted"

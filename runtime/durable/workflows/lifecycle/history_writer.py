@@ -20,7 +20,7 @@ from ringcast.delays import delays
 
 from .....actors.messages import HandlerOptions, Message
 from ....activation.cell import NOT_NOW, SUSPENDED, UPKEEP
-from ....activation.envelope import Envelope
+from ....activation.messages.envelope import Envelope
 from .item_turn import save_items_now
 
 if TYPE_CHECKING:

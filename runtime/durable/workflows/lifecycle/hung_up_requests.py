@@ -15,7 +15,7 @@ from ringcast.clock import monotonic
 
 from .....actors.run_verbs import split_verb
 from .....security.identity import HTTP_SIGNER
-from ....activation.envelope import ClientSink, Envelope, Sink
+from ....activation.messages.envelope import ClientSink, Envelope, Sink
 
 if TYPE_CHECKING:
     from ....activation.cell import Cell

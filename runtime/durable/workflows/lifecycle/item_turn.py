@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.clock import monotonic
 
 from ....activation.cell import NOT_NOW
-from ....activation.envelope import Envelope
+from ....activation.messages.envelope import Envelope
 from ...turn.inline_save import InlineSave
 from ...turn.state_tracker import SLICED_STATE
 from ...turn.transaction import Transaction

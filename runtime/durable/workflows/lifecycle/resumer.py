@@ -190,7 +190,7 @@ class RunResumer:
 
             if cell.requests:  # a write of the history, or a step that is a method
                 # Let a requested turn run, and then evaluate the conditions, as after any turn.
-                await cell.lend()
+                await cell.run_requested_turn()
                 if cell.conditions is not None:
                     cell.conditions.check()
             elif self._is_catching_up(run) and monotonic() < deadline:

@@ -11,7 +11,7 @@ from ..history.status import RunStatus, status_of
 from ..replay.idleness import BUSY, Idleness
 
 if TYPE_CHECKING:
-    from ....activation.envelope import Envelope
+    from ....activation.messages.envelope import Envelope
     from ..actor_host import ActorHost
     from ..replay.execution import Execution
     from ..replay.run_host import Progress

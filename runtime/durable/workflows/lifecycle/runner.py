@@ -24,8 +24,8 @@ from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled, StoreError
 from .....actors.messages import run_options
 from .....actors.signatures import why_not_bound
 from .....security.identity import Identity
-from ....activation.delivery import Unanswered
-from ....activation.envelope import Envelope
+from ....activation.messages.delivery import WorkflowSink
+from ....activation.messages.envelope import Envelope
 from ...rows.printable import printable
 from ...rows.row_items import AT_ONCE
 from ...turn.participant import TurnParticipant, WriteStage
@@ -216,7 +216,7 @@ class WorkflowRunner(TurnParticipant):
             raise TypeError("its stored call is damaged")
         # The handler's return sends no reply, since the finisher answers the callers. This sink only carries the ids
         # and the caller's identity, which the handler can read from its context.
-        sink = Unanswered(
+        sink = WorkflowSink(
             peer=self.actor.node_id,
             message_id=run.id,
             caller=caller and Identity(*caller),

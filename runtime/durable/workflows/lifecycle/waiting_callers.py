@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING
 from ringcast.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED
 
-from ....activation.envelope import ClientSink, Envelope, Sink
-from ....activation.idempotency import Remembered, callers_of
-from ....activation.outcomes import timed_out
+from ....activation.messages.call_errors import timed_out
+from ....activation.messages.envelope import ClientSink, Envelope, Sink
+from ....activation.messages.idempotency import IdempotentCall, callers_of
 from .run import WorkflowRun
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ CallId = tuple[Sink, int]
 class WaitingCallers:
     """The asks that wait for the runs of one activation. Only this class changes `WorkflowRun.callers`.
 
-    An ask is an `Envelope`. If it has an idempotency key, its sink is a `Remembered`, which may stand for several
+    An ask is an `Envelope`. If it has an idempotency key, its sink is a `IdempotentCall`, which may stand for several
     calls with that key.
     """
 
@@ -75,7 +75,7 @@ class WaitingCallers:
             assert sink is not None
             if error is not None:
                 sink.fail(envelope.number, error)
-            elif run.unstored is not None and isinstance(sink, Remembered):
+            elif run.unstored is not None and isinstance(sink, IdempotentCall):
                 # The result could not be stored, so a retry with this idempotency key would get that error. The first
                 # call gets the same, or the two would disagree.
                 sink.fail(envelope.number, run.unstored)
@@ -119,7 +119,7 @@ class WaitingCallers:
             return False
         run, envelope = entry
         has_other_calls = False
-        if isinstance(envelope.sink, Remembered):
+        if isinstance(envelope.sink, IdempotentCall):
             envelope.sink.dismiss(sink, number)
             has_other_calls = bool(envelope.sink.waiting())  # with the same idempotency key
         if not has_other_calls:
@@ -142,7 +142,7 @@ def withdraw_early(cell: TransactionalCell, sink: Sink, number: int) -> None:
         if envelope is None or not envelope.message.options.resumable or (sink, number) not in callers_of(envelope):
             continue
         # It has an idempotency key, and other calls with that key may share the envelope. So only this call is removed.
-        if isinstance(envelope.sink, Remembered):
+        if isinstance(envelope.sink, IdempotentCall):
             envelope.sink.dismiss(sink, number)
         elif envelope is cell.current:
             envelope.deadline = 0.0  # An ask whose deadline has passed does not count as waiting.

@@ -11,7 +11,7 @@ from ..history.records import StepRecord
 from .interruption import Interruptible
 
 if TYPE_CHECKING:
-    from ....activation.conditions import Condition
+    from ....activation.context.conditions import Condition
     from .tasks import WorkflowTask
 
 

@@ -39,7 +39,7 @@ from .runaways import STEPS_AFTER_EVICTION_MAX
 from .scheduler import ReplayScheduler
 
 if TYPE_CHECKING:
-    from ....activation.envelope import Envelope
+    from ....activation.messages.envelope import Envelope
     from ..actor_host import ActorHost
     from .run_host import RunHost
 

@@ -6,8 +6,8 @@ import asyncio
 
 from .....actors.call_limits import LimitedCalls, limited_calls
 from .....actors.turn import AskingStep, Turn
-from ....activation.delivery import Unanswered
-from ....activation.envelope import Envelope
+from ....activation.messages.delivery import WorkflowSink
+from ....activation.messages.envelope import Envelope
 from ..replay.active_step import ActiveStep
 from ..replay.as_turn import AsTurn
 from ..replay.execution import Execution
@@ -43,11 +43,11 @@ class TryScope(AsTurn):
     def __init__(self, execution: Execution, step: ActiveStep, try_number: int, *, is_durable_ask: bool) -> None:
         actor = execution.actor
         run_call = execution.envelope
-        assert isinstance(run_call.sink, Unanswered)
+        assert isinstance(run_call.sink, WorkflowSink)
         # A *turn* is the scope in which an actor's code runs, and its *sink* is where the reply would go. Nobody waits
-        # for a reply here, so the sink is an `Unanswered`, which only describes the call. `context` and `current_run()`
-        # read the caller, the step's id and the number of the try from it.
-        sink = Unanswered(
+        # for a reply here, so the sink is an `WorkflowSink`, which only describes the call. `context` and
+        # `current_run()` read the caller, the step's id and the number of the try from it.
+        sink = WorkflowSink(
             run_call.sink.peer,
             execution.run.step_id(step.record.name),
             run_call.sink.caller,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from ....activation.conditions import Condition, tried
+from ....activation.context.conditions import Condition, evaluate_condition
 from ..replay.active_step import ActiveStep, StepWait
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ async def perform_wait(execution: Execution, condition: Condition | None, step: 
         is_first_check = False
         if is_late:
             return None
-        value = tried(condition)
+        value = evaluate_condition(condition)
         return execution.encode_result(record, value) if value else None
 
     try:

@@ -19,7 +19,7 @@ from .waits import perform_wait
 
 if TYPE_CHECKING:
     from .....actors.step_policy import StepPolicy
-    from ....activation.conditions import Condition
+    from ....activation.context.conditions import Condition
     from ..replay.execution import Execution
     from ..replay.tasks import WorkflowTask
 

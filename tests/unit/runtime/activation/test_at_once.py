@@ -15,7 +15,7 @@ import pytest
 from ringcast import Actor, CallCycle, WrongArguments, submit, tell
 from ringcast.actors.turn import current_turn
 from ringcast.discovery.lease_gate import boot_time
-from ringcast.runtime.activation.runner import Runner
+from ringcast.runtime.activation.tasks.runner import TurnRunner
 from tests.unit.runtime.leases import no_lease
 from tests.unit.runtime.places import Place, eventually
 
@@ -284,4 +284,4 @@ async def test_a_handlers_result_is_not_retained(here: Place) -> None:
     await till.notes_so_far()
     runners = here.node._host.runners
     await eventually(lambda: bool(runners.parked))
-    assert all(isinstance(runner, Runner) and runner.value is None for runner in runners.parked)
+    assert all(isinstance(runner, TurnRunner) and runner.value is None for runner in runners.parked)

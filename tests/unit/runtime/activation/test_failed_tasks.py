@@ -6,7 +6,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from ringcast import Actor
-from ringcast.runtime.activation import handler_tasks
+from ringcast.runtime.activation.tasks import handler_tasks
 from tests.unit.runtime.places import Place, eventually
 
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from ringcast import Actor, Backoff, Node, OneForOne, props, tell
-from ringcast.runtime.activation import handler_tasks, thread_starts
+from ringcast.runtime.activation.tasks import handler_tasks, thread_starts
 from tests.unit.runtime.places import Place, eventually, gates
 
 Task = asyncio.Task[Any]

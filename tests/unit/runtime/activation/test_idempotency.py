@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ringcast import Actor, CallError, WrongArguments, submit, tell, using
-from ringcast.runtime.activation import idempotency as once
+from ringcast.runtime.activation.messages import idempotency as once
 from tests.unit.runtime.outside import Cart, outside
 from tests.unit.runtime.places import Place, eventually, gates, raised
 
@@ -67,7 +67,7 @@ async def test_remembered_replies_per_activation_are_bounded(place: Place, monke
     assert await using(till, idempotency_key="later 4").add(1) == 10, "it was forgotten"
 
 
-def remembered_by(place: Place) -> dict[tuple[str, str], once.Remembered]:
+def remembered_by(place: Place) -> dict[tuple[str, str], once.IdempotentCall]:
     (cell,) = place.owner._host.kinds.named(f"{__name__}:Till").cells.values()
     return cell.remembered or {}
 

@@ -13,7 +13,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from ringcast import Actor, ActorStopped, CallError, handler, submit
-from ringcast.runtime.activation.lifespan import Lifespan
+from ringcast.runtime.activation.lifecycle.lifespan import Lifespan
 from tests.unit.runtime.places import Place, eventually, gates
 
 

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from ringcast import Actor, handler, tell
-from ringcast.runtime.activation.envelope import Envelope
-from ringcast.runtime.activation.mailbox import Mailbox
+from ringcast.runtime.activation.messages.envelope import Envelope
+from ringcast.runtime.activation.messages.mailbox import Mailbox
 from ringcast.testing import cluster, simulated
 
 BOUND = 3
@@ -65,5 +65,5 @@ def test_a_peer_gets_credit_back_only_for_the_messages_that_have_room() -> None:
     mailbox, link = Undrained(stub, stub, key=1), Link()
     for _ in range(BOUND + 2):
         mailbox.put(Envelope(stub), link)
-    assert mailbox.debts == {link: BOUND}
-    assert list(mailbox.deferred or ()) == [link, link]
+    assert mailbox.unsent_credit == {link: BOUND}
+    assert list(mailbox.withheld_credit or ()) == [link, link]

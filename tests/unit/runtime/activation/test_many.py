@@ -10,11 +10,12 @@ from collections import Counter
 import pytest
 
 from ringcast import Actor, ActorStopped, CallError, MailboxFull, Node, Seeds, handler, props, submit, tell, using
-from ringcast.runtime.activation import alongside, idempotency, mailbox
-from ringcast.runtime.activation.envelope import Envelope
-from ringcast.runtime.activation.fencing import fence_activations
+from ringcast.runtime.activation.eviction.fencing import fence_activations
 from ringcast.runtime.activation.host import Host
-from ringcast.runtime.activation.keyed_queue import KeyedQueue
+from ringcast.runtime.activation.messages import idempotency, mailbox
+from ringcast.runtime.activation.messages.envelope import Envelope
+from ringcast.runtime.activation.messages.keyed_queue import KeyedQueue
+from ringcast.runtime.activation.turns import side_runner
 from ringcast.runtime.flow.slices import BUDGET, Job, run_to_end
 from ringcast.runtime.routing import early_messages
 from tests.unit.runtime.places import Place, eventually, gates
@@ -144,7 +145,7 @@ async def test_a_reader_cancelled_before_its_first_step_does_not_block_the_actor
     await ref.ping()
     (cell,) = here.node._host.cells()
     message = cell.kind.actor.messages["read"]
-    alongside.start(cell, Envelope(message, sink=router.sink, number=-1))
+    side_runner.start(cell, Envelope(message, sink=router.sink, number=-1))
     assert here.node._host.cancel(cell.kind, cell.key, router.sink, -1, expired=False)
     await eventually(lambda: cell.side is None)
     assert await ref.ping()
@@ -209,7 +210,7 @@ async def test_the_calls_of_a_stopped_actor_fail_a_few_at_a_time(here: Place) ->
     await gates.entered("gate")
     calls = [submit(ref.note, number) for number in range(MANY)]
     stopping = asyncio.create_task(here.node.stop(ref))
-    await eventually(lambda: here.node._host.cells()[0].life.is_going)
+    await eventually(lambda: here.node._host.cells()[0].life.is_ending_permanently)
     gates.let_go("gate")
     assert await steps_of(calls) > 3
     assert {type(call.exception()) for call in calls} == {ActorStopped}
@@ -229,7 +230,7 @@ async def test_a_long_mailbox_moves_in_order(here: Place, is_spawned: bool, monk
         for number in range(count):
             await tell(ref.note, number)
         (cell,), leaving = one._host.cells(), asyncio.create_task(one.leave())
-        await eventually(lambda: cell.life.is_going)
+        await eventually(lambda: cell.life.is_ending_permanently)
         gates.let_go("gate")
         await blocked
         assert cell.waiting in (0, count), "later messages would overtake a mailbox that has moved in part"

@@ -13,8 +13,8 @@ import pytest
 from ringcast import NOT_SENT, Actor, ConfigError, Node, NodeConfig, Seeds, Unreachable, submit, tell
 from ringcast.discovery.partitions.ring import key_hash, partition_of
 from ringcast.discovery.partitions.table import PARTITIONS, Share
-from ringcast.runtime.activation.kinds import Kind
-from ringcast.runtime.activation.ownership import NOT_ADMITTED, UNCOUNTED
+from ringcast.runtime.activation.placement.hosted_classes import HostedClass
+from ringcast.runtime.activation.placement.ownership import NOT_ADMITTED, UNCOUNTED
 from tests.unit.runtime.places import Place, eventually, gates, new_cluster, raised
 
 ALL = (1 << PARTITIONS) - 1
@@ -44,7 +44,7 @@ class Counting(Actor):
         return self._count
 
 
-def kind_of(node: Node) -> tuple[Kind, Share]:
+def kind_of(node: Node) -> tuple[HostedClass, Share]:
     name = f"{__name__}:Guest"
     return node._host.kinds.named(name), node._membership.shares[name]
 

@@ -4,12 +4,12 @@ import random
 
 import pytest
 
-from ringcast.runtime.activation.pages import PAGE, Pages
+from ringcast.runtime.activation.placement.paged_list import PAGE, PagedList
 
 
 @pytest.mark.parametrize("size", [0, 1, PAGE, 5 * PAGE + 3])
 def test_a_walk_survives_additions_and_removals(size: int) -> None:
-    rng, pages, seen = random.Random(size), Pages[int](), list[int]()
+    rng, pages, seen = random.Random(size), PagedList[int](), list[int]()
     present = {item: pages.add(item) for item in range(size)}
     for new, item in enumerate(pages.walk(), size):
         seen.append(item)

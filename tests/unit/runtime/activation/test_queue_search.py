@@ -8,9 +8,9 @@ from typing import Any, cast
 
 import pytest
 
-from ringcast.runtime.activation.envelope import Envelope, key_of
-from ringcast.runtime.activation.keyed_queue import KeyedQueue
-from ringcast.runtime.activation.mailbox import Mailbox
+from ringcast.runtime.activation.messages.envelope import Envelope, key_of
+from ringcast.runtime.activation.messages.keyed_queue import KeyedQueue
+from ringcast.runtime.activation.messages.mailbox import Mailbox
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -11,7 +11,7 @@ import pytest
 
 from ringcast import Actor, RemoteError, handler, submit, tell
 from ringcast.actors.turn import current_turn
-from ringcast.runtime.activation.runner import PARKED_MAX
+from ringcast.runtime.activation.tasks.runner import PARKED_MAX
 from tests.unit.runtime.places import Place, eventually, gates
 
 colour: ContextVar[str] = ContextVar("colour", default="none")

@@ -308,7 +308,7 @@ async def test_a_call_to_an_idle_actor_leaves_no_garbage_and_skips_the_mailbox(
         cart = client.ref(Cart, "ann")
         await cart.add()
         monkeypatch.setattr("ringcast.runtime.clients.pace.INLINE", math.inf)
-        monkeypatch.delattr("ringcast.runtime.activation.mailbox.Mailbox.put")
+        monkeypatch.delattr("ringcast.runtime.activation.messages.mailbox.Mailbox.put")
         call = submit(cart.wait, "opened")
         [link] = out.gateway._parts.gateway.links
         await eventually(lambda: bool(link.under_way))

@@ -11,7 +11,7 @@ import pytest
 
 from ringcast import NOT_SENT, Actor, CallTimeout, MailboxFull, handler, submit, tell, using
 from ringcast.errors import CallError
-from ringcast.runtime.activation.runner import SLICE, SLICE_LEAST, WHOLE_SLICES, Runners
+from ringcast.runtime.activation.tasks.runner import SLICE, SLICE_LEAST, WHOLE_SLICES, RunnerPool
 from ringcast.runtime.codec.exceptions import error_to_wire
 from ringcast.runtime.flow import remote_load
 from ringcast.runtime.flow.overload import CALM, EARLY, ENOUGH, FEW, PART
@@ -382,7 +382,7 @@ def test_an_unraised_error_is_formatted_like_a_traceback() -> None:
 
 
 def test_many_runners_get_shorter_slices() -> None:
-    runners = Runners()
+    runners = RunnerPool()
     shares: list[float] = []
     for number in (0, 1, WHOLE_SLICES, 2 * WHOLE_SLICES, 1000):
         runners.tasks = cast("Any", dict.fromkeys(range(number)))

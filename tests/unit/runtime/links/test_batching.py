@@ -208,14 +208,14 @@ async def test_a_batch_into_a_full_mailbox_returns_no_credit(there: Place) -> No
     await gates.entered("gate")
     note = message_number(link, "note")
     cell = there.owner._host.kinds.named(NARROW).cells["n"]
-    owed = (cell.debts or {}).get(link, 0)
+    owed = (cell.unsent_credit or {}).get(link, 0)
     hear(link, *([wire.TELL, note, "n", 0, number] for number in range(5)))
-    assert len(cell.deferred or ()) == 3, "two have found room"
-    assert (cell.debts or {})[link] == owed + 2
+    assert len(cell.withheld_credit or ()) == 3, "two have found room"
+    assert (cell.unsent_credit or {})[link] == owed + 2
     gates.let_go("gate")
     assert await waiting == "gate"
     await eventually(lambda: gates.seen[-5:] == list(range(5)))
-    assert not cell.deferred
+    assert not cell.withheld_credit
 
 
 async def test_frames_before_a_malformed_frame_are_delivered(there: Place) -> None:

@@ -12,8 +12,8 @@ import pytest
 from ringcast import Actor, CodecError, ConfigError, Node, submit, using
 from ringcast.actors.actor import imported_type
 from ringcast.discovery.partitions.ring import KEY_BYTES_MAX, check_key
-from ringcast.runtime.activation import kinds as kinds_module
-from ringcast.runtime.activation.streams import WINDOW
+from ringcast.runtime.activation.placement import hosted_classes as kinds_module
+from ringcast.runtime.activation.turns.streams import WINDOW
 from ringcast.runtime.codec.extensions import Code
 from ringcast.runtime.transport import frames as wire
 from tests.unit.runtime.places import Place, eventually, raised
@@ -101,7 +101,7 @@ async def test_a_class_that_is_not_here_is_not_looked_for_each_time(
     begun = perf_counter()
     for _ in range(10_000):
         kinds.named("nowhere:Missing")
-    assert looks <= 1 + (perf_counter() - begun) / kinds_module.LOOK_AGAIN
+    assert looks <= 1 + (perf_counter() - begun) / kinds_module.SEARCH_INTERVAL
 
 
 async def test_a_stream_that_is_sent_more_than_it_asked_for_is_left(there: Place) -> None:

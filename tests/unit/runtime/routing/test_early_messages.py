@@ -12,8 +12,8 @@ import pytest
 
 from ringcast import Actor, Node, Seeds, props, submit, tell
 from ringcast.discovery.member import View
-from ringcast.runtime.activation.envelope import Envelope
-from ringcast.runtime.activation.kinds import Kind
+from ringcast.runtime.activation.messages.envelope import Envelope
+from ringcast.runtime.activation.placement.hosted_classes import HostedClass
 from ringcast.runtime.links.link import Link
 from ringcast.runtime.node.cluster_events import ClusterEvents
 from ringcast.runtime.routing import early_messages
@@ -136,7 +136,7 @@ async def test_a_spawned_actor_first_gets_the_messages_that_waited_for_it(
 ) -> None:
     parts, start = here.node._parts, type(here.node._parts.lifecycle.spawner)._start
 
-    def start_between_messages(spawner: Any, kind: Kind, key: Any, spawn_state: Any) -> Any:
+    def start_between_messages(spawner: Any, kind: HostedClass, key: Any, spawn_state: Any) -> Any:
         def arrives(number: int) -> None:
             envelope = Envelope(kind.actor.messages["note"], [number])
             parts.incoming._place(None, kind, key, envelope, 0, 0, None)

@@ -22,7 +22,7 @@ from ringcast import (
     tell,
     using,
 )
-from ringcast.runtime.activation.streams import WINDOW
+from ringcast.runtime.activation.turns.streams import WINDOW
 from ringcast.runtime.links import outbound
 from ringcast.runtime.links.link import Link
 from ringcast.runtime.stores import MemoryStore

@@ -13,8 +13,8 @@ import pytest
 from ringcast import MAYBE_EXECUTED, NOT_SENT, Actor, Node, Seeds, Unreachable, handler, submit
 from ringcast.actors.actor import actor_type
 from ringcast.actors.messages import Message
-from ringcast.runtime.activation.envelope import Envelope
-from ringcast.runtime.activation.kinds import Kind
+from ringcast.runtime.activation.messages.envelope import Envelope
+from ringcast.runtime.activation.placement.hosted_classes import HostedClass
 from ringcast.runtime.links.calls import Call
 from ringcast.runtime.routing import early_messages, routes
 from ringcast.runtime.routing.forwarding import ForwardedMessage
@@ -65,7 +65,7 @@ async def owned_by(node: Node, caller: Node) -> tuple[int, Page]:
     raise AssertionError("the node owns nothing")
 
 
-def known(node: Node) -> tuple[Kind, Message]:
+def known(node: Node) -> tuple[HostedClass, Message]:
     kind = node._host.kinds.of(actor_type(Page))
     return kind, kind.actor.messages["note"]
 

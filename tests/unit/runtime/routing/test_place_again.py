@@ -6,7 +6,7 @@ import asyncio
 
 from ringcast import Actor, Node
 from ringcast.actors.actor import actor_type
-from ringcast.runtime.activation.envelope import Envelope
+from ringcast.runtime.activation.messages.envelope import Envelope
 from ringcast.runtime.routing.forwarding import ForwardedMessage
 
 

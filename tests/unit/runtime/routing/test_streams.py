@@ -23,7 +23,7 @@ from ringcast import (
     using,
 )
 from ringcast.actors.ref import UnknownRef
-from ringcast.runtime.activation.streams import WINDOW
+from ringcast.runtime.activation.turns.streams import WINDOW
 from tests.unit.runtime.places import REMOTE, Place, a_place, eventually, gates, raised
 from tests.unit.runtime.simulated_places import in_virtual_time
 

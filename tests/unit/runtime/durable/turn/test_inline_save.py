@@ -10,7 +10,7 @@ import pytest
 import pytest_asyncio
 
 from ringcast import MAYBE_EXECUTED, CallError, StoreError, tell
-from ringcast.runtime.activation.runner import Runners
+from ringcast.runtime.activation.tasks.runner import RunnerPool
 from ringcast.runtime.durable.turn.inline_save import InlineSave
 from ringcast.runtime.stores.interfaces import COMMITTED, Outcome, Told, Write, Written
 from tests.unit.runtime.activation.test_fence import fence
@@ -46,7 +46,7 @@ async def book(place: Place) -> Book:
     return book
 
 
-def runners(place: Place) -> Runners:
+def runners(place: Place) -> RunnerPool:
     return place.owner._host.runners
 
 

@@ -10,7 +10,7 @@ from typing import Any, cast
 import pytest
 
 from ringcast import DurableActor, StoreError, handler
-from ringcast.runtime.activation.context import cell_of
+from ringcast.runtime.activation.context.activation_context import cell_of
 from ringcast.runtime.durable.turn.cell import TransactionalCell
 from ringcast.runtime.durable.turn.participant import DurableFeature, TurnParticipant
 from ringcast.runtime.stores import Claimed, Write

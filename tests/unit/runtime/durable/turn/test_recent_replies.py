@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from ringcast import DurableActor, Node, handler, using
-from ringcast.runtime.activation import idempotency
+from ringcast.runtime.activation.messages import idempotency
 from ringcast.runtime.durable.turn import recent_replies
 from ringcast.runtime.stores import MemoryStore
 from ringcast.testing import simulated

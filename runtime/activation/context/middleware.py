@@ -1,0 +1,118 @@
+"""Middleware: the application's functions that run around each of its handlers."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Protocol
+
+from ringcast.errors import ConfigError
+
+from ....actors.actor import Actor
+from ..messages.envelope import Envelope
+from ..turns.handlers import Invoke
+from .activation_context import ActivationContext, caller_of
+
+if TYPE_CHECKING:
+    from ....security.identity import Identity
+    from ..cell import Cell
+
+
+class Call:
+    """A call that is about to be handled, as a middleware sees it: ``async def f(call: Call, proceed: Proceed)``."""
+
+    __slots__ = ("_cell", "_envelope")
+
+    def __init__(self, cell: Cell, envelope: Envelope) -> None:
+        """Describe a message of an activation. Only the runtime creates calls."""
+        self._cell = cell
+        self._envelope = envelope
+
+    @property
+    def actor(self) -> type[Actor]:
+        """The actor's class."""
+        return self._cell.kind.actor.cls
+
+    @property
+    def key(self) -> Any:
+        """The key of a keyed actor; the name of a spawned one."""
+        return ActivationContext(self._cell).key
+
+    @property
+    def method(self) -> str:
+        """The handler's name."""
+        return self._envelope.message.name
+
+    @property
+    def args(self) -> tuple[Any, ...]:
+        """The positional arguments."""
+        return tuple(self._envelope.args)
+
+    @property
+    def kwargs(self) -> dict[str, Any]:
+        """The keyword arguments."""
+        return dict(self._envelope.kwargs or {})
+
+    @property
+    def caller(self) -> Identity | None:
+        """The client or HTTP user that made the call; None for calls from inside the cluster."""
+        return caller_of(self._envelope)
+
+    def __repr__(self) -> str:
+        """Show the actor and the method."""
+        return f"<call {self._cell.name}.{self.method}>"
+
+
+class Proceed(Protocol):
+    """The second argument of a middleware, which runs the rest of the call."""
+
+    def __call__(self) -> Awaitable[Any]:
+        """Run the later middleware and the handler, and give the result. A stream gives None, after its last item."""
+        ...
+
+
+Middleware = Callable[[Call, Proceed], Awaitable[Any]]
+
+
+def checked_middleware(given: Iterable[Middleware]) -> tuple[Middleware, ...]:
+    """Return the functions of a ``middleware=`` argument.
+
+    Raises:
+        ConfigError: If it is not a list of async functions with two parameters.
+    """
+    if not isinstance(given, Iterable):
+        raise ConfigError(f"Node(middleware={given!r:.200}): it takes a list of functions")
+    functions = tuple(given)
+    for function in functions:
+        try:
+            inspect.signature(function).bind(None, None)
+            fits = not inspect.isasyncgenfunction(function) and not inspect.isclass(function)
+        except (TypeError, ValueError):
+            fits = False
+        if not fits or (inspect.isfunction(function) and not inspect.iscoroutinefunction(function)):
+            raise ConfigError(f"Node(middleware=…): {function!r} is not an `async def` that takes (call, proceed)")
+    return functions
+
+
+def _is_async_def(function: object) -> bool:
+    """Return whether a function is a plain ``async def``: neither marked as one, nor hiding its signature."""
+    return (
+        inspect.isfunction(function) and not vars(function) and bool(function.__code__.co_flags & inspect.CO_COROUTINE)
+    )
+
+
+def around(invoke: Invoke, middleware: Middleware) -> Invoke:
+    """Return `invoke`, with `middleware` around the application's handlers."""
+
+    async def awaiting(call: Call, proceed: Proceed) -> Any:
+        return await middleware(call, proceed)
+
+    begin = middleware if _is_async_def(middleware) else awaiting  # a call must run none of its code
+
+    def intercepting(cell: Cell, envelope: Envelope) -> Awaitable[Any]:
+        if envelope.message.attribute is None or not cell.kind.traits.is_intercepted:
+            return invoke(cell, envelope)
+        return begin(Call(cell, envelope), partial(invoke, cell, envelope))
+
+    return intercepting

@@ -1,0 +1,140 @@
+"""`HostServices`: what the parts of a node need that have nothing to do with activations.
+
+That is its event loop, log, codec, view and dead letters, its own tasks, and work in slices. A client has no more than
+this. A node's `Host` adds the activations.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+from collections.abc import Callable, Coroutine, Iterable
+from typing import TYPE_CHECKING, Any
+
+from ringcast.cancellation import wait_for_cancelled
+from ringcast.errors import NOT_SENT, NodeStopped
+from ringcast.logger import get_logger
+
+from ...discovery.transport.sockets import UNREAD_SECONDS
+from ..flow.scheduler import Scheduler
+from ..flow.slices import Job, run_slice
+
+if TYPE_CHECKING:
+    from ..codec.codec import Codec
+    from ..flow.dead_letters import DeadLetters
+    from .interfaces import Instrument
+    from .messages.envelope import Envelope
+    from .placement.hosted_classes import HostedClasses
+    from .tracer import TracerPort
+
+
+class HostServices:
+    """The services of one node or client."""
+
+    def __init__(self, node_id: str, kinds: HostedClasses, codec: Codec, dead: DeadLetters) -> None:
+        """Create the services. `loop` is set when the node starts."""
+        self.node_id = node_id
+        self.loop: asyncio.AbstractEventLoop
+        self.codec = codec
+        self.dead = dead
+        self.view_number = 0
+        self.busy_seconds = UNREAD_SECONDS
+        """Seconds that a peer's event loop may be blocked; more than `NodeConfig.stuck_after`."""
+        self.instrument: Instrument | None = None
+        """Set only while the node's timings are being sampled."""
+        self.tracer: TracerPort | None = None
+        self.is_leaving = False
+        """Whether the node is leaving its cluster; it then starts actors only for incoming calls."""
+        self.kinds = kinds
+        self.on_failure: Callable[[BaseException], None] | None = None
+        """Stops the node after an internal error in work that runs in slices."""
+        self._scheduler = Scheduler(self.background, self._job_failed)
+        self.log = get_logger("ringcast").bind(node=node_id)
+        self._view_changed = asyncio.Event()
+        self._background: dict[asyncio.Task[None], None] = {}
+        self.ended: str | None = None
+        """The reason why the node has ended; None until then."""
+
+    def timeout_for_peer(self, peer: str) -> float:
+        """Return the seconds that a peer may stall mid-message; 0 unless it is a member or this client's gateway."""
+        return self.busy_seconds if self.kinds.view is None or peer in self.kinds.members else 0.0
+
+    def refuse(self, envelope: Envelope, key: Any, error: BaseException) -> None:
+        """Fail a message that will reach no mailbox: an ask with `error`, and a tell as a dead letter."""
+        if envelope.sink is None:
+            self.dead.record(envelope.message, key, error)
+        else:
+            envelope.sink.fail(envelope.number, error)
+
+    def view_installed(self) -> None:
+        """Wake the callers of `wait_for_view`."""
+        changed, self._view_changed = self._view_changed, asyncio.Event()
+        changed.set()
+
+    async def wait_for_view(self, seconds: float) -> None:
+        """Wait for the next view, for at most `seconds`.
+
+        Raises:
+            NodeStopped: If the node has ended. This terminates retry loops.
+        """
+        changed = self._view_changed
+        if self.ended is None:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    await changed.wait()
+        if self.ended is not None:
+            raise NodeStopped(self.ended, certainty=NOT_SENT, node=self.node_id)
+
+    def background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Start a background task that is cancelled when the node stops."""
+        task = self.loop.create_task(work, context=contextvars.Context())
+        self._background[task] = None
+        task.add_done_callback(self._background_over)
+        return task
+
+    def run_in_slices(self, job: Job) -> None:
+        """Run a job in the background; see `Scheduler.run`. A node that has ended runs only the first slice."""
+        if self.ended is None:
+            self._scheduler.run(job)
+        else:
+            run_slice(job)
+
+    def work_queue(self) -> Scheduler:
+        """Return a scheduler for jobs that must run in order, and whose errors do not stop the node."""
+        return Scheduler(self.background, self._report_job, in_order=True)
+
+    def _job_failed(self, error: Exception) -> None:
+        (self.on_failure or self._report_job)(error)
+
+    def _report_job(self, error: Exception) -> None:
+        self.loop.call_exception_handler({"message": "a job of a node failed", "exception": error})
+
+    def _background_over(self, task: asyncio.Task[None]) -> None:
+        self._background.pop(task, None)
+        if self.ended is None or task.cancelled():
+            return
+        error = task.exception()
+        if error is not None and not isinstance(error, NodeStopped):
+            self.loop.call_exception_handler({"message": "a task of a node failed", "exception": error, "task": task})
+
+    def end(self, why: str) -> None:
+        """Mark the node as ended, which makes `wait_for_view` raise."""
+        self.ended = why
+        self._view_changed.set()
+
+    async def stop_background(self, max_wait: float = 0.0) -> None:
+        """Cancel and await the background tasks and those of `_close_tasks`, except the running task.
+
+        Those that still run after `max_wait` seconds are cancelled again.
+        """
+        await asyncio.sleep(0)  # a new task must start before it is cancelled: it may own a socket to close
+        others = self._close_tasks()
+        tasks = [task for task in (*self._background, *others) if task is not asyncio.current_task()]
+        for task in tasks:
+            task.cancel()
+        await wait_for_cancelled(tasks, max_wait)
+
+    def _close_tasks(self) -> Iterable[asyncio.Task[Any]]:
+        """Start no more tasks of other kinds, and return those that run."""
+        return ()

@@ -1,0 +1,204 @@
+"""The rules of an activation's life: whether it serves, has failed or ends, and what follows. No I/O and no clock.
+
+    serving ──fail──▶ failed ──recovered──▶ serving again, after a backoff (keyed)
+       │                 └─────recovered──▶ down, until the supervisor decides (spawned)
+       └────end────▶ ending ────stopped───▶ removed; or down, if a spawned actor may restart
+
+Only the events of `LifeState` change it. `Cell` and `ending` carry out the steps that they return.
+
+Invariants: no turn begins unless the life `is_serving`. Once it `is_ending_permanently` it stays so, and a fenced life
+never changes its reason.
+"""
+
+from __future__ import annotations
+
+import enum
+import math
+import random
+from typing import Final
+
+from ....actors.supervision import Strategy
+
+FENCED: Final = "lost"
+"""The stop reason of the activations of a fenced node. They must have no further effects."""
+
+RESTARTABLE_REASONS: Final = frozenset({"ended", "failed", "restarting"})
+"""Stop reasons after which the supervisor may restart a spawned actor."""
+
+STOPPED_REASONS: Final = frozenset({"stopped", "ended"})
+"""Stop reasons with which a keyed actor has ended, rather than moved or gone idle."""
+
+_GRACEFUL_REASONS: Final = frozenset({"idle", "moved", "leaving"})
+"""Stop reasons that let running streams and background calls finish first."""
+
+
+class NextAction(enum.Enum):
+    """A cell's next step."""
+
+    DRAIN = "drain"
+    """Go on with its work in a fresh runner, and start the actor if there is none."""
+    WAIT = "wait"
+    """Nothing: its last side turn asks again."""
+    REST = "rest"
+    """Nothing, until a message comes."""
+    STOP = "stop"
+    """Deactivate the actor, and then report `LifeState.stopped`."""
+    REPORT = "report"
+    """Tell the supervisor that the actor is down, and keep the cell for a restart."""
+    REMOVE = "remove"
+    """Leave the host."""
+
+
+class LifeState:
+    """The life of the activations in one cell. Other code only reads the attributes.
+
+    Attributes:
+        is_spawned: Whether a supervisor decides on restarts. A keyed actor restarts by itself.
+        is_serving: Whether turns may begin: there is neither a reason nor a fault. Stored, because every call reads it.
+        reason: Why the activation must end, in the word that `on_stop` gets; None if it need not.
+        fault: The error that has failed the actor, until the recovery is over.
+        is_deactivating: Whether its children, its `on_stop` and its tasks are being ended.
+        is_over: Whether the supervisor has decided against a restart.
+        failures: The number of failures without a long run between them.
+        not_before: The monotonic time before which the actor does not start.
+    """
+
+    __slots__ = (
+        "failures",
+        "fault",
+        "is_deactivating",
+        "is_over",
+        "is_serving",
+        "is_spawned",
+        "not_before",
+        "reason",
+    )
+
+    def __init__(self, *, is_spawned: bool) -> None:
+        """Begin to serve."""
+        self.is_spawned = is_spawned
+        self.is_serving = True
+        self.reason: str | None = None
+        self.fault: BaseException | None = None
+        self.is_deactivating = self.is_over = False
+        self.failures = 0
+        self.not_before = 0.0
+
+    @property
+    def is_ending(self) -> bool:
+        """Whether the activation must end. A spawned actor may still restart in its cell."""
+        return self.reason is not None
+
+    @property
+    def is_ending_permanently(self) -> bool:
+        """Whether the activation ends permanently, with no restart in this cell."""
+        if not self.is_spawned:
+            return self.reason not in (None, "failed")
+        return self.reason is not None and (self.is_over or self.reason not in RESTARTABLE_REASONS)
+
+    @property
+    def is_fenced(self) -> bool:
+        """Whether another node may have activated the actor meanwhile."""
+        return self.reason == FENCED
+
+    @property
+    def is_graceful(self) -> bool:
+        """Whether the activation ends only after its streams and background calls."""
+        return self.reason in _GRACEFUL_REASONS
+
+    # ---- requests, from anywhere -----------------------------------------------------------------
+
+    def end(self, reason: str) -> bool:
+        """Ask the activation to end after its running turn; return whether the cell must act on that.
+
+        A final reason replaces one that allows a restart.
+        """
+        if not self.is_spawned and self.is_graceful and reason in STOPPED_REASONS:
+            self.reason = reason  # a keyed actor that stops while it moves or goes idle has ended, for its watchers
+        if self.is_ending_permanently or (self.reason is not None and reason in RESTARTABLE_REASONS):
+            return False
+        self._become(reason, self.fault)
+        return True
+
+    def cut(self, reason: str) -> None:
+        """End the activation at once: it has nothing to wait for, or it is fenced."""
+        self._become(reason, self.fault)
+
+    def fail(self, error: BaseException) -> None:
+        """Note that a turn or a start has failed the actor."""
+        self._become(self.reason, error)
+
+    def interrupt(self, error: BaseException) -> bool:
+        """Fail the actor from outside its turns; return False if it has failed already, or ends anyway."""
+        if not self.is_serving:
+            return False
+        self._become("failed", error)
+        return True
+
+    def start_at(self, when: float) -> None:
+        """Let the actor's next start be at this monotonic time, or later."""
+        self.not_before = when
+
+    def stay_down(self) -> None:
+        """Let the actor not start until its supervisor says when."""
+        self.not_before = math.inf
+
+    def give_up(self) -> None:
+        """Note that the supervisor has decided against a restart."""
+        self.is_over = True
+
+    # ---- progress, from the cell's task ----------------------------------------------------------
+
+    def drained(self, *, is_held: bool, has_blocks: bool, has_work: bool) -> NextAction:
+        """Decide what follows when the cell's task has run the turns that it could.
+
+        Args:
+            is_held: Whether side turns run that the end must wait for.
+            has_blocks: Whether `Context.turn` blocks wait. They are served even while the activation ends.
+            has_work: Whether messages wait, or an actor waits for a start that needs no message.
+        """
+        if self.reason is not None and not is_held:
+            return NextAction.STOP
+        if has_blocks:
+            return NextAction.DRAIN
+        if self.reason is not None:
+            return NextAction.WAIT
+        return NextAction.DRAIN if has_work else NextAction.REST
+
+    def recovering(self) -> None:
+        """Note that the cell has taken up the fault, so an interruption need not hold turns back any longer."""
+        if self.reason == "failed" and not self.is_over:
+            self._become(None, self.fault)
+
+    def deactivating(self, *, is_done: bool) -> None:
+        """Note the beginning or the end of a deactivation."""
+        self.is_deactivating = not is_done
+
+    def recovered(self, now: float, strategy: Strategy, rng: random.Random, *, has_moved: bool) -> NextAction:
+        """Count the failure of an actor that is now deactivated. Return `REPORT`, or `DRAIN` if the cell goes on alone.
+
+        Args:
+            now: The monotonic time.
+            strategy: The class's own, which has the backoff of a keyed actor.
+            rng: Draws the backoff's jitter.
+            has_moved: Whether the view has meanwhile assigned a keyed actor to another node.
+        """
+        self.failures = 1 if now - self.not_before > strategy.within else self.failures + 1
+        if not self.is_spawned:
+            self.not_before = now + strategy.backoff.delay(self.failures, rng)
+            self._become("moved" if self.reason is None and has_moved else self.reason, None)
+            return NextAction.DRAIN
+        is_down = self.reason in (None, "ended") and not self.is_ending_permanently
+        self._become(None if is_down else self.reason, None)
+        return NextAction.REPORT if is_down else NextAction.DRAIN
+
+    def stopped(self) -> NextAction:
+        """Note that an ending activation is deactivated. Return `REMOVE`, or `REPORT` if it may restart."""
+        if not self.is_spawned or self.is_ending_permanently or self.is_over:
+            return NextAction.REMOVE
+        self._become(None, self.fault)
+        return NextAction.REPORT
+
+    def _become(self, reason: str | None, fault: BaseException | None) -> None:
+        self.reason, self.fault = reason, fault
+        self.is_serving = reason is None and fault is None

@@ -1,0 +1,124 @@
+"""Envelopes, which carry messages through a mailbox, and sinks, which receive their replies."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Protocol
+
+from ....actors.messages import Message
+from ....actors.turn import ChainEntry
+
+if TYPE_CHECKING:
+    from ....security.identity import Identity
+    from ...flow.in_flight import Weight
+
+
+class Sink(Protocol):
+    """The destination of a call's replies: a peer's link, or a caller on this node."""
+
+    peer: str
+    """Id of the node that asked."""
+
+    def reply(self, number: int, value: Any) -> None:
+        """Answer an ask. A value that cannot be encoded becomes an error of certainty EXECUTED."""
+        ...
+
+    def fail(self, number: int, error: BaseException) -> None:
+        """Answer an ask or a stream with an error."""
+        ...
+
+    def item(self, number: int, value: Any) -> None:
+        """Send one item of a stream.
+
+        Raises:
+            CodecError: If the item cannot be encoded.
+        """
+        ...
+
+    def end(self, number: int) -> None:
+        """End a stream."""
+        ...
+
+
+class ErrorSink(Sink, Protocol):
+    """A sink that also accepts errors in their wire form."""
+
+    def refuse(self, number: int, error: list[Any]) -> None:
+        """Answer a call with an error."""
+        ...
+
+
+class Sealer(Protocol):
+    """Packs values in the form that clients receive."""
+
+    def seal(self, value: object) -> bytes:
+        """Pack a value, or raise `CodecError`."""
+        ...
+
+    def error(self, error: BaseException) -> list[Any]:
+        """Return an error in its wire form."""
+        ...
+
+
+class ClientSink:
+    """Base class of the sinks of calls that a gateway makes for a client."""
+
+    __slots__ = ("arguments", "caller", "inner", "seals")
+
+    caller: Identity
+    is_told: bool
+    arguments: bytes | None
+    """The digest of the arguments as the client sent them, if the call has an idempotency key."""
+    inner: ErrorSink
+    """The sink that leads to the gateway."""
+    seals: Sealer
+
+
+@dataclass(slots=True, eq=False)
+class Envelope:
+    """One message on its way into a turn. Hot paths pass the fields by position, which is faster.
+
+    Attributes:
+        message: The handler to call.
+        args: Its positional arguments.
+        kwargs: Its keyword arguments; None for none.
+        sink: Where the answer goes; None for a told message.
+        number: The call's number at its caller; 0 for a told message.
+        deadline: Monotonic seconds after which it is not executed; inf for no limit.
+        chain: The waiting turns of the chain of asks that led here.
+        trace: The chain's name for logs; None where the call began outside of actors.
+        weight: What a peer's message is charged to its account while it waits; None for a message of this node.
+        item_limit: Seconds that each item of a stream may take; None if the caller expects no stream.
+        sealed: A client's arguments as it sent them, until the actor's node has decoded them.
+        cause: The span that the turn's span follows; only the node's tracer looks into it.
+        teller: The packed identity of the other node that has told the message, for the hook of a later owner.
+    """
+
+    message: Message
+    args: Sequence[Any] = ()
+    kwargs: dict[str, Any] | None = None
+    sink: Sink | None = None
+    number: int = 0
+    deadline: float = math.inf
+    chain: tuple[ChainEntry, ...] = ()
+    trace: str | None = None
+    weight: Weight | None = None
+    item_limit: float | None = None
+    sealed: bytes | None = None
+    cause: Any = None
+    teller: bytes | None = None
+
+    def copy(self) -> Envelope:
+        """Return what `dataclasses.replace` would, without its checks."""
+        return Envelope(*_field_values(self))
+
+
+_field_values = attrgetter(*Envelope.__slots__)
+
+
+def key_of(envelope: Envelope) -> object:
+    """Return the key by which a message is found: ``(sink, number)`` for an ask, the envelope itself for a tell."""
+    return envelope if envelope.sink is None else (envelope.sink, envelope.number)

@@ -1,0 +1,1 @@
+"""The asyncio tasks in which turns run, and the tasks and threads that handlers start."""
