@@ -107,6 +107,8 @@ class Incoming:
         envelope = Envelope(message, args, kwargs or None, sink, number, math.inf, chain, trace)
         if sink is None and link is not None:
             envelope.teller = wire.teller_in(frame) or link.packed_peer
+        if link is not None:
+            kind.remote_messages += 1
         _stamp(envelope, link, ttl)
         self._place(link, kind, key, envelope, version, hops, once)
 
@@ -167,6 +169,8 @@ class Incoming:
         envelope = Envelope(message, sink=sink, number=number, trace=trace, sealed=sealed)
         if hops:
             self._routes.forwarded_calls.hold(envelope)
+        if link is not None:
+            kind.remote_messages += 1
         _stamp(envelope, link, ttl)
         self._place(link, kind, key, envelope, version, hops, once)
 
