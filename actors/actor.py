@@ -23,7 +23,7 @@ from .methods import Method, is_sync_descriptor, method_of, refusal, stand_in, w
 from .naming import NAME_MAX, NAME_RESERVE, find_class, travels_by_value, wire_name
 from .placement import Placement, Ring
 from .resumable import prepare_resumable
-from .run_verbs import verbs_of
+from .run_operations import operation_messages
 from .signatures import signature
 from .supervision import Fatal, OneForOne, Strategy
 
@@ -229,7 +229,7 @@ class ActorType:
         by_value: Whether the class is sent with cloudpickle rather than imported.
         can_travel: False for a by-value class that cannot be pickled, and so runs only in this process.
         failures: Exceptions that fail the actor even when a caller receives them.
-        verbs: The messages of the handles of its runs, by name; see `run_verbs`.
+        run_operations: The messages of the handles of its runs, by name; see `run_operations`.
         aliases: For each handler that has several names, as a renamed one does, its other names by each name.
     """
 
@@ -241,7 +241,7 @@ class ActorType:
     by_value: bool
     can_travel: bool
     failures: tuple[type[BaseException], ...]
-    verbs: dict[str, Message] = field(default_factory=dict[str, Message])
+    run_operations: dict[str, Message] = field(default_factory=dict[str, Message])
     aliases: dict[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])
 
     def names_of(self, name: str) -> tuple[str, ...]:
@@ -316,8 +316,10 @@ def _read(cls: type[Actor]) -> ActorType:
             and parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
         )
     failures: tuple[type[BaseException], ...] = (Fatal, *options.restart_on)
-    verbs = verbs_of(messages.values())
-    return ActorType(cls, name, messages, options, required, by_value, can_travel, failures, verbs, _aliases(messages))
+    run_operations = operation_messages(messages.values())
+    return ActorType(
+        cls, name, messages, options, required, by_value, can_travel, failures, run_operations, _aliases(messages)
+    )
 
 
 def _aliases(messages: dict[str, Message]) -> dict[str, tuple[str, ...]]:

@@ -21,7 +21,7 @@ from .actor import Actor, ActorType, imported_types
 from .keys import plain_key
 from .messages import TIMEOUT_MAX, HandlerOptions, Message, is_timeout
 from .props import unsubscripted
-from .run_verbs import split_verb, verb_of_unknown_class
+from .run_operations import operation_of_unknown_class, split_operation
 from .spawned import SPAWNED as SPAWNED
 from .spawned import is_spawned as is_spawned
 from .unpickled import LateCaller, cluster_of
@@ -168,9 +168,9 @@ class ActorRef:
         return f"<ref {display(self._type_name, self._key)}>"
 
     def __getattr__(self, name: str) -> Any:
-        """Return the method for a verb of a `RunHandle`, or raise `NotAMessage`, listing the class's messages."""
-        if self._actor_type is not None and (verb := self._actor_type.verbs.get(name)) is not None:
-            return _method(verb).__get__(self)
+        """Return the method for an operation of a `RunHandle`, or raise `NotAMessage`, listing the class's messages."""
+        if self._actor_type is not None and (operation := self._actor_type.run_operations.get(name)) is not None:
+            return _method(operation).__get__(self)
         messages = ", ".join(sorted(n for n in dir(type(self)) if not n.startswith("_"))) or "none"
         raise NotAMessage(
             f"{name!r} is not a message of {self._type_name}; a ref has only the class's public "
@@ -276,9 +276,11 @@ class UnknownRef(ActorRef):
 
 @functools.cache
 def _unknown_method(type_name: str, name: str, /) -> Any:
-    handler, verb = split_verb(name)
+    handler, operation = split_operation(name)
     return _method(
-        unknown_messages(type_name, name) if verb is None else verb_of_unknown_class(type_name, handler, verb)
+        unknown_messages(type_name, name)
+        if operation is None
+        else operation_of_unknown_class(type_name, handler, operation)
     )
 
 
@@ -311,17 +313,17 @@ def is_ref(value: object) -> TypeGuard[ActorRef]:
     return isinstance(value, ActorRef)
 
 
-def require_ref(value: object, verb: str) -> ActorRef:
+def require_ref(value: object, function_name: str) -> ActorRef:
     """Return `value`, checking that it is a ref.
 
     Raises:
-        TypeError: If `value` is not a ref; the message names `verb` as the function that needs one.
+        TypeError: If `value` is not a ref; the message names `function_name` as the function that needs one.
     """
     if isinstance(value, ActorRef):
         return value
     if isinstance(value, Actor):
-        raise TypeError(f"{verb} takes a ref, not the actor itself; inside an actor use self.context.me")
-    raise TypeError(f"{verb} takes a ref, such as node.ref(Counter, 'hits'), not {value!r}")
+        raise TypeError(f"{function_name} takes a ref, not the actor itself; inside an actor use self.context.me")
+    raise TypeError(f"{function_name} takes a ref, such as node.ref(Counter, 'hits'), not {value!r}")
 
 
 def checked_timeout(timeout: float | None) -> float | None:

@@ -1,7 +1,7 @@
 """`start` and `RunHandle`: begin a run of a workflow (a resumable handler) now, and ask about it later.
 
-A handle is a ref, a handler's name and an id, and holds nothing in the cluster. Its verbs are messages to the actor
-(see `run_verbs`), each of which may be repeated. So the handle outlasts moves and crashes by asking again.
+A handle is a ref, a handler's name and an id, and holds nothing in the cluster. Its operations are messages to the
+actor (see `run_operations`), each of which may be repeated. So the handle outlasts moves and crashes by asking again.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from .messages import TIMEOUT_MAX, Message
 from .named import named
 from .ref import ActorRef, CallOptions, display
 from .reminders import in_seconds
-from .run_verbs import RunVerb, verb_name
+from .run_operations import RunVerb, operation_name
 from .verbs import message_parts
 
 P = ParamSpec("P")
@@ -276,24 +276,24 @@ class RunHandle(Generic[Result_co]):
         vars(other).update(vars(self), _ref=ref)
         return other
 
-    async def _ask(self, verb: RunVerb, *args: object, retry_window: float | None = None) -> Any:
+    async def _ask(self, operation: RunVerb, *args: object, retry_window: float | None = None) -> Any:
         ref: ActorRef = self._ref
         began, pauses = monotonic(), _pauses()
         given = retry_window or (ref._options and ref._options.timeout)
         while True:
             try:
-                return await getattr(ref, verb_name(self._handler, verb))(self._unique_id or self.id, *args)
+                return await getattr(ref, operation_name(self._handler, operation))(self._unique_id or self.id, *args)
             except _AWAY as error:
                 limit = given or (BUSY_RETRY_WINDOW if ACTOR_IS_BUSY in vars(error) else RETRY_WINDOW)
                 if not _is_passing(error, ref) or monotonic() + (pause := next(pauses)) >= began + limit:
                     raise
             await asyncio.sleep(pause)
 
-    async def _stream(self, verb: RunVerb, args: Callable[[], tuple[Any, ...]]) -> AsyncGenerator[Any, None]:
-        """Yield the items of a verb's stream, and open another whenever that is cut off."""
+    async def _stream(self, operation: RunVerb, args: Callable[[], tuple[Any, ...]]) -> AsyncGenerator[Any, None]:
+        """Yield the items of an operation's stream, and open another whenever that is cut off."""
         ref, pauses = _with(self._ref, CallOptions(3 * HEARTBEAT)), _pauses()
         while True:
-            method, began = getattr(ref, verb_name(self._handler, verb)), monotonic()
+            method, began = getattr(ref, operation_name(self._handler, operation)), monotonic()
             try:
                 async with aclosing(method(self._unique_id or self.id, *args())) as items:
                     async for item in items:
@@ -315,7 +315,7 @@ async def start(method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P
         CallError: As an ask does. With an idempotency key, it is safe to try again.
     """
     ref, message = _resumable(method, "start")
-    id, unique_id = await getattr(ref, verb_name(message.name, "start"))(*args, **kwargs)
+    id, unique_id = await getattr(ref, operation_name(message.name, "start"))(*args, **kwargs)
     return handle_of(method, id, unique_id)
 
 
@@ -331,10 +331,10 @@ async def cancel_child(method: Callable[..., Any], key: str, token: str) -> None
     await RunHandle(method, key)._ask("cancel", True, token, retry_window=math.inf)
 
 
-def _resumable(method: object, verb: str) -> tuple[ActorRef, Message]:
-    ref, message = message_parts(method, verb)
+def _resumable(method: object, function_name: str) -> tuple[ActorRef, Message]:
+    ref, message = message_parts(method, function_name)
     if ref._actor_type is not None and not message.options.resumable:
-        raise TypeError(f"{verb} takes a handler with @handler(resumable=True), and {message.name} is none")
+        raise TypeError(f"{function_name} takes a handler with @handler(resumable=True), and {message.name} is none")
     return ref, message
 
 

@@ -1,4 +1,7 @@
-"""Operations on refs. They are functions rather than methods, so that they cannot collide with message names."""
+"""Operations on refs. They are functions rather than methods, so that they cannot collide with message names.
+
+Pickled code refers to these functions by the path of this module, also between releases, so the path must stay.
+"""
 
 from __future__ import annotations
 
@@ -25,11 +28,11 @@ R = TypeVar("R")
 _NO_OPTIONS = CallOptions()
 
 
-def message_parts(method: object, verb: str) -> tuple[ActorRef, Message]:
+def message_parts(method: object, function_name: str) -> tuple[ActorRef, Message]:
     """Return the ref and the message behind a bound method of a ref.
 
     Raises:
-        TypeError: If `method` is anything else; the message shows how to call `verb`.
+        TypeError: If `method` is anything else; the message shows how to call `function_name`.
     """
     owner = getattr(method, "__self__", None)
     message: Message | None = getattr(method, "__ringcast_message__", None)
@@ -38,12 +41,14 @@ def message_parts(method: object, verb: str) -> tuple[ActorRef, Message]:
     if isinstance(owner, Actor):
         name: str = getattr(method, "__name__", "…")
         if name.startswith("_") or name in HOOKS:
-            raise TypeError(f"{verb} takes a message, and {name} is none: give it a public `async def` that calls it")
-        raise TypeError(f"{verb} takes a message of a ref; inside an actor use self.context.me.{name}")
+            raise TypeError(
+                f"{function_name} takes a message, and {name} is none: give it a public `async def` that calls it"
+            )
+        raise TypeError(f"{function_name} takes a message of a ref; inside an actor use self.context.me.{name}")
     if asyncio.iscoroutine(method):
         method.close()
-        raise TypeError(f"{verb} takes the method and its arguments, uncalled: {verb}(ref.add, 1)")
-    raise TypeError(f"{verb} takes a message of a ref, such as {verb}(ref.add, 1), not {method!r}")
+        raise TypeError(f"{function_name} takes the method and its arguments, uncalled: {function_name}(ref.add, 1)")
+    raise TypeError(f"{function_name} takes a message of a ref, such as {function_name}(ref.add, 1), not {method!r}")
 
 
 async def tell(method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:

@@ -17,7 +17,7 @@ from .actors.ref import ActorRef
 from .actors.reminders import Misfire, Schedule
 from .actors.resumable import CurrentRun
 from .actors.run_handle import RunEvent, RunStatus, RunStep
-from .actors.run_verbs import RunVerb
+from .actors.run_operations import RunVerb
 from .actors.step_policy import RetryIf, StepKeywords
 from .actors.stored import Migrate, Stored
 from .actors.supervision import Strategy

@@ -499,7 +499,8 @@ class Arbiter:
         if row is None or not row.addresses:
             return ""
         if not watch.is_live(now):
-            return f"the cluster's row in the store to stay unchanged for {watch.takeover_delay:g} s, in case its members live"
+            delay = watch.takeover_delay
+            return f"the cluster's row in the store to stay unchanged for {delay:g} s, in case its members live"
         if row.is_foreign:
             return f"the cluster's row in the store: {_why_foreign(row)}"
         return _unreached(row, standing.me) + _NO_ROUTE * (now >= self._member_at + _LONG)

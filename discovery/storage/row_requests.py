@@ -71,7 +71,8 @@ class RowRequests:
                 is_swapped, found = await self._register.swap(self._seen, data)
         except TimeoutError:
             self._on_failure(
-                f"it has not answered within {self._request_timeout:g} s. If it is only slow, raise NodeConfig.takeover_after"
+                f"it has not answered within {self._request_timeout:g} s. "
+                "If it is only slow, raise NodeConfig.takeover_after"
             )
         except Exception as error:  # an application's own store may raise anything
             self._on_failure(str(error.args[0]) if isinstance(error, StoreError) else repr(error))

@@ -255,18 +255,18 @@ def _new_handle(
     return handle
 
 
-def _binder(method: F, verb: str, *, streams: bool) -> Callable[[Client], F]:
+def _binder(method: F, function_name: str, *, streams: bool) -> Callable[[Client], F]:
     """Return a function that gives the same method of the same actor, for calls through a client.
 
     Raises:
         TypeError: If `method` is not a message of a ref, or does not fit `streams`.
     """
-    if isinstance(run := getattr(method, "__self__", None), RunHandle) and verb in ("call", "stream"):
+    if isinstance(run := getattr(method, "__self__", None), RunHandle) and function_name in ("call", "stream"):
         if (method.__name__ == "follow") != streams:
             raise TypeError("of a run's methods, follow is for client.stream, and the others are for client.call")
         handle = cast("RunHandle[object]", run)
         return lambda client: getattr(handle._through(_through(client, handle._ref)), method.__name__)
-    ref, message = message_parts(method, verb)
+    ref, message = message_parts(method, function_name)
     if message.streams != streams:
         does = "streams its reply: iterate over client.stream" if message.streams else "has one reply: use client.call"
         raise TypeError(f"{message.name} {does}(ref.{message.name}, …)")

@@ -27,7 +27,7 @@ from ringcast.errors import CodecError, NotAllowed
 from ringcast.logger import get_logger
 
 from ...actors.ref import display, unknown_messages
-from ...actors.run_verbs import RunVerb, split_verb
+from ...actors.run_operations import RunVerb, split_operation
 from ...actors.topics import TOPIC_ENDPOINT
 from ...discovery.partitions.groups import BUILT_IN
 from ...security.audit import audit_refusal
@@ -75,14 +75,14 @@ class ActorName:
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class _WithVerb(ActorName):
-    """An actor's name with a verb. It equals the plain name, whose two fields every release knows."""
+class _WithOperation(ActorName):
+    """An actor's name with an operation. It equals the plain name, whose two fields every release knows."""
 
-    verb: RunVerb
+    operation: RunVerb
 
     @property
     def run_verb(self) -> RunVerb:
-        return self.verb
+        return self.operation
 
     def __eq__(self, other: object) -> bool:
         return ActorName(self.class_name, self.key) == other
@@ -91,9 +91,9 @@ class _WithVerb(ActorName):
         return hash(ActorName(self.class_name, self.key))
 
 
-def actor_name(class_name: str, key: object, verb: RunVerb | None) -> ActorName:
-    """Return the name that a hook is given for a message, or for a verb of a run's handle."""
-    return ActorName(class_name, key) if verb is None else _WithVerb(class_name, key, verb)
+def actor_name(class_name: str, key: object, operation: RunVerb | None) -> ActorName:
+    """Return the name that a hook is given for a message, or for an operation of a run's handle."""
+    return ActorName(class_name, key) if operation is None else _WithOperation(class_name, key, operation)
 
 
 class Authorize(Protocol):
@@ -145,9 +145,9 @@ class Guard:
         Raises:
             NotAllowed: If either refuses it. The error names the rule.
         """
-        verb = None
+        operation = None
         if "#" in method:
-            method, verb = split_verb(method)
+            method, operation = split_operation(method)
         if class_name == TOPIC_ENDPOINT:
             key, method = _checked_topic(caller, key, method)
             if method == "put":
@@ -156,9 +156,9 @@ class Guard:
             check_allowed(caller, class_name, method)
         if self._authorize is None:
             return
-        if caller.role != NODE and verb is None and is_query(key, method):
+        if caller.role != NODE and operation is None and is_query(key, method):
             key = key[1] if method == "read" else QUERY
-        actor = actor_name(class_name, key, verb)
+        actor = actor_name(class_name, key, operation)
         try:
             verdict: object = self._authorize(caller, actor, method)
         except Exception as error:
@@ -355,7 +355,7 @@ class LimitedFilter(HookFilter):
             raise NotAllowed(
                 f"{self._credential_name} is limited: it may not use locks, topics or other shared objects"
             )
-        check_allowed(self._caller, class_name, split_verb(method)[0])
+        check_allowed(self._caller, class_name, split_operation(method)[0])
         super()._check_message(caller, class_name, key, method)
 
     @property

@@ -144,7 +144,7 @@ class Reports:
     async def answer(self, what: str, details: Mapping[str, Any]) -> Mapping[str, Any]:
         """Answer one of `REQUESTS`."""
         if what == "runs" and "class" not in details:
-            return {"classes": [actor.name for actor in self.store.hosted if actor.verbs]}
+            return {"classes": [actor.name for actor in self.store.hosted if actor.run_operations]}
         if what in ("runs", "run"):
             desk = self.run_desk(details["class"])
             return await (desk.listed(details) if what == "runs" else desk.shown(details))

@@ -183,8 +183,8 @@ def _guess(start: bytes) -> str:
 
 
 @contextlib.contextmanager
-def _refusing(name: str, verb: str) -> Generator[None]:
+def _refusing(name: str, done: str) -> Generator[None]:
     try:
         yield
     except OSError as error:
-        raise refusal(name, f"cannot be {verb}: {error.strerror or error}") from error
+        raise refusal(name, f"cannot be {done}: {error.strerror or error}") from error

@@ -188,8 +188,8 @@ def store_of(kind: str, file: Path) -> Iterator[str]:
 async def test_a_run_goes_on_in_a_store_that_was_restored_during_its_wait(kind: str, tmp_path: Path) -> None:
     with store_of(kind, tmp_path / "old.db") as old, store_of(kind, tmp_path / "new.db") as new:
         await leave_waiting(old)
-        for verb, store in (("backup", old), ("restore", new)):
-            command = await python("-m", "ringcast", "store", verb, tmp_path / "file", "--store", store)
+        for operation, store in (("backup", old), ("restore", new)):
+            command = await python("-m", "ringcast", "store", operation, tmp_path / "file", "--store", store)
             assert await command.wait() == 0
         await finish(new)
 

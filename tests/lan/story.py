@@ -185,25 +185,25 @@ class Story:
         for _ in range(count):
             number = self._rng.randrange(len(sides))
             node, root = self._rng.choice(sides[number]), self._rng.choice((*ROOTS, "tree"))
-            verbs = ["start"] if root not in self._refs else ["start", "stop", "stop"]
+            actions = ["start"] if root not in self._refs else ["start", "stop", "stop"]
             if root == "tree" and self._model.wanted[root] is Wanted.RUNNING:
-                verbs += ["add child", "add child", "remove added", "remove second"]
+                actions += ["add child", "add child", "remove added", "remove second"]
             if node.has_lease:
-                await self._call(node, number, self._rng.choice(verbs), root)
+                await self._call(node, number, self._rng.choice(actions), root)
 
-    async def _call(self, node: ClusterNode, side: int, verb: str, root: str, pause: float = BETWEEN_CALLS) -> None:
-        self._note(verb, f"{root} through {node.name}")
+    async def _call(self, node: ClusterNode, side: int, action: str, root: str, pause: float = BETWEEN_CALLS) -> None:
+        self._note(action, f"{root} through {node.name}")
         model = self._model
         try:
-            if verb == "start":
+            if action == "start":
                 model.forbidden.discard(root)
                 self._refs[root] = await self._start(node, root)
                 model.started(root, side)
-            elif verb == "stop":
+            elif action == "stop":
                 await node.stop(self._refs[root])
                 model.stopped(root, side)
             else:
-                await self._change_child(node, side, verb)
+                await self._change_child(node, side, action)
         except CallError as error:
             self._note("failed", repr(error))
             model.doubt(root)
@@ -220,13 +220,13 @@ class Story:
             return sampler
         return await node.spawn(props(Ticking, root), name=root, on=Labels(bench="0") if root == "pinned" else None)
 
-    async def _change_child(self, node: ClusterNode, side: int, verb: str) -> None:
+    async def _change_child(self, node: ClusterNode, side: int, action: str) -> None:
         tree = await node.supervise(Tree)
         self._model.started("tree", side)
-        if verb == "add child":
+        if action == "add child":
             await tree.add_child(ChildSpec(props(Ticking, "tree/added"), name="added"))
             self._model.child_changed("tree/added", Wanted.RUNNING, side)
             return
-        name = verb.removeprefix("remove ")
+        name = action.removeprefix("remove ")
         if await tree.remove_child(name):
             self._model.child_changed(f"tree/{name}", Wanted.STOPPED, side)

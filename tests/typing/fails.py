@@ -163,8 +163,8 @@ async def blob_of(name: str) -> bytes:
 
 async def between_nodes(system: NodeCalls) -> str:
     system.serve(rpc.BLOB, blob_of)
-    system.serve(rpc.END_OF, blob_of)  # error: a handler takes the arguments of its verb
+    system.serve(rpc.END_OF, blob_of)  # error: a handler takes the arguments of its operation
     system.serve(rpc.EXPOSES, blob_of)  # error: and returns its result
     await system.call("node", rpc.HALT("shop:Cart"))  # error: a request has all arguments
     await system.call("node", rpc.ENDED("1", "lost"))  # error: of the declared types
-    return await system.call("node", rpc.LOAD())  # error: a call has the result of its verb
+    return await system.call("node", rpc.LOAD())  # error: a call has the result of its operation

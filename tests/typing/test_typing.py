@@ -1,4 +1,4 @@
-"""The types of refs and verbs: one program must pass the type checkers, and one must fail on each marked line."""
+"""The types of refs and operations: one program must pass the type checkers, and one must fail on each marked line."""
 
 from __future__ import annotations
 

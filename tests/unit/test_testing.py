@@ -77,7 +77,7 @@ async def test_a_killed_owner_is_replaced() -> None:
 
 
 @simulated
-async def test_every_verb_works_from_a_test() -> None:
+async def test_every_operation_works_from_a_test() -> None:
     async with cluster(3) as c:
         cart = c.node(1).ref(Cart, "ann")
         await tell(cart.add, "apple")

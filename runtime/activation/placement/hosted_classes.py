@@ -160,7 +160,7 @@ class HostedClass:
 
     def message(self, name: str) -> Message | None:
         """Return the message of that name, if the class is here and has it."""
-        return self.actor.messages.get(name) or self.actor.verbs.get(name) if self.is_here else None
+        return self.actor.messages.get(name) or self.actor.run_operations.get(name) if self.is_here else None
 
 
 class HostedClasses:

@@ -139,10 +139,14 @@ def _transient() -> Generator[None]:
         raise
 
 
-def _query(verb: str, index: Any, equal: object, start: object, stop: object) -> tuple[ActorType, Bounds]:
+def _query(function_name: str, index: Any, equal: object, start: object, stop: object) -> tuple[ActorType, Bounds]:
     if type(index) is not Index:
-        raise TypeError(f"{verb}({index!r:.100}): it takes an attribute that index(…) has declared: Device.by_customer")
+        raise TypeError(
+            f"{function_name}({index!r:.100}): it takes an attribute that index(…) has declared: Device.by_customer"
+        )
     try:
         return actor_type(cast("Any", index).cls), bounds(equal, start, stop)
     except (TypeError, ValueError) as error:
-        raise (TypeError if isinstance(error, TypeError) else ValueError)(f"{verb}({index!r}): {error}") from None
+        raise (TypeError if isinstance(error, TypeError) else ValueError)(
+            f"{function_name}({index!r}): {error}"
+        ) from None

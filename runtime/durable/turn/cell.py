@@ -200,7 +200,7 @@ class TransactionalCell(Cell):
         if message.options.read_only:
             if not self.kind.traits.is_guarded:
                 return super().run_handler(envelope)
-            if message.streams and message.name in self.kind.actor.verbs:  # it runs none of the actor's code
+            if message.streams and message.name in self.kind.actor.run_operations:  # it runs none of the actor's code
                 return self.invoke(envelope)
             return self.read_guard.run(super().run_handler, envelope)
         if isinstance(sink, DeliveryAttempt) and not sink.sender:  # the work of `MaintenanceTurns.run`

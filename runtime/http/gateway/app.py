@@ -18,7 +18,7 @@ from ringcast.errors import EXECUTED, MAYBE_EXECUTED, ConfigError, NotAllowed, S
 from ringcast.logger import get_logger
 
 from ....actors.ref import display
-from ....actors.run_verbs import RunVerb
+from ....actors.run_operations import RunVerb
 from ...links.authorization import ActorName, actor_name
 from ..mounts import own_path
 from . import approvals, events, runs
@@ -143,24 +143,24 @@ class _Exchange:
     async def _respond_for_run(self, who: Any, user: str, endpoint: Endpoint, key: str, id: str) -> Response | None:
         """Do the same for the address of a run."""
         app, query = self._app, self._request.query_params
-        about_approvals = approvals.approval_verb(self._scope["method"], query)
+        about_approvals = approvals.approval_operation(self._scope["method"], query)
         if about_approvals is None:
             self._require_method(runs.METHODS)
-        verb: RunVerb = "follow" if "text/event-stream" in self._headers.get("accept", "").lower() else "result"
-        verb = "cancel" if self._scope["method"] == "DELETE" else about_approvals or verb
-        actor = actor_name(endpoint.message.class_name, endpoint.key_from(key), verb)
+        operation: RunVerb = "follow" if "text/event-stream" in self._headers.get("accept", "").lower() else "result"
+        operation = "cancel" if self._scope["method"] == "DELETE" else about_approvals or operation
+        actor = actor_name(endpoint.message.class_name, endpoint.key_from(key), operation)
         await app.access.authorize(who, actor, endpoint.message.name)
         self._invocation = Invocation(endpoint, actor.key, None, user, self._headers, 0)
         run = runs.RunAddress(app.backend, self._invocation, id)
         if about_approvals is not None:
-            return await self._call(who, actor, approvals.respond(run.handle, verb, self._request))
-        if verb == "cancel":
+            return await self._call(who, actor, approvals.respond(run.handle, operation, self._request))
+        if operation == "cancel":
             if query.get("force", "false") != "false":  # ignoring it would let the user think that it was done
                 raise Problem(403, "Only a full member or an operator may cancel a run by force.", name="NotAllowed")
             if (children := query.get("children", "false")) not in ("true", "false"):
                 raise Problem(422, "`children=` takes true or false.")
             return await self._call(who, actor, run.cancel(children == "true"))
-        if verb == "result":
+        if operation == "result":
             showing = self._call(who, actor, run.show(partial(_encode, endpoint), self._explain))
             return cast("Response", await until_disconnected(showing, self._receive))
         opening = self._call(who, actor, run.events(self._headers.get("last-event-id") or query.get("after") or None))

@@ -15,7 +15,7 @@ from starlette.responses import Response
 
 from ....actors.approvals import APPROVAL_BYTES_MAX
 from ....actors.run_handle import RunHandle
-from ....actors.run_verbs import RunVerb
+from ....actors.run_operations import RunVerb
 from .bodies import as_utf8
 from .json_types import JsonType
 from .problems import Problem
@@ -23,8 +23,8 @@ from .problems import Problem
 _ANY = JsonType(Any)
 
 
-def approval_verb(method: str, query: Mapping[str, str]) -> RunVerb | None:
-    """Return the verb of a request that is about approvals, or None for any other request."""
+def approval_operation(method: str, query: Mapping[str, str]) -> RunVerb | None:
+    """Return the operation of a request that is about approvals, or None for any other request."""
     if method == "GET" and query.get("approvals", "false") != "false":
         return "approvals"
     if method != "POST":
@@ -34,9 +34,9 @@ def approval_verb(method: str, query: Mapping[str, str]) -> RunVerb | None:
     return "approve" if "approve" in query else "deny" if "deny" in query else None
 
 
-async def respond(run: RunHandle[Any], verb: RunVerb, request: Request) -> Response:
+async def respond(run: RunHandle[Any], operation: RunVerb, request: Request) -> Response:
     """List the approvals that the user may answer, or save an answer."""
-    if verb == "approvals":
+    if operation == "approvals":
         shown = [
             {"name": one.name, "request": one.request, "asked": one.asked, "deadline": one.deadline}
             for one in await run.approvals()
@@ -50,6 +50,6 @@ async def respond(run: RunHandle[Any], verb: RunVerb, request: Request) -> Respo
         value = json.loads(as_utf8(body)) if body else None
     except (ValueError, RecursionError):
         raise Problem(422, "The body is the value of the answer as JSON, or is empty.") from None
-    answer = run.approve if verb == "approve" else run.deny
-    await answer(request.query_params[verb], value)
+    answer = run.approve if operation == "approve" else run.deny
+    await answer(request.query_params[operation], value)
     return Response(None, 204)

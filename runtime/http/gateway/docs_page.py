@@ -40,9 +40,9 @@ def _sections(document: Schema) -> Iterator[str]:
             rows.append(("→", _content(post["responses"]["200"]) if "200" in post["responses"] else "no content"))
             yield _section(f"{', '.join(methods).upper()} {root}{path}", post["description"], rows)
             if run := document["paths"].get(f"{path}/runs/{{id}}"):
-                verbs = [(method.upper(), one["summary"]) for method, one in run.items()]
+                operations = [(method.upper(), one["summary"]) for method, one in run.items()]
                 yield _section(
-                    f"{root}{path}/runs/{{id}}", "A POST with Prefer: respond-async gives this address.", verbs
+                    f"{root}{path}/runs/{{id}}", "A POST with Prefer: respond-async gives this address.", operations
                 )
     headers = {one["name"]: one["description"] for *_, post in posts for one in post["parameters"][1:]}
     yield f"<h2>Headers</h2>{_table((name, text.replace('`', '')) for name, text in headers.items())}"

@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, Protocol
 
 from ....actors.messages import TIMEOUT_MAX, Message
-from ....actors.run_verbs import split_verb
+from ....actors.run_operations import split_operation
 from ...links.calls import Call
 from ...routing.router import Router
 from ...routing.streams import StreamReader
@@ -53,8 +53,8 @@ class Invocation:
         if accept == "text/event-stream" and not self.message.streams:
             raise Problem(406, "This handler does not stream its reply: send Accept: application/json.")
 
-    def of_verb(self, message: Message, args: tuple[Any, ...], timeout: float | None) -> Invocation:
-        """Return the same user's call of a verb of the handler's runs; see `run_verbs`."""
+    def for_operation(self, message: Message, args: tuple[Any, ...], timeout: float | None) -> Invocation:
+        """Return the same user's call of an operation of the handler's runs; see `run_operations`."""
         other = copy.copy(self)
         other.message, other.args, other.timeout, other.is_told = message, args, timeout, False
         return other
@@ -62,7 +62,7 @@ class Invocation:
     @property
     def asks_workflow(self) -> bool:
         """Whether the call starts a run and waits for its result. Such a call must outlive a caller that hangs up."""
-        return self.message.options.resumable and split_verb(self.message.name)[1] is None and not self.is_told
+        return self.message.options.resumable and split_operation(self.message.name)[1] is None and not self.is_told
 
     @property
     def may_stay_quiet(self) -> bool:

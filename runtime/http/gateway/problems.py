@@ -32,7 +32,7 @@ from ringcast.errors import (
 from ringcast.logger import get_logger
 
 from ....actors.naming import wire_name
-from ....actors.run_verbs import split_verb
+from ....actors.run_operations import split_operation
 
 MEDIA_TYPE = "application/problem+json"
 INTERNAL = "The call failed. The gateway's log has the error."
@@ -150,7 +150,7 @@ def problem_of_status(error: HTTPException, certainty: Certainty = NOT_SENT) -> 
 def _certainty(error: Exception, actor: str, method: str) -> Certainty:
     """Return whether the requested handler ran. It did if the error is about a call that it made itself."""
     if isinstance(error, CallError | StoreError | NotAllowed):
-        handler = split_verb(getattr(error, "method", None) or method)[0]
+        handler = split_operation(getattr(error, "method", None) or method)[0]
         is_own = getattr(error, "actor", None) in (None, actor) and handler == method
         return error.certainty if is_own else EXECUTED
     return MAYBE_EXECUTED if isinstance(error, RingcastError) and not isinstance(error, RemoteError) else EXECUTED

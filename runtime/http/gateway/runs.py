@@ -31,7 +31,7 @@ from ....actors.actor import actor_type
 from ....actors.messages import TIMEOUT_MAX, Message
 from ....actors.ref import ActorRef, CallOptions, ref_class
 from ....actors.run_handle import ID_MAX, RunEvent, RunHandle
-from ....actors.run_verbs import verb_name
+from ....actors.run_operations import operation_name
 from ...durable.turn.stored_errors import is_final, why_unstored
 from ...durable.workflows.history.keys import FOR_HTTP_USER
 from ...links.calls import Call
@@ -54,9 +54,9 @@ _ENDED = ("done", "failed", "cancelled")
 async def start_run(backend: Backend, invocation: Invocation, path: str) -> Response:
     """Start the run of a request with ``Prefer: respond-async``, and answer with its address below `path`."""
     headers, message = {"Preference-Applied": "respond-async"}, invocation.message
-    start = actor_type(invocation.cls).verbs[verb_name(message.name, "start")]
+    start = actor_type(invocation.cls).run_operations[operation_name(message.name, "start")]
     if invocation.idempotency_key is not None:
-        started = await backend.call(invocation.of_verb(start, invocation.args, invocation.timeout))
+        started = await backend.call(invocation.for_operation(start, invocation.args, invocation.timeout))
     elif (started := await _start_or_tell(backend, invocation, start)) is None:
         return Response(None, 202, headers)
     if (unique_id := started[1]) is None:
@@ -68,7 +68,7 @@ async def start_run(backend: Backend, invocation: Invocation, path: str) -> Resp
 async def _start_or_tell(backend: Backend, tell: Invocation, start: Message) -> Any:
     """Return the reply to `start` if it comes soon. Otherwise return None once the message is accepted, like a tell."""
     limit = tell.timeout or TIMEOUT_MAX
-    router, call = backend.begin(tell.of_verb(start, tell.args, limit))
+    router, call = backend.begin(tell.for_operation(start, tell.args, limit))
     try:
         await asyncio.wait([call], timeout=min(ADDRESS_WAIT, limit / 2))
     except asyncio.CancelledError:
@@ -233,13 +233,13 @@ class _UserCaller:
         self._backend, self._invocation = backend, invocation
 
     def ask(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: object) -> _Ask:
-        return _Ask(self._backend.call(self._verb(message, args, None)))
+        return _Ask(self._backend.call(self._operation(message, args, None)))
 
     def abandon(self, number: int) -> None:
         """Do nothing: cancelling the task has cancelled the call."""
 
     def stream(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: object) -> AsyncIterator[Any]:
-        return self._backend.stream(self._verb(message, args, (ref._options or CallOptions()).timeout))
+        return self._backend.stream(self._operation(message, args, (ref._options or CallOptions()).timeout))
 
-    def _verb(self, message: Message, args: tuple[Any, ...], timeout: float | None) -> Invocation:
-        return self._invocation.of_verb(message, (FOR_HTTP_USER + args[0], *args[1:]), timeout)
+    def _operation(self, message: Message, args: tuple[Any, ...], timeout: float | None) -> Invocation:
+        return self._invocation.for_operation(message, (FOR_HTTP_USER + args[0], *args[1:]), timeout)

@@ -281,7 +281,7 @@ class Ledger(ABC):
         """Return when the lane may have something for a node that holds `held`. It may be too early, never late."""
 
     @abstractmethod
-    async def command(self, verb: str, argument: Any) -> Any:
+    async def command(self, command: str, argument: Any) -> Any:
         """Carry out an operation other than putting and taking."""
 
     @abstractmethod

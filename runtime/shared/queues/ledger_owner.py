@@ -106,17 +106,17 @@ class LedgerOwner(Actor, ABC, name="ringcast:LedgerOwner"):
 
         await self._commit(apply)
 
-    async def command(self, verb: Any, argument: Any) -> Any:
-        """Run `Ledger.command`, or one of `Ledger.operations` if `verb` is a list of its name and arguments.
+    async def command(self, command: Any, argument: Any) -> Any:
+        """Run `Ledger.command`, or one of `Ledger.operations` if `command` is a list of its name and arguments.
 
         An operation's result comes in a dict. An owner of an earlier release changes nothing, and answers otherwise.
         """
-        if isinstance(verb, str):
-            return await self._commit(lambda ledger: ledger.command(verb, argument))
+        if isinstance(command, str):
+            return await self._commit(lambda ledger: ledger.command(command, argument))
 
         async def operate(ledger: Ledger) -> Any:
-            operation = ledger.operations.get(verb[0])
-            return None if operation is None else {"result": await operation(*verb[1:])}
+            operation = ledger.operations.get(command[0])
+            return None if operation is None else {"result": await operation(*command[1:])}
 
         return await self._commit(operate)
 
@@ -188,12 +188,12 @@ class QueueOwner(DurableOwner, name="ringcast:Queue"):
         if isinstance(self._ledger, QueueLedger) and not any(self._ledger.counts):
             self._shared.inventory.note(self._cell.key, None, is_durable=True)
 
-    async def command(self, verb: Any, argument: Any) -> Any:
+    async def command(self, command: Any, argument: Any) -> Any:
         """See `LedgerOwner`. A deleted queue asks the nodes to close their accounts, and its row goes with the last."""
-        result, ledger = await super().command(verb, argument), self._ledger
-        if isinstance(ledger, QueueLedger) and ledger.is_deleted and verb[0] in ("deleted", "close"):
+        result, ledger = await super().command(command, argument), self._ledger
+        if isinstance(ledger, QueueLedger) and ledger.is_deleted and command[0] in ("deleted", "close"):
             members, request = self._cell.host.kinds.members, rpc.CLOSE_ACCOUNT(self._cell.kind.name, self._cell.key)
-            for sender in ledger.accounts if verb[0] == "deleted" else ():
+            for sender in ledger.accounts if command[0] == "deleted" else ():
                 if rpc.CLOSE_ACCOUNT.is_offered_by(members.get(node := sender.rpartition(" ")[0])):
                     self._shared.post(node, Sessions, request)
             if all(key.startswith(RECEIPT) for key, _ in (await ledger.items.page(""))[0]):  # receipts sort last

@@ -233,7 +233,7 @@ class Session:
         self.wake()
         return taker
 
-    async def command(self, verb: str | list[Any], argument: Any) -> Any:
+    async def command(self, command: str | list[Any], argument: Any) -> Any:
         """Run `Ledger.command`, and again if the owner is lost meanwhile."""
         end = monotonic() + self.service.shared.router.ask_timeout
         if not self.is_flushed:
@@ -241,7 +241,7 @@ class Session:
 
         async def attempt() -> Any:
             try:
-                return await self._owner.command(verb, argument)
+                return await self._owner.command(command, argument)
             except (Unreachable, StaleActivation):
                 if monotonic() > end or self.host.is_leaving:
                     raise

@@ -79,7 +79,7 @@ class LogLedger(Ledger):
             return math.inf
         return cursor.returned[min(cursor.returned)][0] if cursor.returned else self.due(cursor.next)
 
-    async def command(self, verb: str, argument: Any) -> Any:
+    async def command(self, command: str, argument: Any) -> Any:
         """Answer ``subscribe`` with a lane (the given cursor, or the end of the log) and the messages missed."""
         if argument is None:
             return self.head["end"], 0

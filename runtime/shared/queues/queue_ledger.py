@@ -125,23 +125,23 @@ class QueueLedger(Ledger):
             return 0
         return next((index for index, (key, _) in enumerate(self._front) if not is_isolated(key)), None)
 
-    async def command(self, verb: str, argument: Any) -> Any:
+    async def command(self, command: str, argument: Any) -> Any:
         """Answer ``waiting``, ``failed`` (a page after a key), ``retry`` and ``drop`` (of an id)."""
-        if verb == "waiting":
+        if command == "waiting":
             return self.head["waiting"]
-        if verb == "failed":
+        if command == "failed":
             page, after = await self.items.page("f", argument)
             return [[key[1:], *decode(record)] for key, record in page], after
-        return bool((await self._settle_failed(verb, [argument]))[0])
+        return bool((await self._settle_failed(command, [argument]))[0])
 
-    async def _settle_failed(self, verb: str, ids: list[str]) -> tuple[list[str], int]:
+    async def _settle_failed(self, command: str, ids: list[str]) -> tuple[list[str], int]:
         """Retry or drop up to a page of failed items. Return the ids that were found, and how many were looked at."""
         keys = [f"f{id}" for id in ids[: self.items.page_size]]
         found = await self.items.find(keys)
         for key in sorted(found):
             self.items.set(key, None)
             self.head["failed"] -= 1
-            if verb == "retry":
+            if command == "retry":
                 self._append(decode(found[key])[1], 0, 0.0, _tag_of(key))
         return [key[1:] for key in sorted(found)], len(keys)
 

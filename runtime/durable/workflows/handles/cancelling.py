@@ -18,7 +18,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, CallTimeout, NotAllowed, Unreachable
 
 from .....actors.run_handle import ACTOR_IS_BUSY
-from .....actors.run_verbs import split_verb
+from .....actors.run_operations import split_operation
 from ....activation.messages.envelope import Envelope
 from ....activation.messages.idempotency import IdempotentCall
 from ...turn.transaction import transact
@@ -148,8 +148,8 @@ class Overtaking:
         runner = self._runner
         cell = runner.cell
         # A handle's request is named like "place#cancel".
-        name, verb = split_verb(envelope.message.name)
-        parsed = parse_request(envelope.args) if verb == "cancel" else None
+        name, operation = split_operation(envelope.message.name)
+        parsed = parse_request(envelope.args) if operation == "cancel" else None
         if parsed is None or runner.is_closed or not cell.life.is_serving or self._waiting >= OVERTAKING_MAX:
             return False
         id, request = parsed
@@ -178,7 +178,7 @@ class Overtaking:
         seconds_left = envelope.deadline - monotonic()
         await asyncio.wait([saving], timeout=None if seconds_left == math.inf else max(seconds_left / 2, 0))
 
-        name = f"{cell.name}.{split_verb(envelope.message.name)[0]}"
+        name = f"{cell.name}.{split_operation(envelope.message.name)[0]}"
         if saving.cancelled():
             what = f"{name}: the activation has ended before a cancellation was saved"
             sink.fail(envelope.number, cell.error(Unreachable, envelope.message, what, MAYBE_EXECUTED))

@@ -264,7 +264,7 @@ class RunIndex:
         classes = sorted({*self._store.hosted, *self._ids}, key=lambda actor: actor.name)
         try:
             for actor in classes:
-                has_workflows = bool(actor.verbs)
+                has_workflows = bool(actor.run_operations)
                 # `is_other` says that the rest of the cluster uses another store than this node has opened.
                 index = self.id_of(actor) if has_workflows and not self._store.is_other else None
                 if index is not None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.clock import monotonic
 from ringcast.errors import WrongArguments
 
-from .....actors.run_verbs import RunVerb
+from .....actors.run_operations import RunVerb
 from ....activation.messages.envelope import Envelope
 from ..history.archive import ArchivedRun, stored_records
 from ..history.status import RunStatus
@@ -26,12 +26,12 @@ REPLAY_WAIT = 1.0
 """The most seconds for which ``status`` waits for a replay, which may show that the run is blocked."""
 
 
-async def answer(runner: WorkflowRunner, verb: RunVerb, call: Envelope) -> Any:
+async def answer(runner: WorkflowRunner, operation: RunVerb, call: Envelope) -> Any:
     """Answer one request of a handle. `call` has the request's arguments, and the run's workflow as its message.
 
     The arguments may come from any client, so their form is checked here.
     """
-    match verb, call.args:
+    match operation, call.args:
         case "status", [id]:
             found = await find_run(runner, call.message, id, call)
             if isinstance(found, WorkflowRun):
@@ -49,10 +49,10 @@ async def answer(runner: WorkflowRunner, verb: RunVerb, call: Envelope) -> Any:
         case "approvals", [id]:
             return approvals_for_caller(runner, await _require_run(runner, id, call), call)
         case "approve" | "deny", [id, str(name), value, str() | None as by, str(token)] if len(token) <= TOKEN_MAX:
-            return await answer_of_caller(runner, id, Answer(name, verb == "approve", value, by, token), call)
+            return await answer_of_caller(runner, id, Answer(name, operation == "approve", value, by, token), call)
         case _:
             cell = runner.cell
-            raise cell.error(WrongArguments, call.message, f"{cell.name}.{call.message.name}: a malformed {verb}")
+            raise cell.error(WrongArguments, call.message, f"{cell.name}.{call.message.name}: a malformed {operation}")
 
 
 async def _wait_for_replay(run: WorkflowRun) -> None:

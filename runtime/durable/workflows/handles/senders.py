@@ -1,7 +1,7 @@
 """Tells whether the request of a handle comes from a full member of the cluster.
 
 Only those may cancel a run by force, or answer an approval that is not exposed. An ``authorize`` hook cannot grant
-either: one that allows the verb ``cancel`` must not let a user skip a refund.
+either: one that allows the operation ``cancel`` must not let a user skip a refund.
 
 The *sink* of a message is where its reply goes, and so tells who has sent it. A `IdempotentCall` wraps the sinks of
 calls with an idempotency key.

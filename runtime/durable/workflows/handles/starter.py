@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled
 
 from .....actors.messages import run_options
-from .....actors.run_verbs import split_verb
+from .....actors.run_operations import split_operation
 from ....activation.messages.delivery import DeliveryAttempt
 from ....activation.messages.envelope import ClientSink, Envelope, Sink
 from ....activation.messages.idempotency import IdempotentCall
@@ -57,16 +57,16 @@ class RunStarter:
 
     async def call(self, envelope: Envelope) -> Any:
         """Handle an ask or a tell of a workflow, or a request of a handle, whose name is like ``place#status``."""
-        name, verb = split_verb(envelope.message.name)
-        if verb is None:
+        name, operation = split_operation(envelope.message.name)
+        if operation is None:
             return await self._ask_or_tell(envelope)
         if isinstance(envelope.sink, IdempotentCall):
             envelope.sink.forget()  # The activation must not answer a retry from its cache, since runs change.
         call = envelope.copy()
         call.message = self._cell.kind.actor.messages[name]
-        if verb == "start":
+        if operation == "start":
             return await self._start_for_handle(call)
-        return await answer(self._runner, verb, call)
+        return await answer(self._runner, operation, call)
 
     # ---- asks and tells ----
 

@@ -27,7 +27,7 @@ from ringcast.errors import MAYBE_EXECUTED, CallError, WrongArguments
 
 from .....actors.messages import Message
 from .....actors.run_handle import AT_ONCE, HEARTBEAT, WITH_STATUS
-from .....actors.run_verbs import split_verb
+from .....actors.run_operations import split_operation
 from ....activation.messages.envelope import ClientSink, Envelope, Sink
 from ....activation.turns.streams import serve_stream
 from ...turn.stored_errors import mark_final, rebuild_error
@@ -112,7 +112,7 @@ class RunStreams:
     async def _items(self, envelope: Envelope) -> AsyncGenerator[Any, None]:
         """Yield the items of one stream. Its arguments are the run's id, a position for ``follow``, and an option."""
         cell = self._cell
-        name, verb = split_verb(envelope.message.name)
+        name, operation = split_operation(envelope.message.name)
         handler = cell.kind.actor.messages[name]
         padded: list[object] = [*envelope.args, None, None, None]
         id, after, option = padded[:3]
@@ -120,7 +120,7 @@ class RunStreams:
         if found is None:
             _fail(envelope, unknown_run(cell, handler, id))
             return
-        if verb == "result":
+        if operation == "result":
             async for answer in self._result(envelope, handler, found, answers_at_once=option == AT_ONCE):
                 yield answer
             return

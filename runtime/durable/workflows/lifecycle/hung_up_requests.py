@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from ringcast.clock import monotonic
 
-from .....actors.run_verbs import split_verb
+from .....actors.run_operations import split_operation
 from .....security.identity import HTTP_SIGNER
 from ....activation.messages.envelope import ClientSink, Envelope, Sink
 
@@ -45,9 +45,9 @@ def _starts_run_for_http_user(envelope: Envelope) -> bool:
     sink = envelope.sink
     if not (isinstance(sink, ClientSink) and sink.caller.signed_by == HTTP_SIGNER):
         return False
-    # A handle's request has a verb behind the workflow's name, as in "place#status".
-    verb = split_verb(envelope.message.name)[1]
-    return envelope.message.options.resumable and verb is None
+    # A handle's request has an operation behind the workflow's name, as in "place#status".
+    operation = split_operation(envelope.message.name)[1]
+    return envelope.message.options.resumable and operation is None
 
 
 def _give_up_parked(cell: Cell, envelope: Envelope) -> None:

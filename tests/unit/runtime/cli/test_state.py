@@ -154,8 +154,8 @@ async def test_a_row_that_does_not_load_can_be_deleted(
         await ringcast_node.ref(Sale, 1).bid("ann")
     assert "cannot be shown" in (await command("state", "show", "Sale", "--int", "1")).stderr
     assert json.loads((await command("state", "delete", "Sale", "--int", "1", "--json")).stdout)["deleted"]
-    for verb in ("show", "delete"):
-        result = await command("state", verb, "Sale", "--int", "1")
+    for operation in ("show", "delete"):
+        result = await command("state", operation, "Sale", "--int", "1")
         assert (result.exit_code, result.stdout) == (1, "state:Sale[1] has no stored state\n")
     assert await ringcast_node.ref(Sale, 1).bid("ann") == 1
     assert "durable classes" in (await command("state", "show", "Usher", "x")).stderr

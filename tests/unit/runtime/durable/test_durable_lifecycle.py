@@ -138,11 +138,11 @@ async def test_a_spawned_actor_that_was_fenced_starts_again() -> None:
         assert await book.add(1) == 3
 
 
-@pytest.mark.parametrize("verb", ["save", "delete", "remind", "forget"])
-async def test_actors_without_a_state_have_nothing_to_save(store: MemoryStore, verb: str) -> None:
+@pytest.mark.parametrize("operation", ["save", "delete", "remind", "forget"])
+async def test_actors_without_a_state_have_nothing_to_save(store: MemoryStore, operation: str) -> None:
     async with books(LOCAL, store) as place:
         with pytest.raises(TypeError, match="DurableActor"):
-            await getattr(place.node.ref(Plain, "p"), verb)()
+            await getattr(place.node.ref(Plain, "p"), operation)()
 
 
 # ---- where the state is kept ---------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""Every verb that reaches an actor's data, by every way in, obeys patterns, the hook, and a right that is withdrawn.
+"""Every operation that reaches an actor's data, by every way in, obeys patterns, the hook, and a right that is withdrawn.
 
 Only the owner has a hook. Most ways lead through `front`, a member that hosts nothing, as `ringcast gateway` is.
 """
@@ -67,7 +67,7 @@ TRUSTED = "T"
 NEVER = "N"
 """It yields nothing, whatever the patterns and the hook allow."""
 ABSENT = "-"
-"""The way has no such verb."""
+"""The way has no such operation."""
 
 WAYS = (
     "member",
@@ -192,8 +192,8 @@ class Vault(DurableActor[str], name="guard.Vault", expose=True):
         return DATA
 
 
-APPROVAL_VERBS = ("approvals", "approve", "deny")
-RUN_VERBS = ("start", "status", "steps", "cancel", "result", "follow", *APPROVAL_VERBS)
+APPROVAL_OPERATIONS = ("approvals", "approve", "deny")
+RUN_OPERATIONS = ("start", "status", "steps", "cancel", "result", "follow", *APPROVAL_OPERATIONS)
 HANDLERS = (
     {
         "ask": "hold",
@@ -204,8 +204,8 @@ HANDLERS = (
         "run": "export",
         "keyed run": "export",
     }
-    | dict.fromkeys(RUN_VERBS, "export")
-    | dict.fromkeys(APPROVAL_VERBS, "ask")
+    | dict.fromkeys(RUN_OPERATIONS, "export")
+    | dict.fromkeys(APPROVAL_OPERATIONS, "ask")
 )
 
 
@@ -247,23 +247,23 @@ class Way(NamedTuple):
     name: str
     """The name by which the hook must know the caller."""
     use: Callable[[str, str], Awaitable[object]]
-    """Takes a verb and a key. Returns `DATA` if it has got the data, and raises `NotAllowed` for a refusal."""
+    """Takes an operation and a key. Returns `DATA` if it has got the data, and raises `NotAllowed` for a refusal."""
 
 
 def through(caller: Any) -> Callable[[str, str], Awaitable[object]]:
-    async def use(verb: str, key: str) -> object:
+    async def use(operation: str, key: str) -> object:
         ref = caller.ref(Vault, key)
-        match verb:
+        match operation:
             case "start":
                 return await start(ref.export) and DATA
             case "status" | "steps" | "cancel" | "result":
-                return await getattr(RunHandle(ref.export, "shared"), verb)() and DATA
+                return await getattr(RunHandle(ref.export, "shared"), operation)() and DATA
             case "follow":
                 return "".join([event.item async for event in RunHandle(ref.export, "shared").follow()])
             case "approvals":
                 return next(one.request for one in await RunHandle(ref.ask, "shared").approvals() if one.name == "open")
             case "approve" | "deny":
-                return await getattr(RunHandle(ref.ask, "shared"), verb)("open") or DATA
+                return await getattr(RunHandle(ref.ask, "shared"), operation)("open") or DATA
             case "pending":
                 return key in [one.key async for one in caller.approvals(Vault)] and DATA
             case "runs":
@@ -286,25 +286,25 @@ def through(caller: Any) -> Callable[[str, str], Awaitable[object]]:
             case "erase":
                 return await caller.erase(ref) and DATA
             case _:
-                return await getattr(ref, HANDLERS[verb])()
+                return await getattr(ref, HANDLERS[operation])()
 
     return use
 
 
 def blocking(client: BlockingClient) -> Callable[[str, str], Awaitable[object]]:
-    def use(verb: str, key: str) -> object:
+    def use(operation: str, key: str) -> object:
         ref = client.ref(Vault, key)
-        match verb:
+        match operation:
             case "start":
                 return client.start(ref.export) and DATA
             case "status" | "steps" | "cancel" | "result":
-                return client.call(getattr(RunHandle(ref.export, "shared"), verb)) and DATA
+                return client.call(getattr(RunHandle(ref.export, "shared"), operation)) and DATA
             case "follow":
                 return "".join(event.item for event in client.stream(RunHandle(ref.export, "shared").follow))
             case "approvals":
                 return client.call(RunHandle(ref.ask, "shared").approvals)[0].request
             case "approve" | "deny":
-                return client.call(getattr(RunHandle(ref.ask, "shared"), verb), "open") or DATA
+                return client.call(getattr(RunHandle(ref.ask, "shared"), operation), "open") or DATA
             case "tell":
                 client.tell(ref.note)
                 return None
@@ -319,32 +319,32 @@ def blocking(client: BlockingClient) -> Callable[[str, str], Awaitable[object]]:
             case "count":
                 return client.count(Vault.by_text) and DATA
             case _:
-                return client.call(getattr(ref, HANDLERS[verb]))
+                return client.call(getattr(ref, HANDLERS[operation]))
 
-    return lambda verb, key: asyncio.to_thread(use, verb, key)
+    return lambda operation, key: asyncio.to_thread(use, operation, key)
 
 
 def over_http(browser: httpx.AsyncClient) -> Callable[[str, str], Awaitable[object]]:
-    async def use(verb: str, key: str) -> object:
+    async def use(operation: str, key: str) -> object:
         headers = {
             "tell": {"Prefer": "respond-async"},
             "start": {"Prefer": "respond-async"},
             "keyed run": {"Idempotency-Key": "once"},
             "result": {"Prefer": "wait=60"},
             "follow": {"Accept": "text/event-stream"},
-        }.get(verb)
-        method, path = "POST", f"/Vault/{key}/{HANDLERS[verb]}"
-        if verb in RUN_VERBS[1:]:
-            method, path = "DELETE" if verb == "cancel" else "GET", f"{path}/runs/shared"
-        if verb in APPROVAL_VERBS:
-            method, path = "GET" if verb == "approvals" else "POST", f"{path}?{verb}=open"
+        }.get(operation)
+        method, path = "POST", f"/Vault/{key}/{HANDLERS[operation]}"
+        if operation in RUN_OPERATIONS[1:]:
+            method, path = "DELETE" if operation == "cancel" else "GET", f"{path}/runs/shared"
+        if operation in APPROVAL_OPERATIONS:
+            method, path = "GET" if operation == "approvals" else "POST", f"{path}?{operation}=open"
         response = await browser.request(method, path, headers=headers)
         if response.status_code == 403 or '"status": 403' in response.text:
             assert DATA not in response.text
             raise NotAllowed(response.text)
         return (
             DATA
-            if DATA in response.raise_for_status().text or verb in ("start", "status", "cancel", "approve", "deny")
+            if DATA in response.raise_for_status().text or operation in ("start", "status", "cancel", "approve", "deny")
             else None
         )
 
@@ -352,7 +352,7 @@ def over_http(browser: httpx.AsyncClient) -> Callable[[str, str], Awaitable[obje
 
 
 def command(*options: object) -> Callable[[str, str], Awaitable[object]]:
-    async def use(verb: str, key: str) -> object:
+    async def use(operation: str, key: str) -> object:
         words, expected = {
             "runs": (("list", "Vault"), key),
             "read": (("show", "Vault", key), DATA),
@@ -360,8 +360,8 @@ def command(*options: object) -> Callable[[str, str], Awaitable[object]]:
             "count": (("find", "Vault", "by_text", "--count"), "\n"),
             "keys": (("export", "Vault"), key),
             "erase": (("erase", "Vault", key, "--yes"), ": erased"),
-        }[verb]
-        result = await invoke("runs" if verb == "runs" else "state", *words, *options, "--timeout", WAIT_LIMIT)
+        }[operation]
+        result = await invoke("runs" if operation == "runs" else "state", *words, *options, "--timeout", WAIT_LIMIT)
         if "a limited node may not" in result.error:
             raise NotAllowed(result.error)
         assert result.exit_code == 0, result
@@ -431,28 +431,28 @@ class Site:
                 await self.stack.enter_async_context(client)
                 return Way(name, over_http(await self.browser(client, "user")) if "gateway" in way else through(client))
 
-    async def outcome(self, way: Way, verb: str, key: str, *, meanwhile: str = "") -> str:
-        """Use a verb, which has to wait. Return "data", "refused" or "nothing".
+    async def outcome(self, way: Way, operation: str, key: str, *, meanwhile: str = "") -> str:
+        """Use an operation, which has to wait. Return "data", "refused" or "nothing".
 
         Args:
-            way: Whose verb it is.
-            verb: A row of the table.
+            way: Whose operation it is.
+            operation: A row of the table.
             key: A key that has not been used.
             meanwhile: "stays" or "is withdrawn", if the hook will be asked about a right that the way has at first.
         """
-        vault, asked = self.owner.ref(Vault, key), (way.name, HANDLERS.get(verb, verb))
+        vault, asked = self.owner.ref(Vault, key), (way.name, HANDLERS.get(operation, operation))
         await vault.put(DATA)
-        if verb in ("tell", "queued ask"):
+        if operation in ("tell", "queued ask"):
             self.stack.callback(submit(vault.hold).cancel)
             await gates.entered(key)
-        if verb in (*APPROVAL_VERBS, "pending"):
+        if operation in (*APPROVAL_OPERATIONS, "pending"):
             await asking(vault)
-        elif verb in (*RUN_VERBS[1:], "runs"):
+        elif operation in (*RUN_OPERATIONS[1:], "runs"):
             await start(using(vault, idempotency_key="shared").export)
             await gates.entered(key)
-        self.store.gate = key if meanwhile and verb not in HANDLERS else None
+        self.store.gate = key if meanwhile and operation not in HANDLERS else None
         self.asked.clear()
-        using_it = asyncio.ensure_future(way.use(verb, key))
+        using_it = asyncio.ensure_future(way.use(operation, key))
         try:
             if meanwhile:
                 await eventually(lambda: self.asked[asked] > 2)  # so it waits, and has been allowed again
@@ -462,24 +462,24 @@ class Site:
                 await eventually(lambda: self.owner.stats()["refused_calls"] > before)
                 await asyncio.wait([using_it], timeout=WAIT_LIMIT)
                 assert using_it.done(), "the wait ends while the handler or the store is still busy"
-            elif verb == "tell" or (verb in RUN_VERBS and TABLE[verb].startswith(ONCE)):
+            elif operation == "tell" or (operation in RUN_OPERATIONS and TABLE[operation].startswith(ONCE)):
                 await asyncio.wait([using_it], timeout=WAIT_LIMIT)
         finally:
             gates.let_go(key)
             self.store.gate = None
         try:
             got = await using_it
-            if verb == "tell":
+            if operation == "tell":
                 await way.use("queued ask", key)  # it comes behind the tell, and is refused if that was
                 got = DATA
         except NotAllowed:
             got = NotAllowed
         except RingcastError:
             got = None
-        if verb == "tell":
+        if operation == "tell":
             await vault.put(DATA)
             assert (key in gates.seen) == (got == DATA)
-        if verb.endswith("run") and meanwhile:
+        if operation.endswith("run") and meanwhile:
             await eventually(lambda: key in gates.seen)  # the run goes on in any case
             caller = gates.seen[gates.seen.index(key) + 1][1]
             assert caller is None or caller.name == way.name
@@ -506,36 +506,36 @@ def _often(monkeypatch: pytest.MonkeyPatch) -> None:  # pyright: ignore[reportUn
 
 
 @pytest.mark.parametrize("name", WAYS)
-async def test_every_verb_by_every_way_in(name: str, tmp_path: Path) -> None:
+async def test_every_operation_by_every_way_in(name: str, tmp_path: Path) -> None:
     expected: dict[tuple[str, str], str] = {}
     got: dict[tuple[str, str], str] = {}
     async with a_site(tmp_path) as site:
         way, narrow = await site.way(name, "ann", None), await site.way(name, "bob", "Vault.put")
         assert way is not None
 
-        async def check(verb: str, refusal: str, outcome: str, by: Way, meanwhile: str = "") -> None:
+        async def check(operation: str, refusal: str, outcome: str, by: Way, meanwhile: str = "") -> None:
             site.refused = {by.name} if refusal == "hook" else set()
-            key = f"{verb} {refusal}".replace(" ", "-")
-            expected[verb, refusal] = outcome
-            got[verb, refusal] = await site.outcome(by, verb, key, meanwhile=meanwhile)
+            key = f"{operation} {refusal}".replace(" ", "-")
+            expected[operation, refusal] = outcome
+            got[operation, refusal] = await site.outcome(by, operation, key, meanwhile=meanwhile)
 
-        for verb, row in TABLE.items():
+        for operation, row in TABLE.items():
             rule = row.split()[WAYS.index(name)]
             if rule == ABSENT:
                 offered = {"client": Client, "blocking client": BlockingClient}.get(name)
-                assert offered is None or not hasattr(offered, verb)
+                assert offered is None or not hasattr(offered, operation)
                 continue
             if rule == NEVER:
                 site.refused = set()
-                assert await site.outcome(way, verb, verb) != "data"
-                assert await site.owner.read(site.owner.ref(Vault, verb)) == DATA
+                assert await site.outcome(way, operation, operation) != "data"
+                assert await site.owner.read(site.owner.ref(Vault, operation)) == DATA
                 continue
-            await check(verb, "none", "data", way, "stays" if rule == GUARDED else "")
-            await check(verb, "hook", "data" if rule == TRUSTED else "refused", way)
+            await check(operation, "none", "data", way, "stays" if rule == GUARDED else "")
+            await check(operation, "hook", "data" if rule == TRUSTED else "refused", way)
             if narrow is not None:
-                await check(verb, "pattern", "refused", narrow)
+                await check(operation, "pattern", "refused", narrow)
             if rule == GUARDED:
-                await check(verb, "withdrawn", "refused", way, "is withdrawn")
+                await check(operation, "withdrawn", "refused", way, "is withdrawn")
     assert got == expected
 
 
@@ -561,7 +561,7 @@ async def test_a_limited_node_with_the_store_lists_only_exposed_approvals(tmp_pa
         assert {one.name async for one in site.owner.approvals(Vault)} == {"open", "closed"}
 
 
-async def test_no_verb_is_missing_from_the_table(tmp_path: Path) -> None:
+async def test_no_operation_is_missing_from_the_table(tmp_path: Path) -> None:
     methods = {
         name
         for cls in (Node, Client, BlockingClient)
@@ -571,17 +571,19 @@ async def test_no_verb_is_missing_from_the_table(tmp_path: Path) -> None:
     options = {name for name, one in inspect.signature(handler).parameters.items() if one.kind is one.KEYWORD_ONLY}
     async with a_site(tmp_path) as site:
         served = site.owner._parts.system.rpc_handlers.items()
-        verbs = {name for name, serve in served if {"durable", "clients"} & {*serve.__module__.split(".")}}
+        operations = {name for name, serve in served if {"durable", "clients"} & {*serve.__module__.split(".")}}
     listed = METHODS, HANDLER_OPTIONS, COMMANDS, RUN_COMMANDS, RPC_METHODS
-    assert [methods, options, set(state.commands), set(runs.commands), verbs] == [set(one) for one in listed]
+    assert [methods, options, set(state.commands), set(runs.commands), operations] == [set(one) for one in listed]
     assert all(why in TABLE or ": see " in why or why == NO_DATA for one in listed for why in one.values())
-    assert {"start", *(name for name in vars(RunHandle) if not name.startswith("_"))} == {*RUN_VERBS} <= TABLE.keys()
+    assert (
+        {"start", *(name for name in vars(RunHandle) if not name.startswith("_"))} == {*RUN_OPERATIONS} <= TABLE.keys()
+    )
     assert all(len(row.split()) == len(WAYS) for row in TABLE.values())
 
 
-@pytest.mark.parametrize("verb", ["ask", "stream", "run"])
+@pytest.mark.parametrize("operation", ["ask", "stream", "run"])
 @pytest.mark.parametrize("how", ["refuses", "fails"])
-async def test_a_gateways_own_hook_ends_a_request_that_waits(verb: str, how: str, tmp_path: Path) -> None:
+async def test_a_gateways_own_hook_ends_a_request_that_waits(operation: str, how: str, tmp_path: Path) -> None:
     async def authorize(who: str, actor: ActorName, method: str) -> bool:
         if gates.has_entered("k") and how == "fails":
             raise ConnectionError("the list of users is away")
@@ -589,7 +591,7 @@ async def test_a_gateways_own_hook_ends_a_request_that_waits(verb: str, how: str
 
     async with a_site(tmp_path) as site:
         browser = await site.browser(site.front, "ann", authorize=authorize)
-        response = await browser.post(f"/Vault/k/{HANDLERS[verb]}")
+        response = await browser.post(f"/Vault/k/{HANDLERS[operation]}")
         problem = json.loads(response.text.rpartition("data: ")[2])
         assert (problem["status"], problem["certainty"]) == (403 if how == "refuses" else 500, "MAYBE_EXECUTED")
         await eventually(lambda: site.front.stats()["calls_pending"] == 0)

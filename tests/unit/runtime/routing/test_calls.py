@@ -398,7 +398,7 @@ async def test_a_large_message_is_not_overtaken_by_a_small_one(place: Place) -> 
     ]
 
 
-# ---- the verbs ---------------------------------------------------------------------------------------
+# ---- the operations ---------------------------------------------------------------------------------------
 
 
 async def test_submit_sends_at_once(place: Place) -> None:
@@ -435,7 +435,7 @@ async def test_broadcast_answers_in_order_with_exceptions_in_place(place: Place)
     assert await broadcast((ref for ref in refs[:1]), Keeper.kept) == [3]
 
 
-async def test_keyword_arguments_do_not_clash_with_a_verbs_parameters(place: Place) -> None:
+async def test_keyword_arguments_do_not_clash_with_an_operations_parameters(place: Place) -> None:
     other = await place.node.spawn(props(Other, cls=3))
     await tell(other.named, method=1, refs=2)
     assert await submit(other.named, method=1, refs=2) == (3, 1, 2)
@@ -459,7 +459,7 @@ async def test_tell_returns_on_acceptance(place: Place) -> None:
     assert gates.seen == [1]
 
 
-async def test_the_verbs_validate_their_arguments(here: Place) -> None:
+async def test_the_operations_validate_their_arguments(here: Place) -> None:
     keeper = here.node.ref(Keeper, "k")
     with pytest.raises(TypeError, match=r"uncalled: tell\(ref\.add, 1\)"):
         await tell(keeper.add(1))  # type: ignore[arg-type]

@@ -384,7 +384,7 @@ async def test_an_open_stream_is_counted(place: Place) -> None:
 # ---- what a stream is not --------------------------------------------------------------------------
 
 
-async def test_verbs_for_one_reply_refuse_streams(here: Place) -> None:
+async def test_operations_for_one_reply_refuse_streams(here: Place) -> None:
     source = here.node.ref(Source, "s")
     with pytest.raises(TypeError, match="streams"):
         await tell(source.count_to, 3)

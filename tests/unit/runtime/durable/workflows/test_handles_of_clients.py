@@ -27,7 +27,7 @@ forgotten = pytest.fixture(autouse=True)(forget)
 
 
 @simulated(tls=True)
-async def test_a_client_sees_no_run_by_the_key_of_another_and_the_hook_judges_each_verb() -> None:
+async def test_a_client_sees_no_run_by_the_key_of_another_and_the_hook_judges_each_operation() -> None:
     def authorize(caller: Identity, actor: ActorName, method: str) -> bool:
         seen.append((method, actor.run_verb))
         assert actor in {ActorName(actor.class_name, actor.key)}

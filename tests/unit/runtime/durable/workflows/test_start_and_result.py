@@ -232,6 +232,6 @@ async def test_a_handle_takes_only_a_resumable_handler_and_a_text() -> None:
             await start(chat.run)  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]
         for made_up in ("", "0" * 32, "\0", "half \ud83c"):
             run = RunHandle(chat.run, made_up)
-            for verb in (run.result(), run.cancel(), run.steps(), anext(run.follow())):
+            for operation in (run.result(), run.cancel(), run.steps(), anext(run.follow())):
                 with pytest.raises(UnknownRun):
-                    await verb
+                    await operation

@@ -21,10 +21,10 @@ class Order(DurableActor[int], name="gateway approvals.Order", expose=True):
 
 
 async def test_a_user_confirms_what_is_exposed_under_their_own_name() -> None:
-    verbs: set[str | None] = set()
+    operations: set[str | None] = set()
 
     def authorize(who: str, actor: ActorName, method: str) -> bool:
-        verbs.add(actor.run_verb)
+        operations.add(actor.run_verb)
         return True
 
     config = NodeConfig(task_slots=0, drain_timeout=0.5)
@@ -52,4 +52,4 @@ async def test_a_user_confirms_what_is_exposed_under_their_own_name() -> None:
                 assert (await web.post(address, params=query, content=body)).status_code == status, query
         await run.deny("boss")
         assert await run.result() == [Decision(True, {"cents": 900}, "ann"), Decision(False)]
-        assert verbs == {"approvals", "approve", "deny"}
+        assert operations == {"approvals", "approve", "deny"}
