@@ -246,7 +246,7 @@ class Membership:
         self._thread = LoopThread(f"ringcast {self._record.id}", self._run, self._on_end)
         self._thread.start()
         try:
-            # Shielded: cancelling this call must not cancel a future that the thread will settle.
+            # Shielded: cancelling this call must not cancel a future that the thread will complete.
             await asyncio.shield(asyncio.wrap_future(self._started))
         except BaseException:
             await self.stop()

@@ -179,7 +179,7 @@ class Participant:
         held = self.view.member(sender.id) if self.view is not None else None
         is_member = held is None or (held.key, held.address) == (key, sender.address)
         if shown == key and (held is None or is_member or self._has_replaced(envelope, held)):
-            self._conflicts.settle(sender.identity)
+            self._conflicts.resolve(sender.identity)
             return None
         self._keys_refused += 1
         answer = self._conflicts.refuse(sender, held, now) if held is not None and shown == key else []

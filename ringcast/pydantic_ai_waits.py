@@ -160,14 +160,14 @@ async def resolve_external_event(node: Refs, token: str, payload: object) -> Non
     """
     as_json = to_jsonable_python(payload, by_alias=True)
     _check_answer(token, as_json)
-    await _settle(node, token, as_json, None)
+    await _deliver(node, token, as_json, None)
 
 
 async def fail_external_event(node: Refs, token: str, reason: str) -> None:
     """End a wait without an answer, which denies the calls that wait for approval; see `resolve_external_event`."""
-    await _settle(node, token, None, reason)
+    await _deliver(node, token, None, reason)
 
 
-async def _settle(node: Refs, token: str, payload: object, failure: str | None) -> None:
+async def _deliver(node: Refs, token: str, payload: object, failure: str | None) -> None:
     if not await node.ref(_ExternalEvent, token).settle(payload, failure):
         raise exceptions.UserError("no run waits with this token: it is wrong, or its wait was answered or has ended")

@@ -52,7 +52,7 @@ class IdConflicts:
         if conflict is not None and conflict.held == who:
             conflict.heard_at = now
 
-    def settle(self, who: Identity) -> None:
+    def resolve(self, who: Identity) -> None:
         """End the conflict in which the run was refused, now that the run is accepted."""
         node_id, _ = who
         conflict = self._conflicts.get(node_id)

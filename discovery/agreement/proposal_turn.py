@@ -27,7 +27,7 @@ class Proposal:
         view: The current view.
         desired: The members that the next view should have, in order of seniority.
         needs_view: Whether a next view is required even if the members stay the same.
-        is_departure: Whether the change adds no run and removes only dead or released ones, so it settles quickly.
+        is_departure: Whether the change adds no run and removes only dead or released ones, so it is proposed quickly.
         dead: The voters that are proven dead, sorted.
         rank: This node's position among the live voters; None if it must not propose now.
     """

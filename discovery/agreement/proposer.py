@@ -2,7 +2,7 @@
 
 A ballot asks all voters for a promise (`Prepare`) and then to accept a view (`Accept`). It proposes the view already
 accepted under the highest ballot, if any, and otherwise this node's desired members. The desired members must first be
-stable for a settling time, so that one view batches many changes. The most senior live voter then starts at once. The
+stable for a quiet period, so that one view batches many changes. The most senior live voter then starts at once. The
 others wait by rank, with jitter, so that ballots rarely collide.
 
 A ballot lists the runs that were proven dead when it started. These proofs can make half of the voters a quorum, and
@@ -29,8 +29,8 @@ from .quorum import is_quorum, voters_of
 
 __all__ = ["Proposer"]
 
-_SETTLE_TIMES_MAX = 5
-"""Maximum delay of a proposal that keeps changing, in multiples of the settling time."""
+_QUIET_PERIODS_MAX = 5
+"""Maximum delay of a proposal that keeps changing, in multiples of the quiet period."""
 
 
 @dataclass(slots=True)
@@ -91,7 +91,7 @@ class Proposer:
             self._pending_since = now
         if proposal.desired != self._desired or self._due is None:
             self._desired = proposal.desired
-            self._due = self._settled_at(proposal, now)
+            self._due = self._quiet_until(proposal, now)
         return self._begin(proposal, me, now) if now >= self._due else []
 
     def next_deadline(self) -> float:
@@ -100,10 +100,10 @@ class Proposer:
             return self._retry_at
         return float("inf") if self._due is None else self._due
 
-    def _settled_at(self, proposal: Proposal, now: float) -> float:
+    def _quiet_until(self, proposal: Proposal, now: float) -> float:
         assert proposal.rank is not None
-        settle = self._profile.settle_departure if proposal.is_departure else self._profile.settle
-        due = min(now + settle, self._pending_since + _SETTLE_TIMES_MAX * self._profile.settle)
+        quiet_period = self._profile.settle_departure if proposal.is_departure else self._profile.settle
+        due = min(now + quiet_period, self._pending_since + _QUIET_PERIODS_MAX * self._profile.settle)
         return due + self._pause(proposal.rank)
 
     def _pause(self, times: int) -> float:

@@ -156,7 +156,7 @@ class Handoff:
         self._mine = self._shares_of(view, node_id)
         for name in sorted({*self.shares, *self._mine}):
             self._apply_view(name, view.number)
-        self._settle()
+        self._finish_draining()
         return [*self._announce(now), *self._open()]
 
     def _apply_view(self, name: str, number: int) -> None:
@@ -191,20 +191,20 @@ class Handoff:
 
     def emptied(self, now: float) -> list[HandoffEffect]:
         """Recheck the draining partitions after an activation in one of them has ended, or pins have changed."""
-        if self._view is None or not (self._settle() or self.held != self._held):
+        if self._view is None or not (self._finish_draining() or self.held != self._held):
             return []
         return [*self._announce(now), *self._open()]
 
-    def _settle(self) -> bool:
+    def _finish_draining(self) -> bool:
         """Apply `ON_EMPTY` to the fully drained partitions; return whether there were any."""
-        has_settled = False
+        has_finished = False
         for name, share in self.shares.items():
             drained = share.drained
             if drained:
-                has_settled = True
+                has_finished = True
                 share.draining &= ~drained
                 share.opening |= drained & self._mine.get(name, 0)
-        return has_settled
+        return has_finished
 
     def receive(self, message: Drained | DrainedSeen, sender: Identity) -> list[HandoffEffect]:
         """Handle another member's report or acknowledgement."""

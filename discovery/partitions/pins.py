@@ -81,7 +81,7 @@ class Pins:
         changed: list[Key] = []
         for who, peer in before.items():
             changed += [self._drop(key, who) for key in peer.holds]
-            changed += self._settle(who, [(key, state) for state, keys in self._awaited.items() for key in keys])
+            changed += self._acknowledge(who, [(key, state) for state, keys in self._awaited.items() for key in keys])
         return changed
 
     def _greet(self, who: Identity) -> _Peer:
@@ -152,9 +152,9 @@ class Pins:
         if peer is None or peer.in_flight is not update:
             return []
         peer.in_flight = None
-        return self._settle(who, [change for change in update.changes if change[0] not in peer.unsent])
+        return self._acknowledge(who, [change for change in update.changes if change[0] not in peer.unsent])
 
-    def _settle(self, who: Identity, changes: list[tuple[Key, bool]]) -> list[Key]:
+    def _acknowledge(self, who: Identity, changes: list[tuple[Key, bool]]) -> list[Key]:
         changed: list[Key] = []
         for key, is_pinned in changes:
             awaited = self._awaited[is_pinned]

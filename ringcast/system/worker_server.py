@@ -91,7 +91,7 @@ class Server:
         self._connection.close()
 
     async def stop(self) -> None:
-        self._settle(len(self._in_flight))
+        self._confirm(len(self._in_flight))
         with self._connection, contextlib.suppress(OSError):
             self._connection.shutdown(socket.SHUT_RDWR)
         while self.is_alive():  # noqa: ASYNC110 (no thread can be started while the interpreter exits)
@@ -102,9 +102,9 @@ class Server:
         answers = b""
         with contextlib.suppress(OSError):
             answers = self._answers.recv(4096)
-        self._settle(len(answers or self._in_flight))
+        self._confirm(len(answers or self._in_flight))
 
-    def _settle(self, count: int) -> None:
+    def _confirm(self, count: int) -> None:
         for _ in range(count):
             self._in_flight.popleft().handed_over()
         if self._answers is not None and not self._in_flight:

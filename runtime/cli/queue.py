@@ -127,7 +127,7 @@ def retry(options: QueryOptions, name: str, memory: bool, ids: tuple[str, ...], 
     """
     _check_choice(ids, every)
     target = _Queue(options, name, in_memory=memory)
-    _settle(options, target, "retry items", "retried", _chosen(target, ids))
+    _apply_to_failed(options, target, "retry items", "retried", _chosen(target, ids))
 
 
 @queue.command()
@@ -144,7 +144,7 @@ def drop(options: QueryOptions, name: str, memory: bool, ids: tuple[str, ...], e
     target = _Queue(options, name, in_memory=memory)
     if (chosen := _chosen(target, ids)) and not yes:
         _confirm(f"Delete {counted(len(chosen), 'failed item')} of queue {name!r}?")
-    _settle(options, target, "drop items", "dropped", chosen)
+    _apply_to_failed(options, target, "drop items", "dropped", chosen)
 
 
 @queue.command()
@@ -189,7 +189,7 @@ def _chosen(target: _Queue, ids: tuple[str, ...]) -> list[str]:
     return list(dict.fromkeys(ids or (item["id"] for item in target.failed())))
 
 
-def _settle(options: QueryOptions, target: _Queue, what: str, done: str, ids: list[str]) -> None:
+def _apply_to_failed(options: QueryOptions, target: _Queue, what: str, done: str, ids: list[str]) -> None:
     found: set[str] = set()
     seen = 0
     while seen < len(ids):

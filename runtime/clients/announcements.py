@@ -20,7 +20,7 @@ from ...discovery.sources.multicast import SERVICE_TYPE, address_in, tag_in
 
 SEARCH = 2.5
 """Seconds to look for a node."""
-SETTLE = 0.25
+COLLECTION_WINDOW = 0.25
 """Seconds to look for more nodes after the first, because a partitioned cluster has several views."""
 _ASK_LIMIT_MS = 1000
 _RESOLVING_MAX = 64
@@ -98,7 +98,7 @@ async def discover_local(tags: Collection[str]) -> list[str]:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(SEARCH):
                 addresses.append((await found.get()).address)
-            async with asyncio.timeout(SETTLE):
+            async with asyncio.timeout(COLLECTION_WINDOW):
                 while True:
                     addresses.append((await found.get()).address)
     return addresses

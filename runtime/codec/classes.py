@@ -71,7 +71,7 @@ class ClassResolver:
             self._adapted[name] = found
         return found
 
-    def is_settled(self, name: str) -> bool:
+    def is_resolved(self, name: str) -> bool:
         """Return whether `resolve` will always give the same class for this name."""
         return name in self._classes
 

@@ -402,7 +402,7 @@ class Decoder:
 
     def _is_lasting(self, code: int, parts: Any) -> bool:
         """Return whether an extension will always decode alike. The class of another process's script can change."""
-        return self._is_for_members and (code != Code.ENUM or self._classes.is_settled(parts[0]))
+        return self._is_for_members and (code != Code.ENUM or self._classes.is_resolved(parts[0]))
 
     def _decode_again(self, code: int, data: bytes) -> object:
         """Make the sparing pass over an outermost extension of a message, in which something has failed."""
@@ -484,7 +484,7 @@ class Decoder:
                 return build(parts[1])
             kind = kind_sent_as(code, self._class_of(parts))
             record = self._record(kind, parts[1], _extras(parts))
-            if build is None and not self._bounds.is_for_own_classes and self._classes.is_settled(parts[0]):
+            if build is None and not self._bounds.is_for_own_classes and self._classes.is_resolved(parts[0]):
                 builders[parts[0]] = kind.builder(partial(self._record, kind))
             return record
 

@@ -69,7 +69,7 @@ EXIT_TIMEOUT = 3.0
 REFRESH = 1.0
 """Seconds between checks of the secret and certificate files."""
 
-CLASSES_SETTLE = 0.02
+NEW_CLASS_DELAY = 0.02
 """Seconds to wait before announcing a new actor class, because a module often defines several."""
 
 
@@ -480,7 +480,7 @@ class Run:
 
     def _class_defined(self) -> None:
         """Schedule the announcement of a newly defined actor class. May be called on any thread."""
-        self.cluster_events.from_thread(lambda: self.loop.call_later(CLASSES_SETTLE, self._update_hosts))
+        self.cluster_events.from_thread(lambda: self.loop.call_later(NEW_CLASS_DELAY, self._update_hosts))
 
     def _update_hosts(self) -> None:
         names = self._hosted()

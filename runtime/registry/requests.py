@@ -17,7 +17,7 @@ from ringcast.errors import NOT_SENT, CallError, NodeStopped, NotAllowed, Unreac
 
 from ...actors.ref import SPAWNED, display
 from ..flow.slices import TASK, TASKS_PER_SLICE, Job
-from ..stores.interfaces import settle
+from ..stores.interfaces import complete_future
 from ..transport import rpc
 from ..transport.rpc import WireReply
 from .replicas import Replicas
@@ -94,19 +94,19 @@ class Requests:
             if deadline > now or count == TASKS_PER_SLICE:
                 self._timer = self._host.loop.call_later(max(deadline - now, 0.001), self._expire_claims)
                 return
-            settle(reply, None, TimeoutError())
+            complete_future(reply, None, TimeoutError())
 
     def fail_claims(self, error_for: Callable[[RowId], Exception]) -> None:
         """Fail the pending claims."""
         for reply, (_, row_id) in self._claims.items():
-            settle(reply, None, error_for(row_id))
+            complete_future(reply, None, error_for(row_id))
 
     def stop(self) -> None:
         """Fail the pending requests."""
         if self._timer is not None:
             self._timer.cancel()
         for reply in self._unanswered:
-            settle(reply, None, self._stopped())
+            complete_future(reply, None, self._stopped())
 
     def _stopped(self) -> NodeStopped:
         node = self._host.node_id
@@ -147,12 +147,12 @@ class Requests:
             for _, (name, path), _, reply in batch:
                 what = display(name, (SPAWNED, path))
                 why = f"cannot look up {what} in the registry: {error}"
-                settle(reply, None, Unreachable(why, certainty=NOT_SENT, actor=what, node=leader))
+                complete_future(reply, None, Unreachable(why, certainty=NOT_SENT, actor=what, node=leader))
         except CallError:
             await self._retry(batch, RETRY)
         except Exception as error:
             for *_, reply in batch:
-                settle(reply, None, error)
+                complete_future(reply, None, error)
         else:
             self._take(batch, replies)
 

@@ -17,7 +17,7 @@ from ringcast.clock import monotonic
 
 from ...actors.supervision import Restart
 from ..flow.slices import UPDATE, Job
-from ..stores.interfaces import settle
+from ..stores.interfaces import complete_future
 from ..transport import rpc
 from ..transport.rpc import WireReply
 from .class_fetch import ClassFetcher
@@ -86,7 +86,7 @@ class Server:
         batch = _Batch(sender, batch_id, [[]] * len(requests), len(requests), loop.create_future())
         asked: dict[int, RowId] = {}
         self._work.run(self._submit(batch, method, requests, asked))
-        timer = loop.call_later(REQUEST_TIMEOUT, settle, batch.done, None, None)
+        timer = loop.call_later(REQUEST_TIMEOUT, complete_future, batch.done, None, None)
         try:
             await batch.done
         finally:
@@ -129,7 +129,7 @@ class Server:
         batch.replies[index] = _to_wire(reply)
         batch.missing -= 1
         if not batch.missing:
-            settle(batch.done, None, None)
+            complete_future(batch.done, None, None)
         elif batch.linger is None:
             batch.linger = self._host.loop.call_later(LINGER, self._send_ahead, batch)
 

@@ -73,7 +73,7 @@ class Reporter:
         parts, node = self._parts, self._parts.node
         self.meter.keep_on()
         stats, clock, cpu_seconds = node.stats(), monotonic(), time.thread_time()
-        self.meter.calls.settle(int(stats["calls"]))
+        self.meter.calls.extrapolate(int(stats["calls"]))
         store = self._store(int(stats["state_saves"]))
         census = Census(parts.lifecycle, TREE_ROWS)
         classes, actors = await self._classes(census), await census.notable()
@@ -128,7 +128,7 @@ class Reporter:
             found = await census.count(kind)
             found["turns"] = self._turns[kind.name] = max(found["turns"], self._turns.get(kind.name, 0))
             estimate = self.meter.handlers[kind.name]
-            estimate.settle(found["turns"])
+            estimate.extrapolate(found["turns"])
             found["handlers"] = {method: tally.histogram() for method, tally in estimate.totals.items()}
             found["loop_seconds"] = sum(tally.loop_seconds for tally in estimate.totals.values())
             found["calls"] = None if calls is None else calls.histogram()
@@ -148,7 +148,7 @@ class Reporter:
 
     def _store(self, saves: int) -> StoreReport:
         failures = self._parts.store.failures
-        self.meter.saves.settle(saves)
+        self.meter.saves.extrapolate(saves)
         is_failing = failures.last and failures.successes == self._parts.store.successes
         return {
             "saves": saves,

@@ -1,7 +1,8 @@
 """Estimates duration histograms from a sample of events and their exact number.
 
 A `Probe` measures the first events of each second, so rare events are all measured. Once its budget is spent, it
-measures only during a short window. `Estimate.settle` then lets those samples stand for the events that were missed.
+measures only during a short window. `Estimate.extrapolate` then lets those samples stand for the events that were
+missed.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class Probe:
         self.windowed: Samples = defaultdict(Tally)
         self.begun = 0
         self.has_missed = False
-        """Whether events may have gone unmeasured since the last `Estimate.settle`."""
+        """Whether events may have gone unmeasured since the last `Estimate.extrapolate`."""
         self.left = self._budget = budget
         self.is_on = False
 
@@ -80,9 +81,9 @@ class Estimate:
         self.probes: dict[object, Probe] = {}
         self.totals: Samples = defaultdict(Tally)
         self.counted: int | None = None
-        """The counter's value that `totals` accounts for; None until the first `settle` after a pause."""
+        """The counter's value that `totals` accounts for; None until the first `extrapolate` after a pause."""
 
-    def settle(self, counter: int) -> None:
+    def extrapolate(self, counter: int) -> None:
         """Add the new samples to `totals`, weighted so that they add up to the counter's growth."""
         probes = self.probes.values()
         counted = counter if self.counted is None else self.counted + sum(probe.begun for probe in probes)

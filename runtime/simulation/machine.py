@@ -338,10 +338,10 @@ class Process:
             try:
                 value = begin()
             except Exception as error:
-                settle(None, error)
+                complete(None, error)
                 return
             if not asyncio.isfuture(value) and not asyncio.iscoroutine(value):
-                settle(value, None)
+                complete(value, None)
                 return
             work: asyncio.Future[Any] = self.app.create_task(value) if asyncio.iscoroutine(value) else value
             work.add_done_callback(done)
@@ -349,15 +349,15 @@ class Process:
 
         def done(work: asyncio.Future[Any]) -> None:
             if work.cancelled():
-                settle(None, asyncio.CancelledError())
+                complete(None, asyncio.CancelledError())
             else:
                 error = work.exception()
-                settle(None if error is not None else work.result(), error)
+                complete(None if error is not None else work.result(), error)
 
-        def settle(value: Any, error: BaseException | None) -> None:
+        def complete(value: Any, error: BaseException | None) -> None:
             if self._asked.pop(answer, 0) == 0:
                 return
-            answer.get_loop().call_soon_threadsafe(_settle, answer, value, error)
+            answer.get_loop().call_soon_threadsafe(_complete, answer, value, error)
 
         self.app.call_soon_threadsafe(begun)
 
@@ -369,7 +369,7 @@ class Process:
         return answer
 
 
-def _settle(answer: asyncio.Future[Any], value: Any, error: BaseException | None) -> None:
+def _complete(answer: asyncio.Future[Any], value: Any, error: BaseException | None) -> None:
     if answer.done():
         return
     if isinstance(error, asyncio.CancelledError):

@@ -60,7 +60,7 @@ _REDIS_TAKES = frozenset(
 )
 """Redis URL parameters that are passed to the driver."""
 
-_REDIS_SETTLED = frozenset(
+_REDIS_FIXED_OPTIONS = frozenset(
     {
         "decode_responses",
         "encoding",
@@ -133,7 +133,7 @@ def redis_url(address: str) -> str:
         raise ConfigError(f"store='{url.scheme}://…': it takes one host. For others, it takes {TAKES}")
     elif url.path and not url.path.rstrip("/").isdecimal():
         raise ConfigError(f"store='{url.scheme}://…': the path is the number of a database: {url.scheme}://host:6379/0")
-    url.query = query = {name: value for name, value in url.query.items() if name not in _REDIS_SETTLED}
+    url.query = query = {name: value for name, value in url.query.items() if name not in _REDIS_FIXED_OPTIONS}
     for name in ("ssl", "tls"):
         wanted = query.pop(name, "false").lower()
         if wanted not in ("true", "false") or (wanted == "true" and url.scheme == "unix"):

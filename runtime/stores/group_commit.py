@@ -23,7 +23,7 @@ from typing import Generic, TypeVar
 
 from ringcast.clock import monotonic
 
-from .interfaces import Told, settle
+from .interfaces import Told, complete_future
 
 __all__ = ["Batcher"]
 
@@ -78,7 +78,7 @@ class Batcher(Generic[A, R]):
         """Queue a request and return its result. The request may still run if the caller is cancelled."""
         answer: asyncio.Future[R] = asyncio.get_running_loop().create_future()
         ticket = self._ticket
-        self.begin(request, partial(settle, answer))
+        self.begin(request, partial(complete_future, answer))
         try:
             return await answer
         except asyncio.CancelledError:

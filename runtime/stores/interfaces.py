@@ -67,11 +67,11 @@ __all__ = [
     "Told",
     "Write",
     "Written",
+    "complete_future",
     "item_changes",
     "replaced_error",
     "require_finished",
     "rolled_back_error",
-    "settle",
     "with_indexes",
     "with_items",
     "with_listing",
@@ -288,7 +288,7 @@ class Told(Protocol[T_contra]):
         ...
 
 
-def settle(done: asyncio.Future[Any], result: Any, error: Exception | None, /) -> None:
+def complete_future(done: asyncio.Future[Any], result: Any, error: Exception | None, /) -> None:
     """Complete a future unless it is already done. Bind the future with `partial` to get a `Told` callback."""
     if done.done():
         return

@@ -140,7 +140,7 @@ class MemoryStore:
         self._apply(row, write)
         return True
 
-    async def read_settled(self, id: str) -> RowVersion | None:
+    async def read_when_unlocked(self, id: str) -> RowVersion | None:
         """See `TransactionStore`."""
         await asyncio.sleep(0)
         await self._wait_until_free(id)

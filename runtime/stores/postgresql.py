@@ -309,10 +309,10 @@ class PostgreSQLStore:
         self._acknowledged(write.id, ver)
         return True
 
-    async def read_settled(self, id: str) -> RowVersion | None:
+    async def read_when_unlocked(self, id: str) -> RowVersion | None:
         """See `TransactionStore`."""
         known = self._versions.get(id, 0)
-        rows = await self._fetch(self._text(sql.READ_SETTLED), id)
+        rows = await self._fetch(self._text(sql.READ_WHEN_UNLOCKED), id)
         if not rows:
             await self._require_same([id])
             return None

@@ -56,7 +56,7 @@ _REMEMBER_ALL = """,
 FOUND_WRITES = f"""UPDATE ringcast_state SET op_id = op_id WHERE id = ANY ($1::text[]) AND op_id = ANY ($2::bytea[])
     RETURNING op_id, {DURABLY}"""
 # Rewriting the row waits for a transaction that holds it, and then for any synchronous standby to have that one.
-READ_SETTLED = f"""UPDATE ringcast_state SET op_id = op_id WHERE id = $1 AND {_IS_OURS}
+READ_WHEN_UNLOCKED = f"""UPDATE ringcast_state SET op_id = op_id WHERE id = $1 AND {_IS_OURS}
     RETURNING ver, op_id, {DURABLY}"""
 # Each transaction holds a lock on its own id, which every role can see. Only its own role can see what it does.
 # The server's limit on idleness does not run in the middle of a request, as between asyncpg's Parse and its Execute, so

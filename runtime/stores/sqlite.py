@@ -26,7 +26,7 @@ from typing import Any, TypeVar
 
 from ringcast.errors import NOT_SENT, StoreError
 
-from .interfaces import Claim, Claimed, Entry, Head, Row, Told, Write, Written, require_finished, settle
+from .interfaces import Claim, Claimed, Entry, Head, Row, Told, Write, Written, complete_future, require_finished
 from .sqlite_file import CHECKPOINT, SQLiteFile
 from .sqlite_jobs import (
     PRUNE_SLICE,
@@ -128,13 +128,13 @@ class SQLiteStore:
     async def claim(self, claim: Claim) -> Claimed | None:
         """See `Store`."""
         done: asyncio.Future[Claimed | None] = self._future()
-        self._submit(claiming(claim, partial(settle, done)))
+        self._submit(claiming(claim, partial(complete_future, done)))
         return await done
 
     async def write(self, write: Write) -> Written:
         """See `Store`."""
         done: asyncio.Future[Written] = self._future()
-        self._submit(writing(write, partial(settle, done)))
+        self._submit(writing(write, partial(complete_future, done)))
         return await done
 
     def begin(self, write: Write, callback: Told[Written], /) -> None:
@@ -234,7 +234,7 @@ class SQLiteStore:
     async def _do(self, work: Callable[[sqlite3.Connection], T], *, pages: int = 0) -> T:
         """Run a function as a `Job` that writes about `pages` pages."""
         done: asyncio.Future[T] = self._future()
-        self._submit(Job(work, partial(settle, done), pages))
+        self._submit(Job(work, partial(complete_future, done), pages))
         return await done
 
     def _future(self) -> asyncio.Future[Any]:
@@ -262,9 +262,9 @@ class SQLiteStore:
         try:
             self._file.open()
         except Exception as error:  # `open` must be woken after any error
-            self._call_on_loop(settle, opened, None, error)
+            self._call_on_loop(complete_future, opened, None, error)
             return
-        self._call_on_loop(settle, opened, None, None)
+        self._call_on_loop(complete_future, opened, None, None)
         with contextlib.closing(self._file):
             is_last = False
             while not is_last and (group := self._jobs.get()) is not None:
@@ -278,7 +278,7 @@ class SQLiteStore:
                 for start in range(0, len(group), GROUP_MAX):
                     self._carry_out(group[start : start + GROUP_MAX])
                 group = following = None  # or the idle thread keeps their actors in memory
-        self._call_on_loop(settle, self._ended, None, None)
+        self._call_on_loop(complete_future, self._ended, None, None)
 
     def _carry_out(self, group: list[Job]) -> None:
         answers = self._file.run(group)

@@ -37,7 +37,7 @@ from .interfaces import Write, Written
 from .sqlite_errors import advice
 from .sqlite_jobs import TABLES, Answer, Job, guard_floor, write_row
 from .sqlite_location import FileChanged, FileGuard, LogLost
-from .sqlite_mark import is_settled, mark, why_incomplete
+from .sqlite_mark import is_mark_cleared, mark, why_incomplete
 
 __all__ = ["CHECKPOINT", "SQLiteFile"]
 
@@ -162,7 +162,7 @@ class SQLiteFile:
                 self._guard.check()
         except (FileChanged, sqlite3.Error, OSError):
             return False
-        return is_settled(self._connection, self.path, self._retry_busy)
+        return is_mark_cleared(self._connection, self.path, self._retry_busy)
 
     def run(self, group: list[Job]) -> list[Answer]:
         """Run a group in one transaction, or job by job if that fails. Wait for other processes' locks."""

@@ -39,7 +39,7 @@ from typing import NamedTuple
 from ringcast.system.files import read_start, remove
 from ringcast.system.locks import lock
 
-__all__ = ["PADDING_TABLE", "Header", "is_same_file", "is_settled", "mark", "read_header", "why_incomplete"]
+__all__ = ["PADDING_TABLE", "Header", "is_mark_cleared", "is_same_file", "mark", "read_header", "why_incomplete"]
 
 _LENGTH = 100
 """Size of the file header in bytes."""
@@ -224,7 +224,7 @@ def _is_shared(connection: sqlite3.Connection, seen: Header) -> bool:
     return bool(seen.mark or seen.generation) and not connection.execute(has_begun).fetchone()[0]
 
 
-def is_settled(connection: sqlite3.Connection, path: Path, retry_busy: RetryBusy) -> bool:
+def is_mark_cleared(connection: sqlite3.Connection, path: Path, retry_busy: RetryBusy) -> bool:
     """Return whether the mark is cleared in the WAL, so that the checkpoint on close leaves the file unmarked.
 
     If a crash or a full disk left the mark set, try to clear it first.

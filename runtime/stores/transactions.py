@@ -1,7 +1,7 @@
 """The port of a store whose write can commit in one transaction with an application's own rows.
 
 Such a write is never repeated. On any other connection it would save the state without the rows. If the answer to its
-``COMMIT`` is lost, `TransactionStore.read_settled` finds out what has become of it.
+``COMMIT`` is lost, `TransactionStore.read_when_unlocked` finds out what has become of it.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class TransactionStore(Store, Protocol):
         """
         ...
 
-    async def read_settled(self, id: str) -> RowVersion | None:
+    async def read_when_unlocked(self, id: str) -> RowVersion | None:
         """Wait until no transaction holds a row, and then read it. Return None if it is missing.
 
         Raises:

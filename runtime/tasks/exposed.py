@@ -65,7 +65,7 @@ class ExposedTasks:
     def run_for_client(self, call: Call, caller: Identity, name: str, sealed: bytes) -> None:
         """Run a task for a call that the guard has allowed. The task is cancelled if the call ends first."""
 
-        def settle(task: asyncio.Task[Any]) -> None:
+        def on_done(task: asyncio.Task[Any]) -> None:
             try:
                 call.set_result(self._seals.seal(task.result()))
             except BaseException as error:  # the task's outcome, not an interruption of this callback
@@ -78,7 +78,7 @@ class ExposedTasks:
                 self._guard.note_refusal(caller, error)
             call.fail(error)
         else:
-            task.add_done_callback(settle)
+            task.add_done_callback(on_done)
             call.add_done_callback(lambda _: task.cancel())
 
     def _submit(self, name: str, sealed: bytes) -> asyncio.Task[Any]:

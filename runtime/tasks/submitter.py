@@ -1,4 +1,4 @@
-"""`Submitter`: offers a member's waiting tasks, hands out chunks, and settles or retries what comes back."""
+"""`Submitter`: offers a member's waiting tasks, hands out chunks, and delivers or retries what comes back."""
 
 from __future__ import annotations
 
@@ -365,9 +365,9 @@ class Submitter:
                 span.sink.deliver(span.index, results[start:end], each * (end - start))
             else:
                 for offset, result in enumerate(results[start:end]):
-                    self._settle(span.part(offset, offset + 1), result, each)
+                    self._deliver_result(span.part(offset, offset + 1), result, each)
 
-    def _settle(self, span: Span, result: Payload, size: int) -> None:
+    def _deliver_result(self, span: Span, result: Payload, size: int) -> None:
         """Deliver the result of one task, which may be a failure or a file."""
         options = span.job.options
         if result.__class__ is dict:

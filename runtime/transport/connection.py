@@ -320,10 +320,10 @@ class Connection(asyncio.Protocol):
         """Whether a batch or a large message has been received only in part."""
         return self._buffer is not None or bool(self._piece_left or self._incoming)
 
-    def settle(self) -> None:
+    def detach_from_buffer(self) -> None:
         """Copy partly received messages out of the read buffer, so that the buffer can be reused."""
         for bulk in self._incoming.values():
-            bulk.settle()
+            bulk.detach_from_buffer()
 
     @property
     def is_sending(self) -> bool:

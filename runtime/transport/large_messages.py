@@ -79,7 +79,7 @@ class LargeIncoming:
         """Append the next chunk.
 
         Args:
-            chunk: The data. It must not change until the message is complete or `settle` is called.
+            chunk: The data. It must not change until the message is complete or `detach_from_buffer` is called.
             beside: Size of the buffer that a view of `chunk` keeps alive.
         """
         self.missing -= len(chunk)
@@ -98,7 +98,7 @@ class LargeIncoming:
                 return
             self._next()
 
-    def settle(self) -> None:
+    def detach_from_buffer(self) -> None:
         """Replace views with copies, so that the read buffer can be reused."""
         self._chunks = [bytes(chunk) for chunk in self._chunks]
 

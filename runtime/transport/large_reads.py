@@ -36,7 +36,7 @@ class Consumer(Protocol):
         """Whether a batch or a large message has been received only in part."""
         ...
 
-    def settle(self) -> None:
+    def detach_from_buffer(self) -> None:
         """Copy partly received messages out of the read buffer."""
 
     def data_received(self, data: memoryview) -> None:
@@ -83,7 +83,7 @@ class LargeReads(asyncio.BufferedProtocol):
         if buffer is None:
             buffer = self._buffer = _acquire_buffer()
         elif len(buffer) - self._filled < ROOM:
-            self._connection.settle()
+            self._connection.detach_from_buffer()
             self._filled = 0
         return buffer[self._filled :]
 

@@ -31,7 +31,7 @@ CONFIG = NodeConfig(drain_timeout=1, profile="lan")
 HANG = 8.0
 """Seconds from which a stop counts as hanging. `docker stop` waits for 10."""
 
-GIVE_UP, SETTLE = 60.0, 10.0
+GIVE_UP, QUIET_PERIOD = 60.0, 10.0
 """Seconds after which a round ends the scenario, and for which threads and connections may outlast their node."""
 
 PAIR_EVERY = 5
@@ -82,7 +82,7 @@ async def _on(store: str, name: str, rounds: int) -> list[Figure]:
         await _round(store, number)
     before = await _held(store)
     stops = [took for number in range(rounds) for took in await _round(store, number)]
-    end = time.monotonic() + SETTLE
+    end = time.monotonic() + QUIET_PERIOD
     while (after := await _held(store)).exceeds(before) and time.monotonic() < end:  # noqa: ASYNC110
         await asyncio.sleep(0.1)
     return [

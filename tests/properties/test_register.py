@@ -48,18 +48,18 @@ def tell_a_story(seed: int) -> None:
             for _ in range(rng.randint(0, 3)):  # but new operations may be interrupted at any point
                 fresh += 1
                 world.ask(("t:A", f"/{fresh}"), "claim", a_row(f"/{fresh}"))
-            world.settle(rng.randint(0, 3))
+            world.run_until_quiet(rng.randint(0, 3))
             world.lose(*rng.sample(members, 2))
         elif step == "join" and len(members) < 7:
             world.install(view(world.view.number + 1, *members, next(spare)))
             asked = [world.ask(row_id, "where", row_id) for row_id in sorted(alive)]
-            world.settle(rng.randint(0, 10))
+            world.run_until_quiet(rng.randint(0, 10))
             assert not any(isinstance(world.answers.get(token), Gone) for token in asked), "it lives, and always has"
         elif step == "leave" and len(members) >= 4:
             world.install(view(world.view.number + 1, *members, leaving=rng.choice(members)))
-            world.settle(rng.randint(0, 5))
+            world.run_until_quiet(rng.randint(0, 5))
             world.install(view(world.view.number + 1, *members))
-        world.settle(rng.randint(0, 10))
+        world.run_until_quiet(rng.randint(0, 10))
     world.loss = 0.0
     world.calm()
     for row_id in sorted(alive):

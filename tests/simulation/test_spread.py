@@ -57,9 +57,9 @@ class Rack(World):
             for number in range(count):
                 drift = self.rng.uniform(-0.005, 0.005)
                 self.start(self.add(f"{letter}{number}", has_disk=self.rng.random() < disks, drift=drift).name)
-            self.settle()
+            self.run_until_quiet()
 
-    def settle(self) -> None:
+    def run_until_quiet(self) -> None:
         self.run(RECOVERY_SECONDS, lambda: not self.trouble())
         assert not self.trouble()
 
@@ -80,7 +80,7 @@ def test_the_generation_goes_on_when_a_minority_of_the_machines_falls_silent(
     for name in world.machines:
         if name[0] in lost:
             world.silence(name)
-    world.settle()
+    world.run_until_quiet()
     assert world.generations() == before
 
 
@@ -91,7 +91,7 @@ def test_voters_spread_once_the_last_older_member_is_replaced() -> None:
     for name, machine in world.machines.items():
         world.kill(name)
         process = world.start(machine.name)
-        world.settle()
+        world.run_until_quiet()
         assert process.view is not None
         counts.append(len(voters_of(process.view)))
     assert counts == [6, 6, 6, 6, 6, 3]

@@ -25,12 +25,12 @@ def cluster(size: int, seed: int, *, has_disk: bool = False) -> World:
     for i in range(size):
         world.add(str(i), has_disk=has_disk, drift=world.rng.uniform(-0.005, 0.005))
         world.start(str(i))
-    settle(world, 15.0)
+    time_until_stable(world, 15.0)
     world.run(2.0)
     return world
 
 
-def settle(world: World, seconds: float) -> float:
+def time_until_stable(world: World, seconds: float) -> float:
     """Run until all is well, and return how long that took; fail if it takes longer."""
     took = world.run(seconds, lambda: not world.trouble())
     assert took < seconds, world.trouble()
@@ -110,7 +110,7 @@ def test_a_short_stop_changes_nothing_and_a_long_one_is_survived(seed: int) -> N
     world.pause("2", 5.0)
     assert world.run(5.0, lambda: serves_all(world, "0", "1", "3", "4")) < 4.5
     world.run(5.0, lambda: not world.trouble())
-    assert settle(world, 3.0) < 3.0
+    assert time_until_stable(world, 3.0) < 3.0
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -151,7 +151,7 @@ def test_a_minority_stops_within_its_lease_and_joins_again_by_itself(seed: int) 
     assert world.run(6.0, lambda: serves_all(world, "0", "1", "2")) < 6.0
     world.run(20.0)
     world.heal()
-    assert settle(world, 5.0) < 5.0
+    assert time_until_stable(world, 5.0) < 5.0
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -163,7 +163,7 @@ def test_two_that_were_parted_continue_in_the_same_view(seed: int) -> None:
     assert not is_serving(world, "0")
     assert not is_serving(world, "1")
     world.heal()
-    assert settle(world, 3.0) < 3.0
+    assert time_until_stable(world, 3.0) < 3.0
     assert numbers(world) == before
 
 
@@ -178,7 +178,7 @@ def test_nodes_restarted_with_their_records_resume_their_generation(size: int, s
         world.kill(name)
     for name in world.machines:
         world.start(name)
-    settle(world, 10.0)
+    time_until_stable(world, 10.0)
     process = world.machines["0"].process
     assert process is not None
     assert process.core.generation == generation
@@ -198,7 +198,7 @@ def test_two_generations_that_meet_are_one_soon(seed: int) -> None:
     assert serves_all(world, "0", "1", "2")
     assert serves_all(world, "3", "4")
     world.heal()
-    assert settle(world, 10.0) < 10.0
+    assert time_until_stable(world, 10.0) < 10.0
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -207,7 +207,7 @@ def test_a_cluster_grows_to_five_and_shrinks_without_a_full_pause(seed: int) -> 
     for i in range(1, 5):
         world.add(str(i))
         world.start(str(i))
-        assert settle(world, 3.0) < 2.0
+        assert time_until_stable(world, 3.0) < 2.0
     for i in range(4):
         world.leave(str(i))
         assert world.run(6.0, lambda: not world.trouble() and len(world.up()) == 4 - i) < 3.0  # noqa: B023

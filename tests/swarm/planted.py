@@ -600,7 +600,7 @@ async def result_is_lost(real: Method, *args: Any) -> None:
 # ---- the application's transactions --------------------------------------------------------------------------
 
 
-@bug("tables-disagree", "tables crashes", around(ApplicationTransaction, "_settle"))
+@bug("tables-disagree", "tables crashes", around(ApplicationTransaction, "_resolve_lost_commit"))
 async def lost_commit_is_retried_on_the_store(_: Method, transaction: Any, write: Write, error: Exception) -> None:
     await transaction._close()
     await transaction._cell.store.write(write)

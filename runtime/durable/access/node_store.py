@@ -381,7 +381,7 @@ class NodeStore:
         assert self._made is not None, "a claim has opened the store"
         marks = RowMarks(self._made, self._host.node_id)
         is_text = marks_row and self._former_keys.may_be_former(key) and not self._has_old_members
-        if is_text and await marks.settle(row, AS_TEXT) == AS_MEMBER:
+        if is_text and await marks.set_default(row, AS_TEXT) == AS_MEMBER:
             self._warn_of_two_keys(row, key, self._former_keys.now(key))
         fresh = row, claimed
         for former in () if claimed.schema else self._former_keys.of(actor.cls, key):
@@ -391,7 +391,7 @@ class NodeStore:
             found = await self.claim(actor, former_row, generation, view)
             if found is None:
                 return former_row, None
-            if found.schema and (not marks_row or await marks.settle(former_row, AS_MEMBER) == AS_MEMBER):
+            if found.schema and (not marks_row or await marks.set_default(former_row, AS_MEMBER) == AS_MEMBER):
                 return former_row, found
             if not found.schema and self._has_old_members and former == as_released(key):  # where they would look
                 fresh = former_row, found

@@ -100,14 +100,14 @@ class ServerUse:
 
     async def keep(self) -> None:
         """Answer probes until cancelled."""
-        versions, settled = versions_of(self._store), None
+        versions, answered = versions_of(self._store), None
         while True:
             # All classes wake together, when the versions are due to be read again.
             await asyncio.sleep(INTERVAL if versions is None else max(versions.fresh_for, _PAUSE))
             version = None if versions is None else await versions.of(self._row)
             with contextlib.suppress(StoreError):  # during an outage a probing node cannot reach the store either
-                if (version is None or version != settled) and await self._answer():
-                    settled = version
+                if (version is None or version != answered) and await self._answer():
+                    answered = version
 
     async def leave(self) -> None:
         """Delete the description if this node is the sole user. Otherwise it still represents the others."""
@@ -166,7 +166,7 @@ class ServerUse:
     ) -> bool:
         """Write the description, with an optional probe or answer; return whether it was committed.
 
-        `keep` prunes a settled probe. Otherwise every poll would find it, and a server may rewrite each reply that it
+        `keep` prunes an answered probe. Otherwise every poll would find it, and a server may rewrite each reply that it
         finds.
         """
         replies = () if reply is None else (Reply(*reply, _FOREVER),)

@@ -84,8 +84,8 @@ class ClassIndexes:
         self._known.install(view.lineage, view.number, {one.id: self._tokens_at(one) for one in hosts if one.id != me})
         self._builder = hosts[0].id if hosts and not by_value else me
         self._wake()
-        if not self._known.is_settled and (self._task is None or self._task.done()):
-            self._task = self._host.background(self._settle())
+        if not self._known.is_complete and (self._task is None or self._task.done()):
+            self._task = self._host.background(self._complete())
 
     def _tokens_at(self, member: Member) -> set[str]:
         if self.actor.by_value and INDEXES in member.features:  # it runs the class that it is sent
@@ -131,13 +131,13 @@ class ClassIndexes:
 
     async def standing(self) -> rpc.IndexStanding:
         """Answer another node, at once if there is nothing left to do."""
-        if not self._known.is_settled:
+        if not self._known.is_complete:
             await self._wait(PAUSE)
         known = self._known
         return known.generation, known.view, sorted(known.whole), self._why_not(next(iter(self._tokens)))[:200]
 
-    async def _settle(self) -> None:
-        while not self._known.is_settled:
+    async def _complete(self) -> None:
+        while not self._known.is_complete:
             try:
                 if self._builder != self._host.node_id:
                     await self._ask()
@@ -158,7 +158,7 @@ class ClassIndexes:
             return
         known.told(generation, view, whole)
         self._wake()
-        if not known.is_settled:
+        if not known.is_complete:
             await self._wait(PAUSE if known.run is None else SOON)
 
     async def _run_build(self, run: tuple[str, int]) -> None:

@@ -43,7 +43,7 @@ class Wholeness:
         self.whole &= self.since.keys()
 
     @property
-    def is_settled(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether there is nothing to build or to learn."""
         return self.since.keys() == self.whole
 

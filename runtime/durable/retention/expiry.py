@@ -154,7 +154,7 @@ class Expiry:
                     continue
                 self._in_hand.add(actor)
                 try:
-                    if await _ExpiringActor(self._retention, *actor).settle() and is_due:
+                    if await _ExpiringActor(self._retention, *actor).expire_or_reschedule() and is_due:
                         self._retention.alarms.wake(*actor)
                 except StoreError as error:  # the next poll or walk finds the row
                     self._host.log.info("an expiry is put off", actor_class=actor[0].name, error=str(error))
@@ -209,7 +209,7 @@ def _span(row: Row) -> float | None:
 class _ExpiringActor(StoredActor):
     """One look at an actor's row."""
 
-    async def settle(self) -> bool:
+    async def expire_or_reschedule(self) -> bool:
         """Delete the state if it has expired, or else correct its `due`. Return whether the row has other work."""
         store = await self._store.index_store_for(self._kind.actor)
         names = await self._store.rows_of(self._kind.actor, self._key)

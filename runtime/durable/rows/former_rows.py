@@ -53,7 +53,7 @@ class RowMarks:
         """Return a row's mark, if it has one."""
         return await self._store.reply(mark_row(row), _MARK, 0.0)
 
-    async def settle(self, row: str, mark: bytes) -> bytes:
+    async def set_default(self, row: str, mark: bytes) -> bytes:
         """Give a row a mark unless it has one, and return the one that it has."""
         while (found := await self.of(row)) is None:
             claimed = await self._store.claim(Claim(name := mark_row(row), uuid.uuid4().hex, 0, self._node))

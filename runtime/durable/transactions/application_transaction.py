@@ -202,7 +202,7 @@ class ApplicationTransaction(WriteCarrier):
         except Exception as error:
             if self._may_have_committed:
                 # Even an error that looks final may come from a hook of the session, after the commit.
-                await self._settle(write, error)
+                await self._resolve_lost_commit(write, error)
                 return
             if isinstance(error, StoreError):
                 raise
@@ -231,7 +231,7 @@ class ApplicationTransaction(WriteCarrier):
 
     async def _why_not_found(self, write: Write) -> Exception:
         """Return the error for a write that did not find its row: a fence, or a connection to another database."""
-        row = await self._store.read_settled(write.id)
+        row = await self._store.read_when_unlocked(write.id)
         if row is None or row.ver != write.ver:
             what = f"a newer activation has claimed {write.id}, so version {write.ver + 1} was not written by this one"
             return StaleActivation(what, certainty=NOT_SENT)
@@ -239,7 +239,7 @@ class ApplicationTransaction(WriteCarrier):
         failure.__cause__ = self._misconfigured("it does not see the actor's row")
         return failure
 
-    async def _settle(self, write: Write, error: Exception) -> None:
+    async def _resolve_lost_commit(self, write: Write, error: Exception) -> None:
         """Find out what has become of a ``COMMIT`` that has raised `error`. Return only if it has taken effect."""
         await self._close()
         fate = fate_of(write.ver, write.op_id, await self._read_with_retries(write, error))
@@ -261,7 +261,7 @@ class ApplicationTransaction(WriteCarrier):
         pauses = delays(_FIRST_PAUSE, _LONGEST_PAUSE)
         while True:
             try:
-                return await self._store.read_settled(write.id)
+                return await self._store.read_when_unlocked(write.id)
             except StoreError as outage:
                 if monotonic() >= end:
                     raise StoreError(

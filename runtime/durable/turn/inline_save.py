@@ -14,7 +14,7 @@ from ....actors.turn import set_turn
 from ...activation.cell import SUSPENDED
 from ...activation.tracer import NO_SPAN
 from ...stores import Outcome, Write, Written
-from ...stores.interfaces import Told, settle
+from ...stores.interfaces import Told, complete_future
 
 if TYPE_CHECKING:
     from .transaction import Transaction
@@ -102,7 +102,7 @@ class InlineSave:
             if self._is_cancelled:
                 task.cancel()
             else:
-                settle(first, written, error)
+                complete_future(first, written, error)
             with self._span or NO_SPAN:
                 await transaction.commit(self._write, self._packed, first)
             return self._value

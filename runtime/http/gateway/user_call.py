@@ -44,7 +44,7 @@ class UserCall(Call):
             super().set_result(self._codec.unpack(result))
         except CodecError as error:
             self._undecodable(error)
-        self._settle()
+        self._complete_receipt()
 
     def refuse(self, wire: list[Any], link: object) -> None:
         """Fail with a sealed error."""
@@ -53,7 +53,7 @@ class UserCall(Call):
     def fail(self, error: BaseException) -> None:
         """Fail the call, and wake the tasks that wait for its acceptance or its items."""
         super().fail(error)
-        self._settle()
+        self._complete_receipt()
         if self.stream is not None:
             self.stream.fail(error)
 
@@ -76,7 +76,7 @@ class UserCall(Call):
             super().set_result(None)
             self.stream.end()
 
-    def _settle(self) -> None:
+    def _complete_receipt(self) -> None:
         if not self.receipt.done():  # refused, or forwarded by this node without being queued here
             self.receipt.set_result(None)
 

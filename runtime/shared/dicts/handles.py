@@ -23,7 +23,7 @@ from ....actors.turn import running_turn
 from ....actors.verbs import using
 from ...durable.rows.value_format import checked_count
 from ...flow.wakeup import Signal
-from ...stores.interfaces import settle
+from ...stores.interfaces import complete_future
 from ..handle import Handle, checked_seconds, key_text
 from .cache_parts import CachePart, Caches
 from .functions import CodeMissing, Function, pack_functions
@@ -281,7 +281,7 @@ class DictHandle(Handle, Dict[Any, Any]):
 
 def _answer(callers: list[asyncio.Future[None]], error: Any) -> None:
     for caller in callers:
-        settle(caller, None, error)
+        complete_future(caller, None, error)
 
 
 def _pass_on(callers: list[asyncio.Future[None]], call: asyncio.Future[None]) -> None:

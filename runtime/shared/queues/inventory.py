@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 COUNTS_KEY = "c"
 """The key of the item that holds a queue's counts. An empty queue has none."""
 
-SETTLE = 1.0
+READ_DELAY = 1.0
 """Seconds between a new view and the reading of the counts, so that several views in a row cause one reading."""
 
 _QUEUE, _DICT = "ringcast:Queue", "ringcast:Dict"
@@ -81,7 +81,7 @@ class Inventory:
         return kinds.owner_or_none(kinds.named(_QUEUE), name) == self._host.node_id
 
     async def _read_soon(self) -> None:
-        for pause in delays(SETTLE, 600.0):
+        for pause in delays(READ_DELAY, 600.0):
             await asyncio.sleep(pause)
             with contextlib.suppress(StoreError):
                 with contextlib.suppress(ConfigError):  # a store without items has no queues

@@ -227,7 +227,7 @@ class Ledger(ABC):
             return None
         account.number = request.number
         before = account.last_put, list(account.held)
-        await self._settle(account, request)
+        await self._record_results(account, request)
         puts = [put for put in request.puts if put[0] > account.last_put]
         if puts and (added := await self._add([entry for _, entry in puts])):
             account.last_put = puts[added - 1][0]
@@ -251,7 +251,7 @@ class Ledger(ABC):
                     del account.held[key]
                 self._save_account(sender)
 
-    async def _settle(self, account: Account, request: Request) -> None:
+    async def _record_results(self, account: Account, request: Request) -> None:
         for key, failure in request.results:
             if key in account.held:
                 lane = account.held.pop(key)

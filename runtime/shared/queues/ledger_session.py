@@ -30,7 +30,7 @@ from ....actors.turn import running_turn
 from ...activation.placement.ownership import check_not_fenced
 from ...flow.wakeup import Signal
 from ...routing.node_calls import Again
-from ...stores.interfaces import settle
+from ...stores.interfaces import complete_future
 from ...transport import rpc
 from ..catalog import built_in_class
 from ..shared import Service, Shared
@@ -121,7 +121,7 @@ class _Puts:
             put.doubts = 0
             if number <= last_put and put in self:
                 self.remove(put)
-                settle(put.stored, None, None)
+                complete_future(put.stored, None, None)
         self._batch = len(sent) - len(refused) + 1 if refused else min(self._batch * 2, BATCH)
         if refused or self._batch == BATCH:
             self._full_at = refused[0].limit if refused else 0.0
@@ -289,7 +289,7 @@ class Session:
         self._fail_puts(error, list(self._puts))
         takers, self._takers = self._takers, {}
         for taker in itertools.chain(*takers.values()):
-            settle(taker, None, error)
+            complete_future(taker, None, error)
 
     def stop(self, why: str) -> None:
         """End all waiting, because the node has stopped."""
@@ -303,7 +303,7 @@ class Session:
 
     def _stop_waiting_for_results(self) -> None:
         for _, stored in self.results.values():
-            settle(stored, None, None)
+            complete_future(stored, None, None)
 
     def _fail_puts(self, error: Exception, puts: list[_Put]) -> None:
         for put in puts:
@@ -312,7 +312,7 @@ class Session:
             if isinstance(error, CallError | StoreError):
                 certainty = MAYBE_EXECUTED if put.doubts else NOT_SENT
                 told = type(error)(f"{self._what}: {error.args[0]}", certainty=certainty, node=error.node)
-            settle(put.stored, None, told)
+            complete_future(put.stored, None, told)
 
     async def _run(self) -> None:
         """Exchange until nothing is left. This is not `repeat`: each request is made anew of all that has changed."""
@@ -388,13 +388,13 @@ class Session:
     def _takings_answered(self, request: Request, response: Response) -> None:
         for key, _ in request.results:
             if self.held.pop(key, None) is not None:
-                settle(self.results.pop(key)[1], None, None)
+                complete_future(self.results.pop(key)[1], None, None)
         for lane, parts in response.grants:
             taking = Taking(self, Grant(*parts))
             if taking.grant.key:
                 # The owner may have taken the key back since an earlier grant, whose result then no longer counts.
                 if (earlier := self.results.pop(taking.grant.key, None)) is not None:
-                    settle(earlier[1], None, None)
+                    complete_future(earlier[1], None, None)
                 self.held[taking.grant.key] = taking
             takers = self._takers.get(lane, {})
             if (taker := next((taker for taker in takers if not taker.done()), None)) is None:

@@ -82,8 +82,8 @@ class QueueLedger(Ledger):
             "cancel": self._cancel,
             "clear": self._clear,
             "deleted": self._note_deleted,
-            "retry": partial(self._settle_failed, "retry"),
-            "drop": partial(self._settle_failed, "drop"),
+            "retry": partial(self._retry_or_drop, "retry"),
+            "drop": partial(self._retry_or_drop, "drop"),
         }
 
     @property
@@ -132,9 +132,9 @@ class QueueLedger(Ledger):
         if command == "failed":
             page, after = await self.items.page("f", argument)
             return [[key[1:], *decode(record)] for key, record in page], after
-        return bool((await self._settle_failed(command, [argument]))[0])
+        return bool((await self._retry_or_drop(command, [argument]))[0])
 
-    async def _settle_failed(self, command: str, ids: list[str]) -> tuple[list[str], int]:
+    async def _retry_or_drop(self, command: str, ids: list[str]) -> tuple[list[str], int]:
         """Retry or drop up to a page of failed items. Return the ids that were found, and how many were looked at."""
         keys = [f"f{id}" for id in ids[: self.items.page_size]]
         found = await self.items.find(keys)

@@ -99,10 +99,10 @@ class SimulatedStore(MemoryStore):
             raise ConnectionResetError("simulated loss of the answer to the commit")
         return True
 
-    async def read_settled(self, id: str) -> RowVersion | None:
+    async def read_when_unlocked(self, id: str) -> RowVersion | None:
         """See `TransactionStore`."""
         await self._reach()
-        return await super().read_settled(id)
+        return await super().read_when_unlocked(id)
 
     def _test_of_holder(self) -> Callable[[], bool]:
         loop = self._world.current

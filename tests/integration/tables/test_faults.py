@@ -101,7 +101,7 @@ async def test_the_cuts_find_a_lost_commit_that_is_retried_on_the_stores_connect
         await self._close()
         await self._cell.store.write(write)
 
-    monkeypatch.setattr(ApplicationTransaction, "_settle", retry)
+    monkeypatch.setattr(ApplicationTransaction, "_resolve_lost_commit", retry)
     with pytest.raises(AssertionError, match=r"(?s)they disagree after a cut .*'rows': 0"):
         await cut_at_each_packet("sqlalchemy+asyncpg", way, database.address, database)
 

@@ -202,7 +202,7 @@ class DeploymentTrial:
         self._expect_no_block("blocked-without-cause")
         if self.is_strict:
             await self._deploy_any_changes_and_roll_back()
-        await self._settle()
+        await self._run_until_quiet()
         self.violations += [("run-stopped", f"{name}: {it}") for name, it in await self._statuses() if it != "done"]
         return [*self.violations, *actors.log.violations, *self._decisions()]
 
@@ -229,7 +229,7 @@ class DeploymentTrial:
                 self.editors[name].edit(program)
         effects = {step: len(ids) for step, ids in actors.log.effects.items()}
         await self._restart()
-        await self._settle()
+        await self._run_until_quiet()
 
         blocked = [found.key async for found in self.c.runs(Deployed, status="blocked")]
         await self.c.leave(0)
@@ -249,7 +249,7 @@ class DeploymentTrial:
         found = await asyncio.gather(*(RunHandle(self._method(name), "k").status() for name in workflows))
         return list(zip(workflows, found, strict=True))
 
-    async def _settle(self) -> None:
+    async def _run_until_quiet(self) -> None:
         """Wait until each run has ended or is blocked."""
         for _ in range(60):
             await asyncio.sleep(10)

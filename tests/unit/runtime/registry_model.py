@@ -122,7 +122,7 @@ class World:
             outcomes[row.id] = None
         self.do(node, core.begun(order.host, outcomes, self.now))
 
-    def settle(self, rounds: int = 60) -> None:
+    def run_until_quiet(self, rounds: int = 60) -> None:
         """Deliver messages, resending lost ones, until none is in flight."""
         for _ in range(rounds):
             self.deliver()
@@ -137,7 +137,7 @@ class World:
         quiet = 0
         while quiet < 3:
             before = self.now
-            self.settle(1)
+            self.run_until_quiet(1)
             is_quiet = not self.wires and self.now > before
             quiet = quiet + 1 if is_quiet else 0
 
@@ -167,19 +167,19 @@ class World:
 
     def claim(self, row: Row, **options: bool) -> Reply | None:
         token = self.ask(row.id, "claim", row, **options)
-        self.settle()
+        self.run_until_quiet()
         return self.answers.get(token)
 
     def where(self, row_id: RowId, **options: bool) -> Reply | None:
         token = self.ask(row_id, "where", row_id, **options)
-        self.settle()
+        self.run_until_quiet()
         return self.answers.get(token)
 
     def end(self, row_id: RowId, reason: str = "stopped") -> Reply | None:
         host = next(node for node in self.running if row_id in self.running[node])
         del self.running[host][row_id]
         token = self.ask(row_id, "ended", row_id, (host, 1), reason)
-        self.settle()
+        self.run_until_quiet()
         return self.answers.get(token)
 
     def holders_of(self, row_id: RowId) -> list[str]:
@@ -191,4 +191,4 @@ class World:
     def lose(self, *nodes: str) -> None:
         left = [member.id for member in self.view.members if member.id not in nodes]
         self.install(view(self.view.number + 1, *left))
-        self.settle()
+        self.run_until_quiet()

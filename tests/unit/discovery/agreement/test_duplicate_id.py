@@ -102,8 +102,8 @@ def test_a_third_node_points_a_duplicate_to_the_member_and_warns_when_certain() 
     assert isinstance(told, Send)
     assert isinstance(told.message, Unfit)
     assert "data_dir" in told.message.why
-    conflicts.settle(held.identity)
-    conflicts.settle(LATER.identity)
+    conflicts.resolve(held.identity)
+    conflicts.resolve(LATER.identity)
     assert not conflicts.is_refused(LATER.identity, NOW + WAIT_LIMIT)
     # A claim by an older run needs no reconnection to the member, which is the later run.
     assert conflicts.refuse(OLDER, held, NOW) == [Send("m:4", Exchange(False), (ME,))]

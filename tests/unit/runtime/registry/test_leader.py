@@ -48,14 +48,14 @@ def test_reconciling_leaves_a_running_actor_alone() -> None:
     assert isinstance(reply, Claimed)
     leader = world.members[world.leader(A.id)]
     assert leader._reconcile(reply.row, True, 0.0) == []
-    world.settle()
+    world.run_until_quiet()
     assert len(world.begun) == 1
 
 
 def test_claiming_a_live_name_returns_its_actor() -> None:
     world = World(FIVE)
     first, second = world.ask(A.id, "claim", A), world.ask(A.id, "claim", a_row("/a", claim="other"))
-    world.settle()
+    world.run_until_quiet()
     one, two = world.answers[first], world.answers[second]
     assert isinstance(one, Claimed)
     assert isinstance(two, Claimed)
@@ -90,7 +90,7 @@ def test_while_copies_learn_of_an_end_the_name_is_not_free() -> None:
     claim = world.ask(A.id, "claim", A)
     assert isinstance(world.answers[claim], Moved)
     assert world.answers[released] == Gone(None)
-    world.settle()
+    world.run_until_quiet()
     assert world.answers[ended] == world.answers[again] == world.answers[where] == Gone("stopped")
 
 
@@ -131,7 +131,7 @@ def test_a_joiner_takes_its_share_of_the_rows_and_others_forget_them() -> None:
         world.claim(row)
     hosts = {row.id: world.host_of(row.id) for row in rows}
     world.install(view(2, "a", "b", "c", "d", "e"))
-    world.settle()
+    world.run_until_quiet()
     assert any("e" in world.holders_of(row.id) for row in rows)
     assert all(len(world.holders_of(row.id)) == REPLICAS for row in rows)
     assert {row.id: world.host_of(row.id) for row in rows} == hosts, "nothing moves because of a join"
@@ -152,7 +152,7 @@ def test_a_new_leader_repeats_its_requests() -> None:
         world.wires = [wire for wire in world.wires if not isinstance(wire[2], Fetch)]
         world.deliver()
     assert lost
-    world.settle()
+    world.run_until_quiet()
     assert all(len(world.holders_of(row.id)) == REPLICAS for row in rows)
     assert all(isinstance(world.where(row.id), Located) for row in rows)
 
@@ -165,7 +165,7 @@ def test_a_node_that_leaves_gives_its_actors_and_its_rows_away() -> None:
     del world.running[host][A.id]
     released = world.ask(A.id, "released", A.id, (host, 1))
     again = world.ask(A.id, "released", A.id, (host, 1))
-    world.settle()
+    world.run_until_quiet()
     new = world.host_of(A.id)
     assert new not in (None, host)
     assert world.answers[released] == world.answers[again] == Located((str(new), 1))
@@ -181,7 +181,7 @@ def test_a_leaving_node_does_not_wait_for_unplaceable_actors() -> None:
     del world.running[host][A.id]
     world.homeless.add(A.id)
     token = world.ask(A.id, "released", A.id, (host, 1))
-    world.settle()
+    world.run_until_quiet()
     assert world.answers[token] == Gone(None)
 
 
@@ -198,7 +198,7 @@ def test_an_unplaceable_actor_waits_with_a_reason_until_a_host_fits() -> None:
     assert not found.is_new
     token = world.ask(A.id, "where", A.id)
     world.homeless.clear()
-    world.settle()
+    world.run_until_quiet()
     assert isinstance(world.answers[token], Located)
     assert leader.waiting() == []
 
@@ -236,7 +236,7 @@ def test_an_actor_refused_by_its_new_host_is_placed_again() -> None:
     world.lose(host)
     assert world.host_of(A.id) is None
     world.refused.clear()
-    world.settle()
+    world.run_until_quiet()
     assert world.host_of(A.id) is not None
 
 
@@ -338,7 +338,7 @@ def test_a_non_leader_says_so_and_early_requests_wait() -> None:
     tokens += [world.ask(A.id, "released", A.id, ("a", 1)), world.ask(A.id, "claim", A)]
     assert not any(token in world.answers for token in tokens), "the other member was not heard yet"
     world.install(view(2, "a", "b"))
-    world.settle()
+    world.run_until_quiet()
     assert all(token in world.answers for token in tokens)
 
 
@@ -363,7 +363,7 @@ def test_an_abandoned_request_is_not_answered() -> None:
     token = world.ask(A.id, "where", A.id)
     world.members[world.leader(A.id)].give_up(token, A.id)
     world.homeless.clear()
-    world.settle()
+    world.run_until_quiet()
     assert token not in world.answers
 
 
@@ -395,7 +395,7 @@ def test_waiting_and_moving_rows_are_reviewed_with_each_view() -> None:
     world.claim(A)
     world.homeless.clear()
     world.install(view(2, *FIVE))
-    world.settle()
+    world.run_until_quiet()
     host = str(world.host_of(A.id))
     world.homeless.add(A.id)
     del world.running[host][A.id]
@@ -403,7 +403,7 @@ def test_waiting_and_moving_rows_are_reviewed_with_each_view() -> None:
     world.homeless.clear()
     world.install(view(3, *FIVE))
     assert world.view.number == 3
-    world.settle()
+    world.run_until_quiet()
     assert world.host_of(A.id) is not None
 
 
@@ -506,7 +506,7 @@ def test_an_actors_notes_are_stored_in_its_row() -> None:
     assert isinstance(world.answers[found[0]], Located), "it runs, whatever is written"
     assert isinstance(world.answers[found[1]], Claimed)
     assert token not in world.answers, "not before all replicas have it"
-    world.settle()
+    world.run_until_quiet()
     assert world.answers[token] == Noted()
     assert len(world.begun) == begun
     world.lose(host[0])
@@ -528,7 +528,7 @@ def test_a_notes_request_is_answered_during_placement_and_removal() -> None:
     assert row.host is not None
     token = world.ask(A.id, "noted", A.id, row.host, NOTES)
     world.refused.clear()
-    world.settle()
+    world.run_until_quiet()
     assert world.answers[token] == Noted()
     assert world.host_of(A.id) is not None
     host = str(world.host_of(A.id))
@@ -545,12 +545,12 @@ def test_a_new_leader_completes_partly_replicated_notes() -> None:
     unasked = world.ask(("t:A", "/unknown"), "noted", ("t:A", "/unknown"), host, NOTES)
     other = next(node for node in FIVE if node not in (host[0], *world.holders_of(A.id)))
     world.install(view(2, *(node for node in FIVE if node != other)))
-    world.settle()
+    world.run_until_quiet()
     assert isinstance(world.answers[token], Moved)
     assert isinstance(world.answers[unasked], Gone | Moved)
     assert world.host_of(A.id) == host[0]
     again = world.ask(A.id, "noted", A.id, host, NOTES)
-    world.settle()
+    world.run_until_quiet()
     assert world.answers[again] == Noted()
 
 
@@ -564,7 +564,7 @@ def test_a_child_does_not_wait_for_what_its_supervisor_notes() -> None:
     world.ask(A.id, "noted", A.id, host, NOTES)
     released = world.ask(child.id, "released", child.id, (at, 1))
     del world.running[at][child.id]
-    world.settle()
+    world.run_until_quiet()
     assert isinstance(world.answers[released], Located)
 
 
@@ -573,14 +573,14 @@ def test_a_host_that_begins_to_leave_makes_no_spawn_fail() -> None:
     world.claim(a_row("/other"))
     world.homeless.add(A.id)
     token = world.ask(A.id, "claim", A)
-    world.settle(3)
+    world.run_until_quiet(3)
     leader = world.members[world.leader(A.id)]
     other: Identity = ("b", 1)
     again = world.ask(A.id, "claim", A)
     world.homeless.clear()
     world.do(world.leader(A.id), leader.placed(A.id, other, "", world.now))
     world.do(world.leader(A.id), leader.begun(other, {A.id: LEAVES}, world.now))
-    world.settle()
+    world.run_until_quiet()
     assert isinstance(world.answers[token], Claimed)
     assert isinstance(world.answers[again], Claimed)
     assert world.host_of(A.id) is not None
@@ -635,7 +635,7 @@ def test_a_supervisor_gives_a_child_without_a_host_its_new_spec() -> None:
     world.claim(replace(A, spec=b"spawned again"))
     world.claim(replace(A, spec=b"declared"), is_held=True)
     world.homeless.clear()
-    world.settle()
+    world.run_until_quiet()
     assert world.running[str(world.host_of(A.id))][A.id].spec == b"declared"
 
 

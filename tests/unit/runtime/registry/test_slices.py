@@ -25,7 +25,7 @@ def a_tree(rows: tuple[Row, ...]) -> World:
     world.claim(ROOT)
     for row in rows:
         world.ask(row.id, "claim", row)
-    world.settle(20)
+    world.run_until_quiet(20)
     return world
 
 
@@ -98,7 +98,7 @@ def test_lost_rows_are_placed_in_slices_while_requests_wait() -> None:
     world.install(view(2, *(node for node in world.ids if node != lost)))
     assert 0 < core.restarts <= STEPS < len(row_ids)
     assert not any(isinstance(effect, Answer) for effect in core.where(-1, row_ids[-1], world.now))
-    world.settle(20)
+    world.run_until_quiet(20)
     assert world.answers[-1] == Located((world.host_of(row_ids[-1]) or "", 1))
     assert all(world.host_of(row.id) for row in rows)
 
@@ -111,5 +111,5 @@ def test_a_view_that_interrupts_a_new_leader_loses_no_row() -> None:
     world.deliver()
     assert world.members[world.leader(ROOT.id)].has_work
     world.install(view(3, *rest))
-    world.settle(30)
+    world.run_until_quiet(30)
     assert all(world.host_of(row.id) and world.holders_of(row.id) == rest for row in rows)

@@ -187,7 +187,7 @@ async def test_a_map_follows_its_reader() -> None:
 
 
 @virtual
-async def test_a_leaving_submitter_settles_every_task(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_leaving_submitter_completes_every_task(monkeypatch: pytest.MonkeyPatch) -> None:
     async def check(node: Node) -> None:
         pending = [node.submit(work.nap, "done", seconds) for seconds in (1, 100, 1)]
         with pytest.raises(MailboxFull, match="map"):

@@ -117,9 +117,9 @@ ALL = "set", "a", "b"
 def built() -> Wholeness:
     known = Wholeness("set", ["a", "b"])
     known.install("L", 1, {"other": ALL})
-    assert not known.is_settled
+    assert not known.is_complete
     known.built(("L", 1))
-    assert known.is_settled
+    assert known.is_complete
     return known
 
 

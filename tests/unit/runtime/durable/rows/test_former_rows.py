@@ -46,7 +46,7 @@ class Till(DurableActor[list[Any]], name="test.FormerTill"):
 
 def unmarked() -> Any:
     """Return a block in which rows are written as by the earlier releases, which left no marks."""
-    return mock.patch.object(RowMarks, "settle", mock.AsyncMock(return_value=b""))
+    return mock.patch.object(RowMarks, "set_default", mock.AsyncMock(return_value=b""))
 
 
 @pytest.mark.parametrize(
