@@ -819,7 +819,7 @@ class Cell(Mailbox):
     @property
     def is_always_on(self) -> bool:
         """Whether the actor keeps running: it does not go idle, and starts without a message."""
-        return self.host.lifecycle.keeper.keeps(self)
+        return self.host.lifecycle.always_on.keeps(self)
 
     @property
     def is_idle(self) -> bool:

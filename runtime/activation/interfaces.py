@@ -126,7 +126,7 @@ class ChildrenPort(Protocol):
 
 
 class KeeperPort(Protocol):
-    """Starts the keyed actors that keep running again; `supervision.keeper` documents the methods."""
+    """Starts the keyed actors that keep running again; `supervision.watches.always_on` documents the methods."""
 
     def keeps(self, cell: Cell) -> bool: ...
     async def keep(self, cell: Cell) -> None: ...
@@ -146,7 +146,7 @@ class LifecyclePort(Protocol):
         ...
 
     @property
-    def keeper(self) -> KeeperPort:
+    def always_on(self) -> KeeperPort:
         """Starts the keyed actors that keep running again."""
         ...
 
@@ -196,7 +196,7 @@ class LifecyclePort(Protocol):
         """Report to its supervisor that a spawned actor is up."""
         ...
 
-    def is_down(self, cell: Cell, event: str, why: str, error: BaseException | None = None) -> None:
+    def report_down(self, cell: Cell, event: str, why: str, error: BaseException | None = None) -> None:
         """Report to its supervisor that a spawned actor has failed, ended or halted."""
         ...
 

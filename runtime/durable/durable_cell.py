@@ -101,10 +101,10 @@ class DurableCell(TransactionalCell):
             participant.start()
         if self.items is not None and self.items.has_garbage:
             self.maintenance.check_soon()
-        if self.host.lifecycle.keeper.has_ended(self):
+        if self.host.lifecycle.always_on.has_ended(self):
             self._stay_stopped()
         else:
-            self.host.lifecycle.keeper.leave_to_row(self)
+            self.host.lifecycle.always_on.leave_to_row(self)
         if self.is_dormant and not self.reminders.known and not self.runs and not (self.items and self.items.has_work):
             self._woken_for_nothing()
 
@@ -126,7 +126,7 @@ class DurableCell(TransactionalCell):
             self.is_dormant = True
             self.retire("idle")
         elif not is_unsaved:
-            self.host.lifecycle.keeper.leave_to_row(self)
+            self.host.lifecycle.always_on.leave_to_row(self)
 
     def stays_dormant(self) -> bool:
         if self.life.is_ending or self.is_always_on:
@@ -274,7 +274,7 @@ class DurableCell(TransactionalCell):
         if self.life.reason in STOPPED_REASONS:
             is_due = KEEP_RUNNING in self.reminders.known
         else:
-            is_due = self.is_dormant and self.host.lifecycle.keeper.has_ended(self)
+            is_due = self.is_dormant and self.host.lifecycle.always_on.has_ended(self)
         if is_due and self.is_sound and self.life.fault is None:
             with contextlib.suppress(StoreError, CodecError, TypeError):
                 await self.run_own_turn(forget)

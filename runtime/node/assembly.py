@@ -41,7 +41,7 @@ from ..routing.incoming import Incoming
 from ..routing.node_calls import NodeCalls
 from ..routing.router import Router
 from ..shared.shared import Shared
-from ..supervision.lifecycle import Lifecycle
+from ..supervision.lifecycle import ActorLifecycle
 from ..tasks.exposed import ExposedTasks
 from ..tasks.service import TaskService
 from ..transport.peer_limits import client_bounds
@@ -123,7 +123,9 @@ class Parts:
         incoming.peers, incoming.rpc_handlers = self.peers, system.rpc_handlers
         incoming.seals = seals = self._make_seals()
         incoming.guard = guard = Guard(self.node_id, options.cluster, options.authorize)
-        host.lifecycle = self.lifecycle = lifecycle = Lifecycle(host, router, system, config.root, config.drain_timeout)
+        host.lifecycle = self.lifecycle = lifecycle = ActorLifecycle(
+            host, router, system, config.root, config.drain_timeout
+        )
         self.registry = registry = lifecycle.registry
         routes.locator, routes.locations = lifecycle.locator, registry.locations
         self.store: NodeStore = NodeStore(
@@ -135,7 +137,7 @@ class Parts:
             start_timeout=config.store_start_timeout,
             user=partial(options.describe, self.trust),
         )
-        locate, is_limited = lifecycle.spawner.locate, self.trust.is_limited
+        locate, is_limited = lifecycle.registry.locate, self.trust.is_limited
         self.durable = DurableLayer(host, self.store, system, locate, is_limited=is_limited)
         self.durable.relay.read_json = SQLArguments(config.client_max_values)
         self.durable.enqueuing.hosts_by_value = options.hosts is None

@@ -153,7 +153,7 @@ class ClusterEvents:
         parts.peers.install(view)
         lifecycle.watchers.view_changed(view)
         lifecycle.watched.view_changed(view)
-        lifecycle.handover.view_changed(view)
+        lifecycle.watch_backups.view_changed(view)
         lifecycle.stop_exchange.view_changed(view)
         lifecycle.revival.view_changed(view)
         for service in parts.services:
@@ -190,7 +190,7 @@ class ClusterEvents:
         if parts.host.ended is not None:
             return
         parts.peers.incarnation, parts.peers.address = me.incarnation, me.address
-        parts.lifecycle.handover.fenced()
+        parts.lifecycle.watch_backups.fenced()
         parts.lifecycle.watchers.fenced()
         parts.lifecycle.watched.fenced()
         parts.registry.fenced()

@@ -409,7 +409,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         self._require_running("stop")
         await self._host.stops.wait()
         self._require_running("stop")
-        await self._parts.lifecycle.spawner.stop(ref)
+        await self._parts.lifecycle.stop(ref)
 
     async def erase(self, ref: object) -> bool:
         """Stop a keyed durable actor, and remove all that is stored of it, with its key, replies and unsent messages.
@@ -435,7 +435,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         """
         self._require_running("locate")
         target = require_ref(ref, "locate")
-        return self._kinds.members[await self._parts.lifecycle.spawner.locate(target)]
+        return self._kinds.members[await self._parts.lifecycle.registry.locate(target)]
 
     def keys(self, cls: type[DurableActor[Any]]) -> AsyncIterator[Any]:
         """Iterate over the keys that have stored state: ``async for key in node.keys(Auction)``.

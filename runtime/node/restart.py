@@ -82,14 +82,14 @@ class Restarts:
         while cell.is_registered:
             await host.wait_until_retired(cell)
         overdue.cancel()
-        host.lifecycle.keeper.leave_to_row(cell)  # or it would stay stopped
+        host.lifecycle.always_on.leave_to_row(cell)  # or it would stay stopped
         if key not in kind.cells and not host.is_leaving and host.kinds.owner_or_none(kind, key) == host.node_id:
             host.activate(kind, key).start()  # so that `on_start` sets its timers and subscriptions up again
         return kind.cells.get(key)
 
     async def _spawned(self, cell: Cell) -> Cell | None:
-        children, name, key = self._node.lifecycle.supervisors.child_side, cell.kind.name, cell.key
-        return cell if await children._on_halt(name, key) and children.revive(name, key, 0.0, None, 0, False) else None
+        children, name, key = self._node.lifecycle.child_side, cell.kind.name, cell.key
+        return cell if await children.halt(name, key) and children.revive(name, key, 0.0, None, 0, False) else None
 
     def _cancel_turns(self, cell: Cell, epoch: int) -> None:
         is_running = cell.current is not None or cell.side

@@ -303,8 +303,7 @@ class Run:
         for service in services:
             drained = service.drain(max_wait, drained)
         await drained
-        await parts.lifecycle.watchers.handed_over(max_wait)
-        await parts.lifecycle.spawner.handed_over(max_wait)
+        await parts.lifecycle.wait_for_handover(max_wait)
         parts.lifecycle.locator.hand_over()
         for service in services:
             await service.leave(max_wait)

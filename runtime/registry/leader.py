@@ -19,7 +19,8 @@ A request for a row that this member does not lead gets `Moved`, and the caller 
 Work on all rows of a partition, or all children of an actor, is a *job* that advances by `STEPS` with each `flush`.
 Requests for a partition wait until its rows have been checked against the view.
 
-`host_choice` picks hosts, `starting` limits the restart rate, and `supervision.children` has the supervision rules.
+`host_choice` picks hosts, `starting` limits the restart rate, and `supervision.rules.children` has the supervision
+rules.
 """
 
 from __future__ import annotations

@@ -5,8 +5,8 @@ from __future__ import annotations
 import heapq
 from typing import TYPE_CHECKING, Generic, TypeVar
 
-from ..supervision.child_side import supervisor_of
 from ..supervision.spawn_state import require_spawn_state
+from ..supervision.trees.child_side import supervisor_of
 from . import rows
 from .shapes import QUEUES_MAX, SIBLINGS_MAX, ActorRow, ClassReport, Siblings
 from .walk import Slices
@@ -15,7 +15,7 @@ from .wording import clipped
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.placement.hosted_classes import HostedClass
-    from ..supervision.lifecycle import Lifecycle
+    from ..supervision.lifecycle import ActorLifecycle
 
 T = TypeVar("T")
 
@@ -45,7 +45,7 @@ class Largest(Generic[T]):
 class Census:
     """The result of one walk. Call `count` for each class."""
 
-    def __init__(self, lifecycle: Lifecycle, tree_rows: int) -> None:
+    def __init__(self, lifecycle: ActorLifecycle, tree_rows: int) -> None:
         """Start a walk that keeps up to `tree_rows` rows of the supervision tree."""
         self.slices = Slices()
         self.supervised: dict[object, Siblings] = {}

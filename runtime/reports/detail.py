@@ -13,8 +13,8 @@ from ...discovery.partitions.ring import key_hash, partition_of
 from ...discovery.partitions.table import PARTITIONS
 from ..durable.durable_cell import DurableCell
 from ..registry.host_choice import placement_from_wire
-from ..supervision.child_side import supervisor_of
 from ..supervision.spawn_state import require_spawn_state
+from ..supervision.trees.child_side import supervisor_of
 from . import rows, runs
 from .awaits import LISTED_MAX, activities, awaited
 from .names import parse_actor

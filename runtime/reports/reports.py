@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from ..durable.workflows.operator_requests import OperatorRequests
     from ..routing.node_calls import NodeCalls
     from ..shared.shared import Shared
-    from ..supervision.lifecycle import Lifecycle
+    from ..supervision.lifecycle import ActorLifecycle
     from ..tasks.service import TaskService
     from .observer import Observer
     from .reporter import Reporter
@@ -100,7 +100,7 @@ class ReportedParts(Protocol):
     """The attributes of `Parts` that reports use."""
 
     host: Host
-    lifecycle: Lifecycle
+    lifecycle: ActorLifecycle
     store: NodeStore
     durable: DurableLayer
     system: NodeCalls

@@ -11,8 +11,8 @@ from ringcast.logger import recent_warnings
 
 from ...actors.ref import SPAWNED, display
 from ..durable.durable_cell import DurableCell
-from ..supervision.child_side import supervisor_of
 from ..supervision.spawn_state import spawn_state_of
+from ..supervision.trees.child_side import supervisor_of
 from .shapes import ActorRow, Failing, FailingReminder, RunningTurn
 from .wording import clipped
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.messages.envelope import Envelope
     from ..registry.rows import Row
-    from ..supervision.lifecycle import Lifecycle
+    from ..supervision.lifecycle import ActorLifecycle
 
 REMINDERS_MAX = 5
 """The failing reminders that are listed for one actor."""
@@ -73,18 +73,18 @@ def keeps_failing(cell: Cell) -> bool:
     return life.failures >= KEEPS_FAILING and monotonic() - life.not_before < within
 
 
-def state(cell: Cell, lifecycle: Lifecycle) -> str:
+def state(cell: Cell, lifecycle: ActorLifecycle) -> str:
     """Return the `state` of an activation's row."""
     if cell.life.is_ending_permanently:
         return "ending"
-    if lifecycle.supervisors.is_failing(cell, monotonic()):
+    if lifecycle.is_failing(cell, monotonic()):
         return "failing"
     if cell.actor is not None and not cell.life.is_ending:
         return "active"
     return "restarting" if cell.life.failures or restarts(cell) else "starting"
 
 
-def describe_cell(cell: Cell, lifecycle: Lifecycle) -> ActorRow:
+def describe_cell(cell: Cell, lifecycle: ActorLifecycle) -> ActorRow:
     """Describe an activation."""
     spawn_state = spawn_state_of(cell)
     row: ActorRow = {

@@ -11,11 +11,11 @@ from ...actors.supervision import Restart
 from ..registry.rows import NONE, Notes
 
 TERM = "\0"
-"""Marks `Terms` among `Notes.removed`. Nodes of earlier releases preserve them there, and pass them to a supervisor."""
+"""Marks `ChildOptions` among `Notes.removed`. Nodes of earlier releases preserve them there, and pass them to a supervisor."""
 
 
 @dataclass(frozen=True, slots=True)
-class Terms:
+class ChildOptions:
     """The settings in a child's row beside its arguments, placement and restart policy.
 
     Attributes:
@@ -31,19 +31,19 @@ class Terms:
     @property
     def notes(self) -> Notes:
         """The notes of an actor that has no others. Equal terms share them, which keeps a table of rows small."""
-        return NONE if self is NO_TERMS else _notes_of(self)
+        return NONE if self is NO_OPTIONS else _notes_of(self)
 
     @staticmethod
-    def among(texts: Iterable[str]) -> Terms:
+    def among(texts: Iterable[str]) -> ChildOptions:
         """Return the terms in the texts of `Notes.removed`."""
         return _terms_in(tuple(text for text in texts if text.startswith(TERM)))
 
 
-NO_TERMS = Terms()
+NO_OPTIONS = ChildOptions()
 
 
 @dataclass(frozen=True, slots=True)
-class Declaration:
+class ChildDeclaration:
     """One child spec or spawn, encoded.
 
     Attributes:
@@ -56,7 +56,7 @@ class Declaration:
 
     type_name: str
     restart: Restart
-    terms: Terms
+    terms: ChildOptions
     spec: bytes = b""
     is_local: bool = False
 
@@ -66,7 +66,7 @@ class Declaration:
 
 
 @lru_cache(maxsize=256)
-def _notes_of(terms: Terms) -> Notes:
+def _notes_of(terms: ChildOptions) -> Notes:
     origin = "declared" if terms.is_declared else f"added {terms.rank}"
     texts = [] if terms.is_declared is None else [f"{TERM}{origin}"]
     texts += [] if terms.shutdown is None else [f"{TERM}shutdown {float(terms.shutdown)}"]
@@ -74,8 +74,8 @@ def _notes_of(terms: Terms) -> Notes:
 
 
 @lru_cache(maxsize=256)
-def _terms_in(texts: tuple[str, ...]) -> Terms:
+def _terms_in(texts: tuple[str, ...]) -> ChildOptions:
     values = {word: value for word, _, value in (text.removeprefix(TERM).partition(" ") for text in texts)}
     is_declared = True if "declared" in values else False if "added" in values else None
     shutdown = float(values["shutdown"]) if "shutdown" in values else None
-    return Terms(is_declared, int(values.get("added", 0)), shutdown) if texts else NO_TERMS
+    return ChildOptions(is_declared, int(values.get("added", 0)), shutdown) if texts else NO_OPTIONS

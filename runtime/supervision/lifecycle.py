@@ -1,4 +1,4 @@
-"""`Lifecycle`: holds the parts of supervision on one node, and passes the host's reports on to them."""
+"""`ActorLifecycle`: holds the parts of supervision on one node, and passes the host's reports on to them."""
 
 from __future__ import annotations
 
@@ -7,24 +7,24 @@ from typing import TYPE_CHECKING, Any
 from ...actors.messages import TIMEOUT_MAX
 from ..registry.locator import Locator
 from ..registry.registry import Registry
-from .declaring import SECOND_TURN, Declarer
-from .first_starts import FirstStarts
-from .keeper import Keeper
-from .lookups import Lookups
-from .pin_exchange import PinExchange
-from .recent_stops import RecentStops
-from .returns import Returns
-from .revival import Revival
-from .row_notes import RowNotes
+from .rejoining.revival import ActorRevival
+from .rejoining.stop_exchange import StopExchange
+from .rejoining.tree_changes import TreeChanges
+from .row_writer import RowWriter
 from .spawn_state import children_of, require_spawn_state, spawn_state_of
-from .spawning import Spawner
-from .stop_exchange import StopExchange
-from .supervisor_side import SupervisorSide, leave_out
-from .survivors import Survivors
-from .tree_changes import TreeChanges
-from .watch_handover import WatchHandover
-from .watched_side import WatchedSide
-from .watcher_side import WatcherSide
+from .spawning.first_starts import FirstStarts
+from .spawning.spawner import Spawner
+from .survivors import SurvivorRegistration
+from .trees.child_lookups import ChildLookups
+from .trees.declaring import SECOND_TURN, ChildDeclarer
+from .trees.moved_children import MovedChildren
+from .trees.supervisor_side import SupervisorSide, leave_out
+from .watches.always_on import AlwaysOnActors
+from .watches.backups import WatchBackups
+from .watches.pin_exchange import PinExchange
+from .watches.recent_stops import RecentStops
+from .watches.watched_side import WatchedSide
+from .watches.watcher_side import WatcherSide
 
 if TYPE_CHECKING:
     from ...actors.ref import ActorRef
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from ..transport.rpc import RpcMethod
 
 
-class Lifecycle:
+class ActorLifecycle:
     """Spawns, supervises and watches the actors of one node."""
 
     def __init__(self, host: Host, router: Router, system: NodeCalls, root: Strategy, stop_timeout: float) -> None:
@@ -58,24 +58,24 @@ class Lifecycle:
         self.registry = Registry(host, system)
         self.locator = Locator(host, router, system, self.registry)
         self.stop_exchange = StopExchange(host, system, self)
-        self.revival = Revival(host, system, self)
+        self.revival = ActorRevival(host, system, self)
         self.tree_changes = TreeChanges(host, system, self)
-        self.survivors = Survivors(host, system, self.registry)
-        self.notes = RowNotes(host, self.registry)
+        self.survivors = SurvivorRegistration(host, system, self.registry)
+        self.notes = RowWriter(host, self.registry)
         self.supervisors = SupervisorSide(host, system, self, root, host.rng)
         self.spawner = self.registry.starts.starter = Spawner(host, router, system, self)
-        self.declarer = Declarer(host, system, self)
-        self.returns = Returns(host, system, self)
+        self.declarer = ChildDeclarer(host, system, self)
+        self.returns = MovedChildren(host, system, self)
         self.first_starts = FirstStarts(host, system, self)
-        self.lookups = Lookups()
+        self.lookups = ChildLookups()
         self.stops = RecentStops(host, system)
         self.watchers = WatcherSide(host, system, self)
         self.pins = PinExchange(host, router.routes, system, self.watchers)
         self.watched = WatchedSide(host, system, self)
-        self.handover = WatchHandover(host, system, self)
-        self.keeper = Keeper(host, system, self)
+        self.watch_backups = WatchBackups(host, system, self)
+        self.always_on = AlwaysOnActors(host, system, self)
 
-        # These methods of `activation.interfaces.Lifecycle` are those of its parts.
+        # These methods of `activation.interfaces.ActorLifecycle` are those of its parts.
         self.spawn = self.spawner.spawn
         self.supervise = self.spawner.supervise
         self.declare = self.declarer.declare
@@ -84,10 +84,12 @@ class Lifecycle:
         self.refuse_spawns = self.spawner.refuse_spawns
         self.has_successors = self.spawner.has_successors
         self.started = self.supervisors.started
-        self.is_down = self.supervisors.is_down
+        self.report_down = self.supervisors.report_down
         self.close = self.supervisors.close
         self.abandon_children = self.supervisors.abandon_children
         self.stops_with_its_parent = self.supervisors.stops_with_its_parent
+        self.is_failing = self.supervisors.is_failing
+        self.child_side = self.supervisors.child_side
         self.watch = self.watchers.watch
         self.watch_for = self.watchers.watch_for
         self.unwatch_for = self.watchers.unwatch_for
@@ -119,6 +121,11 @@ class Lifecycle:
             leave_out(by, ref)  # a child that never started has not reported its end
             await self.notes.write(require_spawn_state(by))
 
+    async def wait_for_handover(self, seconds: float) -> None:
+        """Wait until other members have this leaving node's watches, and then its actors; `seconds` for each."""
+        await self.watchers.handed_over(seconds)
+        await self.spawner.handed_over(seconds)
+
     def adopt_children(self, cell: Cell) -> None:
         """Begin to take over the running children of an earlier activation of this actor."""
         children = children_of(cell)
@@ -141,5 +148,5 @@ class Lifecycle:
         """Update the watches of and on an activation that was removed from this node."""
         if cell.spawn_state is None:
             self.watched.released(cell.kind.name, cell.key, reason)
-            self.keeper.removed(cell, reason)
+            self.always_on.removed(cell, reason)
         self.watchers.released(cell, reason)

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any, cast
 from ...actors.ref import ActorRef
 from ...actors.supervision import TEMPORARY, TRANSIENT, Restart
 from ..registry.rows import Notes, Row, RowId
-from .declaration import NO_TERMS, TERM, Declaration, Terms
+from .declaration import NO_OPTIONS, TERM, ChildDeclaration, ChildOptions
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
-    from .children import Children
+    from .rules.children import SupervisedChildren
 
 SUBSCRIBED = "/topic "
 """Marks subscriptions among `Notes.removed`, where nodes of release 0.1 preserve them."""
@@ -68,7 +68,7 @@ class SpawnState:
     kwargs: dict[str, Any]
     restart: Restart
     parent: ActorRef | None
-    terms: Terms = NO_TERMS
+    terms: ChildOptions = NO_OPTIONS
     spec: bytes = b""
     outdated: bytes | None = None
     earlier: bytes | None = None
@@ -85,7 +85,7 @@ class SpawnState:
     since: float = 0.0
     row: Row | None = None
     is_declaring: bool = False
-    declared: dict[str, Declaration] | None = None
+    declared: dict[str, ChildDeclaration] | None = None
     removed: tuple[str, ...] = ()
     watching: dict[tuple[str, Any], str | None] | None = None
     subscriptions: tuple[str, ...] = ()
@@ -111,15 +111,15 @@ class SpawnState:
         """Return whether `removed` has a child's name."""
         return bisect_left(self.removed, name) < bisect_right(self.removed, name)
 
-    def declaration_of(self, name: str) -> Declaration | None:
+    def declaration_of(self, name: str) -> ChildDeclaration | None:
         """Return what the actor has declared under a name at its last start."""
         return None if self.declared is None else self.declared.get(name)
 
-    def settle(self, name: str, declaration: Declaration) -> None:
+    def settle(self, name: str, declaration: ChildDeclaration) -> None:
         """Record that a declared child has had its run, or was replaced by an added one, until the next restart."""
         self.set_removed(_settled(name, declaration), is_removed=True)
 
-    def is_settled(self, name: str, declaration: Declaration) -> bool:
+    def is_settled(self, name: str, declaration: ChildDeclaration) -> bool:
         """Return whether `settle` was called for a declaration of this name, class and restart policy."""
         return self.is_removed(_settled(name, declaration))
 
@@ -157,7 +157,7 @@ class SpawnState:
 
     @notes.setter
     def notes(self, notes: Notes) -> None:
-        self.terms = Terms.among(notes.removed)
+        self.terms = ChildOptions.among(notes.removed)
         self.removed = tuple(name for name in notes.removed if not name.startswith((SUBSCRIBED, TERM)))
         self.subscriptions = tuple(one.removeprefix(SUBSCRIBED) for one in notes.removed if one.startswith(SUBSCRIBED))
         self.watching = {(name, key): hint for name, key, hint in notes.watching} or None
@@ -188,7 +188,7 @@ def _carried_prefix(child: RowId) -> str:
     return _CARRIED + json.dumps(child)
 
 
-def _settled(name: str, declaration: Declaration) -> str:
+def _settled(name: str, declaration: ChildDeclaration) -> str:
     return f"{SETTLED}{declaration.restart.value} {declaration.type_name} {name}"
 
 
@@ -203,6 +203,6 @@ def spawn_state_of(cell: Cell | None) -> SpawnState | None:
     return None if cell is None else cast("SpawnState | None", cell.spawn_state)
 
 
-def children_of(cell: Cell | None) -> Children | None:
+def children_of(cell: Cell | None) -> SupervisedChildren | None:
     """Return the children of an actor; None if it has none, or without a cell."""
-    return None if cell is None else cast("Children | None", cell.children)
+    return None if cell is None else cast("SupervisedChildren | None", cell.children)

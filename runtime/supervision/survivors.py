@@ -27,7 +27,7 @@ class RecordsLost(Exception):
     """The failure of a supervisor whose children may have been lost without a trace."""
 
 
-class Survivors:
+class SurvivorRegistration:
     """Gives the registry the rows of one node's actors, after it has lost their partitions."""
 
     def __init__(self, host: Host, system: NodeCalls, registry: Registry) -> None:

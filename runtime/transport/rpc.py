@@ -91,7 +91,8 @@ Parts: TypeAlias = list[Any]
 WireReply: TypeAlias = list[Any] | None
 """A registry leader's reply. None tells the caller to retry, and an empty list means that there is no reply yet."""
 
-# ---- to a spawned actor's node: `supervision.child_side`, `spawning`, `declaring` and `first_starts` ---------------
+# ---- to a spawned actor's node: `supervision.trees.child_side`, `spawning`, `declaring` and `first_starts`
+# ---------------
 
 START: RpcMethod[[str, Key, float, ActorRef | None, int, bool], bool | None] = RpcMethod("start")
 START_RUN: RpcMethod[[list[str], list[str], list[str] | None, int], list[int]] = RpcMethod("start_run", feature=BATCHES)
@@ -109,13 +110,15 @@ FIRST_START: RpcMethod[[str, Key], list[Exception] | None] = RpcMethod("first_st
 HAS: RpcMethod[[str, Key], bool | None] = RpcMethod("has")
 LOAD: RpcMethod[[], int] = RpcMethod("load")
 
-# ---- to a supervisor's node: `supervision.supervisor_side` and `supervision.returns` -------------------------------
+# ---- to a supervisor's node: `supervision.trees.supervisor_side` and `supervision.trees.moved_children`
+# -------------------------------
 
 REPORT: RpcMethod[[str, Key, ActorRef, str, str], bool | None] = RpcMethod("report")
 REPORT_UP: RpcMethod[[str, Key, str, list[str], list[str]], bool] = RpcMethod("report_up", feature=BATCHES)
 RETURNED: RpcMethod[[str, Key, ActorRef, int], str | None] = RpcMethod("returned", feature=TREES)
 
-# ---- to a watched actor's node: `supervision.watched_side` and `supervision.recent_stops` --------------------------
+# ---- to a watched actor's node: `supervision.watches.watched_side` and `supervision.watches.recent_stops`
+# --------------------------
 
 WATCH: RpcMethod[[str, Key, str, int, Parts | None], str | None] = RpcMethod("watch")
 WATCH_SPAWNED: RpcMethod[[str, Key, str, int, Parts | None], Parts] = RpcMethod("watch_spawned", feature=TREES)
@@ -123,7 +126,8 @@ UNWATCH: RpcMethod[[str, Key, str, int], None] = RpcMethod("unwatch")
 END_OF: RpcMethod[[str, int], str | None] = RpcMethod("end_of")
 MISSED_STOPS: RpcMethod[[Parts | None, int, list[Target]], list[str | None]] = RpcMethod("missed_stops")
 
-# ---- to a watcher's node and its backups: `supervision.watcher_side` and `supervision.watch_handover` --------------
+# ---- to a watcher's node and its backups: `supervision.watches.watcher_side` and `supervision.watches.backups`
+# --------------
 
 ENDED: RpcMethod[[int, str], None] = RpcMethod("ended")
 REWATCH: RpcMethod[[Target, Target, str | None, Parts | None, int, str | None], bool] = RpcMethod("rewatch")
@@ -152,7 +156,8 @@ BEGIN: RpcMethod[[str, int, Any, list[Parts], list[Parts], bool], list[Parts]] =
 BLOB: RpcMethod[[str], bytes | None] = RpcMethod("blob")
 DRAIN_ACTOR: RpcMethod[[str, Key], None] = RpcMethod("drain_actor")
 
-# ---- after a fence: `supervision.stop_exchange`, `revival` and `tree_changes` ---------------------------------------
+# ---- after a fence: `supervision.rejoining.stop_exchange`, `revival` and `tree_changes`
+# ---------------------------------------
 
 STOPPED: RpcMethod[[list[Parts], int], None] = RpcMethod("stopped", feature=STOPS)
 STOP_LOG: RpcMethod[[int], Parts] = RpcMethod("stop_log", feature=STOPS)
@@ -161,7 +166,8 @@ RESTORE_CHILDREN: RpcMethod[[str, str, list[str], list[str], list[Parts]], bool]
     "restore_children", feature=STOPS
 )
 
-# ---- keys that linger: `supervision.pin_exchange` ------------------------------------------------------------------
+# ---- keys that linger: `supervision.watches.pin_exchange`
+# ------------------------------------------------------------------
 
 PINS: RpcMethod[[Identity, Identity, int, list[Parts]], bool] = RpcMethod("pins", feature=HOSTING)
 

@@ -36,10 +36,10 @@ SLACK = 4 * N
 """How much one kind of object may differ, as the timing does. A leak of one for each cycle adds 9 N."""
 
 LIMITS = (
-    "ringcast.runtime.supervision.recent_stops.STOPS_MAX",
-    "ringcast.runtime.supervision.stop_log.STOPS_MAX",
-    "ringcast.runtime.supervision.keeper.STOPS_MAX",
-    "ringcast.runtime.supervision.watcher_side.NOTIFIED_MAX",
+    "ringcast.runtime.supervision.watches.recent_stops.STOPS_MAX",
+    "ringcast.runtime.supervision.rejoining.stop_log.STOPS_MAX",
+    "ringcast.runtime.supervision.watches.always_on.STOPS_MAX",
+    "ringcast.runtime.supervision.watches.watcher_side.NOTIFIED_MAX",
     "ringcast.runtime.routing.locations.OVER_MAX",
     "ringcast.runtime.durable.outbox.relay.RECENT",
     "ringcast.runtime.links.peers.REMOVED_MAX",
@@ -238,7 +238,7 @@ async def test_nothing_grows_with_the_cycles_that_have_ended(monkeypatch: pytest
         monkeypatch.setattr(limit, N)
     monkeypatch.setattr("ringcast.discovery.transport.seal.STARTS_MAX", 2 * N)  # above the nodes that run
     monkeypatch.setattr("ringcast.runtime.shared.shared.GUARDED_MAX", 0)
-    monkeypatch.setattr("ringcast.runtime.supervision.watch_handover.partition_of", bool)  # one of the 1,024
+    monkeypatch.setattr("ringcast.runtime.supervision.watches.backups.partition_of", bool)  # one of the 1,024
     monkeypatch.setattr("ringcast.runtime.activation.tasks.runner.PARKED_MAX", 1)
     monkeypatch.setattr("ringcast.runtime.shared.owner.SHARDS", 1)
     monkeypatch.setattr("ringcast.runtime.registry.rows._partition_of_tree", len)  # a few of them

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from ringcast.runtime.supervision.keeper import Keeper
-from ringcast.runtime.supervision.stop_log import StopLog
-from ringcast.runtime.supervision.tree_changes import TreeChanges
+from ringcast.runtime.supervision.rejoining.stop_log import StopLog
+from ringcast.runtime.supervision.rejoining.tree_changes import TreeChanges
+from ringcast.runtime.supervision.watches.always_on import AlwaysOnActors
 
 from .story import check
 
@@ -29,7 +29,7 @@ async def _restore_nothing(*args: Any, **options: Any) -> None:
     ("owner", "method", "bug", "finding"),
     [
         (StopLog, "cancels", lambda *args: False, "stopped"),
-        (Keeper, "revive", lambda *args: None, "sampler should be running"),
+        (AlwaysOnActors, "revive", lambda *args: None, "sampler should be running"),
         (TreeChanges, "restore", _restore_nothing, "tree/"),
     ],
 )

@@ -16,8 +16,17 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from ringcast import PERMANENT, TEMPORARY, TRANSIENT, Backoff, OneForAll, OneForOne, Restart, RestForOne
 from ringcast.actors.supervision import Strategy
-from ringcast.runtime.supervision.children import Children
-from ringcast.runtime.supervision.directives import Closed, Directive, End, Escalate, Ready, Resume, Start, Stop
+from ringcast.runtime.supervision.rules.children import SupervisedChildren
+from ringcast.runtime.supervision.rules.directives import (
+    Closed,
+    Directive,
+    Escalate,
+    Ready,
+    RemoveChild,
+    Resume,
+    StartChild,
+    StopChild,
+)
 
 AT_ONCE = Backoff(first=0.0, limit=0.0, jitter=0.0)
 STRATEGIES: list[type[Strategy]] = [OneForOne, OneForAll, RestForOne]
@@ -99,7 +108,7 @@ class Documented(RuleBasedStateMachine):
     )
     def begin(self, kind: type[Strategy], most: int, within: float, restarts: list[Restart]) -> None:
         self.strategy = kind(most, within, AT_ONCE)
-        self.family = Children(self.strategy, random.Random(0))
+        self.family = SupervisedChildren(self.strategy, random.Random(0))
         self.broken: dict[int, int] = {}
         self.running: list[int] = []
         self.trace: list[Step] = []
@@ -118,7 +127,7 @@ class Documented(RuleBasedStateMachine):
     def carry_out(self, directives: list[Directive]) -> None:
         for directive in directives:
             match directive:
-                case Start(child):
+                case StartChild(child):
                     assert isinstance(child, int)
                     self.trace.append(("start", child))
                     if self.broken.get(child, 0) > 0:
@@ -127,7 +136,7 @@ class Documented(RuleBasedStateMachine):
                     else:
                         self.running.append(child)
                         self.carry_out(self.family.up(child, self.now))
-                case Stop(child, is_final):
+                case StopChild(child, is_final):
                     assert isinstance(child, int)
                     if child in self.running:
                         self.trace.append(("stop", child))
@@ -137,7 +146,7 @@ class Documented(RuleBasedStateMachine):
                     self.escalated = True
                 case Closed():
                     self.closed = True
-                case End() | Ready() | Resume():
+                case RemoveChild() | Ready() | Resume():
                     pass
 
     def compare(self) -> None:
@@ -228,7 +237,7 @@ class Interleaved(RuleBasedStateMachine):
     def begin(self, kind: type[Strategy], most: int, restarts: list[Restart]) -> None:
         self.is_group = kind is not OneForOne
         self.strategy = kind(most, 10.0, AT_ONCE)
-        self.family = Children(self.strategy, random.Random(0))
+        self.family = SupervisedChildren(self.strategy, random.Random(0))
         self.state: dict[Hashable, str] = {}
         self.went: dict[Hashable, str] = {}
         """The reported reason of each child's last exit."""
@@ -236,7 +245,7 @@ class Interleaved(RuleBasedStateMachine):
         """The children left by the previous supervisor, until the new one declares them."""
         self.unasked: list[Hashable] = []
         """The children in `found` that have not reported their state yet."""
-        self.stopping: Stop | None = None
+        self.stopping: StopChild | None = None
         self.escalated = False
         self.closed = 0
         self.closing = ""
@@ -259,14 +268,14 @@ class Interleaved(RuleBasedStateMachine):
         assert not (self.family.is_listening and directives)
         for directive in directives:
             match directive:
-                case Start(child):
+                case StartChild(child):
                     assert self.state[child] == "down", "only what is down is started"
                     self.check_turn(child, directive.cause)
                     assert not self.escalated
                     assert not self.closing
                     assert self.stopping is None or not self.is_group, "siblings stop before any starts"
                     self.state[child] = "starting"
-                case Stop(child, is_final):
+                case StopChild(child, is_final):
                     assert self.stopping is None, "one after the other"
                     assert is_final or self.state[child] != "down" or child in self.found
                     assert is_final == (self.closing == "final" or self.restarts[child] is TEMPORARY)
@@ -275,7 +284,7 @@ class Interleaved(RuleBasedStateMachine):
                         after = order[order.index(child) + 1 :]
                         assert not [other for other in after if self.state[other] != "down"], "the last goes first"
                     self.stopping = directive
-                case End(child):
+                case RemoveChild(child):
                     assert self.state.pop(child) == "down"
                     assert self.restarts[child] is not PERMANENT
                 case Escalate():
@@ -372,7 +381,7 @@ class Interleaved(RuleBasedStateMachine):
         self.stopping, self.turn, self.escalated, self.ready = None, None, False, 0
         self.joining.clear()
         self.found, self.unasked = set(children), children
-        self.family = Children(self.strategy, random.Random(0), declares=True)
+        self.family = SupervisedChildren(self.strategy, random.Random(0), declares=True)
         for child in children:
             self.family.add(child, self.restarts[child], is_up=True)
         self.family.reopen()

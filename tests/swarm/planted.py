@@ -38,7 +38,7 @@ from ringcast.runtime.durable.turn.shared_commit import SharedCommit
 from ringcast.runtime.durable.workflows.lifecycle.runner import WorkflowRunner
 from ringcast.runtime.simulation.loop import VirtualLoop
 from ringcast.runtime.stores import MemoryStore, Outcome, Write, Written
-from ringcast.runtime.supervision.watch_handover import WatchHandover
+from ringcast.runtime.supervision.watches.backups import WatchBackups
 from ringcast.testing import Cluster
 
 from .record import Name, record
@@ -441,7 +441,7 @@ def nothing_is_cancelled(*args: Any) -> int:
     return 0
 
 
-@bug("kept-stopped:Beacon", "kept kill", around(WatchHandover, "make"))
+@bug("kept-stopped:Beacon", "kept kill", around(WatchBackups, "store"))
 async def backups_are_not_told(real: Method, *args: Any) -> None:
     pass
 

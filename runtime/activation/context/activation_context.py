@@ -229,7 +229,7 @@ class ActivationContext:
         await self._keep_running(is_wanted)
 
     async def _keep_running(self, is_wanted: bool) -> None:
-        cell, keeper = self._cell, self._cell.host.lifecycle.keeper
+        cell, keeper = self._cell, self._cell.host.lifecycle.always_on
         if is_wanted:
             await keeper.keep(cell)
         else:

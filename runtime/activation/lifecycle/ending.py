@@ -45,7 +45,7 @@ async def recover(cell: Cell) -> None:
     has_moved = not life.is_spawned and host.kinds.owner_or_none(cell.kind, cell.key) != host.node_id
     strategy = cell.kind.actor.options.supervision
     if life.recovered(monotonic(), strategy, host.rng, has_moved=has_moved) is NextAction.REPORT:
-        host.lifecycle.is_down(cell, "failed", why, fault)
+        host.lifecycle.report_down(cell, "failed", why, fault)
 
 
 async def stop(cell: Cell) -> None:
@@ -65,7 +65,7 @@ async def finish(cell: Cell) -> None:
         await _remove(cell, reason)
         return
     cell.task = None
-    host.lifecycle.is_down(cell, "halted" if reason == "restarting" else reason, reason)
+    host.lifecycle.report_down(cell, "halted" if reason == "restarting" else reason, reason)
     if cell.task is None and cell.queue:  # otherwise an actor that is down needs no task
         cell.start()
 

@@ -44,7 +44,7 @@ from ..shared import Shared
 
 if TYPE_CHECKING:
     from ...activation.cell import Cell
-    from ...supervision.lifecycle import Lifecycle
+    from ...supervision.lifecycle import ActorLifecycle
 
 
 _UNNAMED = re.compile(r"/[0-9a-f]{12}(/|$)")
@@ -303,7 +303,7 @@ class Subscriptions:
                 cell.reminders.keep(Reminder(SUBSCRIPTION + text, 1.0, None, "once", SUBSCRIPTION, (text,)))
         elif (state := spawn_state_of(cell)) is not None:
             state.subscriptions = tuple(sorted({*filter(stays, state.subscriptions), *added}))
-            await cast("Lifecycle", cell.host.lifecycle).notes.write(state)
+            await cast("ActorLifecycle", cell.host.lifecycle).notes.write(state)
 
 
 def _own_cursor(cell: Cell, terms: Terms) -> str | None:

@@ -1,0 +1,260 @@
+"""Keeps the `StopLog` of every member up to date, and ends the actors that were stopped elsewhere.
+
+* A node tells all members of each stop before the call of ``stop`` returns.
+* Two senior members send their logs to each node that joins, so that the stops outlive a rolling restart. A node's
+  first spawn does not rely on that and fetches a log, because it must be later than all stops of its name.
+* A node that rejoins exchanges logs with every member, because both sides may have stopped actors meanwhile.
+
+Nodes of release 0.4 and earlier report no stops. While one is a member, the log counts as incomplete. Limited nodes may
+not call other members, and take no part.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
+
+from ringcast.delays import delays
+from ringcast.errors import CallError, CallTimeout, Unreachable
+
+from ....actors.ref import display
+from ....discovery.member import Identity, Member, View
+from ...routing.node_calls import FIRST_RETRY, LAST_RETRY, NodeCalls
+from ...transport import rpc
+from ..spawn_state import spawn_state_of
+from .stop_log import StartOrigin, StopLog, StopRecord, Target, origin_in, stop_from_wire
+
+if TYPE_CHECKING:
+    from ...activation.cell import Cell
+    from ...activation.host import Host
+    from ..lifecycle import ActorLifecycle
+
+BATCH = 500
+"""The most stops in one message."""
+
+EXCHANGE_TIMEOUT = 1.0
+"""Seconds for which a stop waits until all members know of it, and a node's first spawn for its copy of the log."""
+
+SENDERS = 2
+"""The number of members that send their logs to a node that joins."""
+
+_GENERATION_CHARACTERS = 8
+"""So many of the random characters at the end of a generation's name tell it from the others."""
+
+
+class StopExchange:
+    """One node's log of stops, and its exchange with the other members."""
+
+    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
+        """Install the request handlers."""
+        self.log = StopLog()
+        self._host = host
+        self._system = system
+        self._lifecycle = lifecycle
+        self._unsent: list[StopRecord] = []
+        self._sending: asyncio.Task[None] | None = None
+        self._has_older_member = False
+        self._members: set[Identity] = set()
+        self._needs_copy = False
+        self._copying: asyncio.Task[None] | None = None
+        system.serve(rpc.STOPPED, self._on_stopped)
+        system.serve(rpc.STOP_LOG, self._on_stop_log)
+
+    # ---- origins ---------------------------------------------------------------------------------
+
+    def new_origin(self, actor: Target, call: str) -> StartOrigin:
+        """Return the origin for a start of an actor that is asked for now."""
+        return StartOrigin(call, self._generation, self.log.time_for(actor, self.now_ms))
+
+    def origin_of(self, cell: Cell) -> StartOrigin | None:
+        """Return the origin of a local actor; None if it has none, because it would not come back after a fence."""
+        state = spawn_state_of(cell)
+        if state is None:
+            return self._lifecycle.always_on.origin_of((cell.kind.name, cell.key))
+        return None if state.row is None else origin_in(state.row.claim)
+
+    def is_stopped(self, actor: Target, origin: StartOrigin | None) -> bool:
+        """Return whether the actor that began at `origin` is known to have been stopped."""
+        return origin is not None and self.log.cancels(actor, origin)
+
+    @property
+    def now_ms(self) -> int:
+        """The Unix time, but not before the start of any member, in case this machine's clock is far behind."""
+        starts = [member.started_ms for member in self._host.kinds.members.values()]
+        return max([int(self._host.wall_clock.now() * 1000), *starts])
+
+    @property
+    def _generation(self) -> str:
+        view = self._host.kinds.view
+        return "" if view is None else view.lineage[-_GENERATION_CHARACTERS:].replace("-", "")
+
+    # ---- stops on this node ----------------------------------------------------------------------
+
+    def record(self, actor: Target, origin: StartOrigin | None, *, after_ms: int = 0) -> None:
+        """Record a stop, and begin to tell the other members.
+
+        Args:
+            actor: The actor that was stopped.
+            origin: Its origin; None if it ran nowhere in this generation.
+            after_ms: A time at which the actor is known to have been started.
+        """
+        if self.is_stopped(actor, origin):
+            return  # it ends because of an earlier stop, and a new time could cancel a start that came after that
+        started_ms = after_ms if origin is None else origin.at_ms
+        at_ms = self.log.time_for(actor, max(self.now_ms, started_ms + 1))
+        stop = StopRecord(actor, "" if origin is None else origin.call, self._generation, at_ms)
+        self._add(stop)
+        if self._peers() and self._host.ended is None:
+            if not self._unsent:
+                self._sending = self._host.background(self._send_unsent())
+            self._unsent.append(stop)
+
+    async def announced(self) -> None:
+        """Wait until all members know of the stops that were recorded last, at most for `EXCHANGE_TIMEOUT` seconds."""
+        if self._sending is not None and not self._sending.done():
+            await asyncio.wait([self._sending], timeout=EXCHANGE_TIMEOUT)
+
+    async def _send_unsent(self) -> None:
+        stops = self._unsent
+        self._unsent = []
+        await asyncio.gather(*(self._send(member, stops) for member in self._peers()))
+
+    async def _send(self, member: Member, stops: list[StopRecord]) -> None:
+        for start in range(0, len(stops), BATCH):
+            batch = [stop.to_wire() for stop in stops[start : start + BATCH]]
+            await self._call(member, rpc.STOPPED(batch, self.log.complete_since_ms))
+
+    def _add(self, stop: StopRecord) -> None:
+        self.log.add(stop)
+        self._lifecycle.revival.forget_if_stopped(stop.actor)
+
+    # ---- stops on other nodes --------------------------------------------------------------------
+
+    async def _on_stopped(self, parts: list[list[Any]], complete_since_ms: int) -> None:
+        self.log.may_have_missed(complete_since_ms)
+        await self._learn([stop_from_wire(one) for one in parts])
+
+    async def _learn(self, stops: list[StopRecord]) -> None:
+        """Add stops to the log, and wait until the local actors that they cancel have ended."""
+        for stop in stops:
+            self._add(stop)
+        cancelled = [actor for actor in dict.fromkeys(stop.actor for stop in stops) if self._must_end(actor)]
+        await asyncio.gather(*map(self._end, cancelled))
+
+    def _must_end(self, actor: Target) -> bool:
+        name, key = actor
+        kind = self._host.kinds.by_name.get(name)
+        cell = None if kind is None else kind.cells.get(key)
+        origin = self._lifecycle.always_on.origin_of(actor) if cell is None else self.origin_of(cell)
+        return self.is_stopped(actor, origin)
+
+    async def _end(self, actor: Target) -> None:
+        if not self._must_end(actor):  # another actor may have taken its name since the caller looked
+            return
+        self._host.log.info(
+            "an actor stops, because it was stopped in another part of the cluster", actor=display(*actor)
+        )
+        with contextlib.suppress(CallError):  # this node was fenced meanwhile, which has ended the actor too
+            await self._system.call(self._host.node_id, rpc.STOP(*actor))
+        self._lifecycle.always_on.allow_start(actor)
+
+    async def _on_stop_log(self, digest: int) -> list[Any]:
+        """Return since when this node's log is complete, and its stops unless the caller has the same."""
+        # The caller is about to start the actors that it finds no row for, so those that run here need theirs first.
+        await self._lifecycle.survivors.registered()
+        stops = None if digest == self.log.digest else [stop.to_wire() for stop in self.log.stops()]
+        return [self.log.complete_since_ms, stops]
+
+    # ---- joining ---------------------------------------------------------------------------------
+
+    def view_changed(self, view: View) -> None:
+        """Note whether a member reports no stops, and send the log to the nodes that have joined."""
+        had_older_member = self._has_older_member
+        self._has_older_member = has_older_member(view)
+        if had_older_member or self._has_older_member:
+            self.log.may_have_missed(self.now_ms)
+        known = self._members
+        self._members = {member.identity for member in view.members}
+        if not known:
+            self._needs_copy = bool(self._peers())
+            return
+        seniors = _senior_first(member for member in view.members if member.identity in known and _takes_part(member))
+        if not self.log.is_empty and any(member.id == self._host.node_id for member in seniors[:SENDERS]):
+            for member in self._peers():
+                if member.identity not in known:
+                    self._host.background(self._send(member, self.log.stops()))
+
+    async def copied(self) -> None:
+        """Wait until this node has copied a member's log, at most for `EXCHANGE_TIMEOUT` seconds and only once."""
+        if self._needs_copy:
+            self._copying = self._copying or self._host.background(self._copy())
+            await asyncio.wait([self._copying], timeout=EXCHANGE_TIMEOUT)
+            self._needs_copy = False
+
+    async def _copy(self) -> None:
+        for member in _senior_first(self._peers()):
+            if (stops := await self._fetch(member)) is not None:
+                for stop in stops:
+                    self._add(stop)
+                return
+
+    async def exchange(self) -> None:
+        """Learn the stops that any member knows of, and tell each of this node's. Their actors have ended by then."""
+        done: set[Member] = set()
+        while members := [member for member in self._peers() if member not in done]:
+            await asyncio.gather(*map(self._exchange_with, members))
+            done.update(members)
+
+    async def _exchange_with(self, member: Member) -> None:
+        if theirs := await self._fetch(member):
+            await self._learn(theirs)
+        if theirs is not None:
+            known = set(theirs)
+            await self._send(member, [stop for stop in self.log.stops() if stop not in known])
+
+    async def _fetch(self, member: Member) -> list[StopRecord] | None:
+        """Return the stops that a member knows of; None if it is gone before it answers."""
+        mine = self.log.stops()
+        answer = await self._call(member, rpc.STOP_LOG(self.log.digest))
+        if answer is None:
+            return None
+        complete_since_ms, stops, *_ = answer
+        self.log.may_have_missed(complete_since_ms)
+        return mine if stops is None else [stop_from_wire(one) for one in stops]
+
+    def _peers(self) -> list[Member]:
+        """Return the other members that take part."""
+        members = self._host.kinds.members
+        if not _takes_part(members.get(self._host.node_id)):
+            return []
+        return [member for member in members.values() if member.id != self._host.node_id and _takes_part(member)]
+
+    async def _call(self, member: Member, request: rpc.Request[Any]) -> Any:
+        """Repeat a request until this run of the member answers. Return None if it refuses, or has left the view."""
+
+        def is_member() -> bool:
+            return self._lifecycle.registry.identity_of(member.id) == member.identity
+
+        async def attempt() -> Any:
+            return await self._system.call(member.id, request)
+
+        with contextlib.suppress(CallError):
+            pauses = delays(FIRST_RETRY, LAST_RETRY)
+            return await self._system.repeat(attempt, pauses, while_=is_member, despite=(Unreachable, CallTimeout))
+        return None
+
+
+def has_older_member(view: View) -> bool:
+    """Return whether a member is of a release that reports no stops."""
+    return any(rpc.STOPS not in member.features for member in view.members)
+
+
+def _takes_part(member: Member | None) -> bool:
+    return member is not None and member.features.get(rpc.STOPS, rpc.LIMITED) != rpc.LIMITED
+
+
+def _senior_first(members: Iterable[Member]) -> list[Member]:
+    """Sort members by how likely their logs are complete. Mere callers come and go most."""
+    return sorted(members, key=lambda member: (not member.hosts, member.seniority))

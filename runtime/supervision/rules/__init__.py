@@ -1,0 +1,1 @@
+"""The restart rules of one supervisor, as a state machine without I/O."""

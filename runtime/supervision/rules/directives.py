@@ -1,0 +1,79 @@
+"""The directives that `SupervisedChildren` returns and `SupervisorSide` executes.
+
+A child id may be any hashable value. The runtime uses actor refs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class StartChild:
+    """Start a child after `delay` seconds, then call `SupervisedChildren.up` or `SupervisedChildren.failed`.
+
+    Attributes:
+        child: The child's id.
+        delay: Seconds to wait first.
+        cause: The child or sibling whose failure or end caused the restart; None for a first start.
+        restarts: The number of restarts in the window, including this one.
+        is_failing: Whether the child exceeded the root's intensity and is retried at the maximum backoff.
+    """
+
+    child: Hashable
+    delay: float
+    cause: Hashable | None
+    restarts: int
+    is_failing: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class StopChild:
+    """End a child's activation, then call `SupervisedChildren.halted`, or `SupervisedChildren.gone` if the stop is final.
+
+    Attributes:
+        child: The child's id.
+        is_final: Whether the child ends permanently. Otherwise its mailbox is kept.
+    """
+
+    child: Hashable
+    is_final: bool
+
+
+@dataclass(frozen=True, slots=True)
+class RemoveChild:
+    """Remove a child that is already down and does not restart, and notify its watchers."""
+
+    child: Hashable
+
+
+@dataclass(frozen=True, slots=True)
+class Escalate:
+    """Fail the supervisor because of too many restarts. A call of `SupervisedChildren.close` must follow.
+
+    Attributes:
+        child: The child whose failure exceeded the limit.
+        restarts: The number of restarts in the window.
+    """
+
+    child: Hashable
+    restarts: int
+
+
+@dataclass(frozen=True, slots=True)
+class Ready:
+    """Report the supervisor as up: each child from `SupervisedChildren.declare` has been started once."""
+
+
+@dataclass(frozen=True, slots=True)
+class Closed:
+    """Signals that `SupervisedChildren.close` has completed and no child is running."""
+
+
+@dataclass(frozen=True, slots=True)
+class Resume:
+    """Call `SupervisedChildren.resume` in the next loop iteration: the search for the next child to stop or start is long."""
+
+
+Directive = StartChild | StopChild | RemoveChild | Escalate | Ready | Closed | Resume

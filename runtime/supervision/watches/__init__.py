@@ -1,0 +1,1 @@
+"""Watches, and the always-on actors that share their backups."""
