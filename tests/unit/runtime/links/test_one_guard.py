@@ -1,4 +1,4 @@
-"""Every operation that reaches an actor's data, by every way in, obeys patterns, the hook, and a right that is withdrawn.
+"""Each operation on an actor's data, by every way in, obeys patterns, the hook, and a right that is withdrawn.
 
 Only the owner has a hook. Most ways lead through `front`, a member that hosts nothing, as `ringcast gateway` is.
 """
