@@ -27,6 +27,7 @@ from .interfaces import (
     with_removal,
 )
 from .memory import MemoryStore
+from .patched_payloads import PatchedPayload
 from .transactions import OpenTransaction, RowVersion
 
 __all__ = [
@@ -40,6 +41,7 @@ __all__ = [
     "MemoryStore",
     "OpenTransaction",
     "Outcome",
+    "PatchedPayload",
     "PromptStore",
     "RemovingStore",
     "Reply",

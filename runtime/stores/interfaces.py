@@ -302,7 +302,8 @@ class Store(Protocol):
     """Storage for rows. A request that cannot be served raises `StoreError` with certainty NOT_SENT.
 
     An optional attribute ``is_new`` tells the node's log whether `open` has created the store. An optional method
-    ``date()`` returns the Unix time by the server's clock, which then has a say in whether a state has expired.
+    ``date()`` returns the Unix time by the server's clock, which then has a say in whether a state has expired. With
+    ``patches_payloads_from``, a size in bytes, a write to a row with so large a payload may have a `PatchedPayload`.
     """
 
     name: str

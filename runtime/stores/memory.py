@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from .enqueued_items import ROW
 from .interfaces import COMMITTED, FENCED, FLOOR, RECEIPT, Claim, Claimed, Entry, Head, Row, Write, Written
 from .memory_enqueued import MemoryEnqueued
+from .patched_payloads import PATCH_FROM_BYTES, PatchedPayload
 from .sorted_items import SortedItems
 from .transactions import OpenTransaction, RowVersion
 
@@ -40,10 +41,17 @@ class _Row:
     replies: dict[str, tuple[int, bytes, float]] = field(default_factory=dict[str, tuple[int, bytes, float]])
     """Maps each key to (row version, reply, expiry time), oldest first."""
 
+    def takes(self, write: Write) -> bool:
+        """Return whether the row has the version that a write expects, and the payload that its patch is made for."""
+        if type(write.payload) is PatchedPayload and write.payload.stored_size != len(self.payload or b""):
+            return False
+        return self.ver == write.ver
+
 
 class MemoryStore:
     """A `Store` in memory. Nodes in one process can share an instance."""
 
+    patches_payloads_from = PATCH_FROM_BYTES
     guards_floor = True
     writes_by_sql = False
 
@@ -102,14 +110,17 @@ class MemoryStore:
         if self._held:
             await self._wait_until_free(write.id)
         row = self._rows.get(write.id)
-        if row is None or row.ver != write.ver:
+        if row is None or not row.takes(write):
             return COMMITTED if row is not None and row.op_id == write.op_id else FENCED
         self._apply(row, write)
         return COMMITTED
 
     def _apply(self, row: _Row, write: Write) -> None:
         row.ver += 1
-        row.op_id, row.schema, row.payload, row.due = write.op_id, write.schema, write.payload, write.due
+        payload = write.payload
+        if type(payload) is PatchedPayload:  # applied as a server would, so that tests notice a wrong patch
+            payload = payload.prefix + (row.payload or b"")[payload.replaced :]
+        row.op_id, row.schema, row.payload, row.due = write.op_id, write.schema, payload, write.due
         if write.items:
             self._items.setdefault(write.id, SortedItems()).change(write.items)
         if write.entries:
@@ -130,7 +141,7 @@ class MemoryStore:
         await asyncio.sleep(0)
         await self._wait_until_free(write.id)
         row = self._rows.get(write.id)
-        if row is None or row.ver != write.ver:
+        if row is None or not row.takes(write):
             return False
         self._held[write.id] = self._test_of_holder()
         try:

@@ -56,6 +56,7 @@ from .interfaces import (
     require_finished,
     rolled_back_error,
 )
+from .patched_payloads import PATCH_FROM_BYTES, PatchedPayload
 from .postgresql_address import PostgreSQLAddress
 from .postgresql_enqueued import VERSIONS_AND_WAITING, PostgreSQLEnqueued
 from .postgresql_floor import guard_floor, renew_guard
@@ -108,6 +109,7 @@ class PostgreSQLStore:
 
     guards_floor = True
     writes_by_sql = True
+    patches_payloads_from = PATCH_FROM_BYTES
 
     def __init__(self, address: str, connections: int = CONNECTIONS) -> None:
         """Configure the store without connecting.
@@ -664,7 +666,8 @@ async def _or_error(answer: Awaitable[Written]) -> Written | Exception:
 
 
 def _bytes_of(write: Write) -> int:
-    size = len(write.payload or b"")
+    is_unchanged = type(write.payload) is PatchedPayload and write.payload.is_unchanged
+    size = 0 if is_unchanged else len(write.payload or b"")
     for _, value in write.items:
         size += len(value or b"")
     for one in write.replies:

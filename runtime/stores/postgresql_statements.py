@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import functools
 from typing import Any
 
 from .interfaces import FLOOR, RECEIPT, Write, item_changes
+from .patched_payloads import PatchedPayload
 from .postgresql_floor import LOCK
 from .postgresql_tables import DURABLY
 
 STORE_ID = "%STORE-ID%"
 """Placeholder for the store's id in statements; see `PostgreSQLStore._text`."""
+
+_PAYLOAD = 4
+"""The place of the payload among the parameters of a write."""
 
 _IS_OURS = f"(SELECT id FROM ringcast_store) = '{STORE_ID}'"
 """SQL condition that prevents writing to a store other than the one that was opened."""
@@ -22,8 +27,9 @@ CLAIM = f"""INSERT INTO ringcast_state AS s (id, ver, lineage, view, owner)
     ON CONFLICT (id) DO UPDATE SET ver = s.ver + 1, lineage = excluded.lineage, view = excluded.view,
     owner = excluded.owner WHERE s.lineage <> excluded.lineage OR s.view <= excluded.view
     RETURNING id, ver, schema, payload, {DURABLY}"""
-_UPDATE = f"""UPDATE ringcast_state SET ver = ver + 1, op_id = $3, schema = $4, payload = $5, due = $6
-    WHERE id = $1 AND ver = $2 AND {_IS_OURS} RETURNING ver, id, op_id, {DURABLY}"""
+_SET_PAYLOAD = "payload = $5 WHERE"
+_UPDATE = f"""UPDATE ringcast_state SET ver = ver + 1, op_id = $3, schema = $4, due = $6,
+    {_SET_PAYLOAD} id = $1 AND ver = $2 AND {_IS_OURS} RETURNING ver, id, op_id, {DURABLY}"""
 _WRITTEN = f"WITH written AS ({_UPDATE})"
 _REMEMBER = f"""{_WRITTEN},
     remembered AS (
@@ -46,6 +52,19 @@ _ALL_WRITES = f"""WITH written AS (
         FROM unnest($1::text[], $2::bigint[], $3::bytea[], $4::integer[], $5::bytea[], $6::float8[])
             AS a (id, ver, op_id, schema, payload, due)
         WHERE s.id = ANY (ARRAY[a.id]) AND s.ver = ANY (ARRAY[a.ver]) AND {_IS_OURS} RETURNING s.id, s.ver, s.op_id)"""
+# A column that is set to itself keeps its place in the TOAST table, so the server neither compresses nor logs it again.
+_KEEP_PAYLOAD = "payload = coalesce($5, payload) WHERE"
+_PATCH_PAYLOAD = """payload = $5::bytea || substring(payload FROM ${}::integer + 1)
+    WHERE octet_length(payload) = ${}::integer AND"""
+# As `_ALL_WRITES`, with the columns of `_patch_parameters`.
+_ALL_WRITES_WITH_PATCHES = f"""WITH written AS (
+        UPDATE ringcast_state AS s SET ver = s.ver + 1, op_id = a.op_id, schema = a.schema, due = a.due,
+            payload = CASE WHEN a.replaced IS NULL THEN a.payload WHEN a.payload IS NULL THEN s.payload
+                ELSE a.payload || substring(s.payload FROM a.replaced + 1) END
+        FROM unnest($1::text[], $2::bigint[], $3::bytea[], $4::integer[], $5::bytea[], $6::float8[],
+            ${{}}::integer[], ${{}}::integer[]) AS a (id, ver, op_id, schema, payload, due, replaced, stored_size)
+        WHERE s.id = ANY (ARRAY[a.id]) AND s.ver = ANY (ARRAY[a.ver]) AND {_IS_OURS}
+        AND (a.stored_size IS NULL OR octet_length(s.payload) = a.stored_size) RETURNING s.id, s.ver, s.op_id)"""
 _REMEMBER_ALL = """,
     remembered AS (
         INSERT INTO ringcast_reply (id, key, ver, reply, expires)
@@ -156,6 +175,32 @@ _DELETE_ITEMS = """,
 
 def writing(write: Write) -> tuple[str, list[Any]]:
     """Return the statement and parameters of one write. The statement returns the new version, unless it is fenced."""
+    statement, parts = _writing_whole(write)
+    if type(write.payload) is not PatchedPayload:
+        return statement, parts
+    parts[_PAYLOAD], replaced, stored_size = _patch_parameters(write.payload)
+    if write.payload.is_unchanged:
+        return _with_clause(statement, _KEEP_PAYLOAD), parts
+    clause = _PATCH_PAYLOAD.format(len(parts) + 1, len(parts) + 2)
+    return _with_clause(statement, clause), [*parts, replaced, stored_size]
+
+
+@functools.cache
+def _with_clause(statement: str, clause: str) -> str:
+    """Return the statement of one write with another way of setting the payload."""
+    return statement.replace(_SET_PAYLOAD, clause)
+
+
+def _patch_parameters(payload: bytes | None) -> tuple[bytes | None, int | None, int | None]:
+    """Return the bytes to send for a payload, how many stored ones they replace, and the stored size to expect."""
+    if type(payload) is not PatchedPayload:
+        return payload, None, None
+    if payload.is_unchanged:
+        return None, 0, None
+    return payload.prefix, payload.replaced, payload.stored_size
+
+
+def _writing_whole(write: Write) -> tuple[str, list[Any]]:
     parts: list[Any] = [write.id, write.ver, write.op_id, write.schema, write.payload, write.due]
     steps = _WRITTEN
     if write.replies or write.keep is not None:
@@ -175,12 +220,19 @@ def writing_all(writes: list[Write]) -> tuple[str, list[Any]]:
     """Return the statement and parameters of a group of writes. The statement returns the committed `op_id`s."""
     in_order = sorted(writes, key=lambda write: write.id)  # a fixed lock order avoids deadlocks
     replies = [(write.op_id, one.key, one.reply, one.expires) for write in writes for one in write.replies]
-    steps, parts = _ALL_WRITES, list[Any](zip(*in_order, strict=True))[:6]
+    parts = list[Any](zip(*in_order, strict=True))[:6]
+    steps = ""
     if replies:
-        steps += _REMEMBER_ALL
+        steps = _REMEMBER_ALL
         parts += zip(*replies, strict=True)
+    steps += _item_steps(writes, parts)
+    update = _ALL_WRITES
+    if PatchedPayload in map(type, parts[_PAYLOAD]):
+        update = _ALL_WRITES_WITH_PATCHES.format(len(parts) + 1, len(parts) + 2)
+        parts[_PAYLOAD], replaced, stored_sizes = zip(*map(_patch_parameters, parts[_PAYLOAD]), strict=True)
+        parts += replaced, stored_sizes
     result = f"SELECT op_id FROM written WHERE (SELECT {DURABLY}) = 'on'"  # a subquery runs once, not once per row
-    return f"{steps}{_item_steps(writes, parts)} {result}", parts
+    return f"{update}{steps} {result}", parts
 
 
 def _item_steps(writes: list[Write], parts: list[Any]) -> str:

@@ -60,6 +60,7 @@ from .interfaces import (
     require_finished,
     rolled_back_error,
 )
+from .patched_payloads import PATCH_FROM_BYTES
 from .redis_pool import FairPool
 from .redis_register import RedisRegister
 from .redis_room import room_for_claim, room_for_write
@@ -102,6 +103,7 @@ _NEVER = 1e15
 class RedisStore:
     """A `Store` in Redis. The module docstring lists the limits of its durability."""
 
+    patches_payloads_from = PATCH_FROM_BYTES
     guards_floor = False
 
     def __init__(self, address: str, connections: int = CONNECTIONS) -> None:
@@ -266,8 +268,7 @@ class RedisStore:
             str(write.schema),
             "" if write.due is None else repr(write.due),
             write.id,
-            "0" if write.payload is None else "1",
-            write.payload or b"",
+            *scripts.payload_arguments(write.payload),
         ]
         keys = [scripts.ID, scripts.CLOCK, scripts.STATE + write.id, scripts.DUE, scripts.REPLIES + write.id]
         for one in write.replies:

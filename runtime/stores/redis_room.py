@@ -31,7 +31,10 @@ _IF_IT_SHRINKS = f"""do
     local value = redis.call('HMGET', key, field)[1]
     return value and #field + #value or 0
   end
-  local growth = (ARGV[9] == '1' and #'payload' + #ARGV[10] or 0) - size(KEYS[3], 'payload')
+  local growth = #ARGV[10] - (ARGV[9]:match('(%d+) of') or 0)  -- that of a patch
+  if ARGV[9] == '0' or ARGV[9] == '1' then
+    growth = (ARGV[9] == '1' and #'payload' + #ARGV[10] or 0) - size(KEYS[3], 'payload')
+  end
   local first_item = 11 + 3 * REPLIES
   for at = 11, first_item - 1, 3 do growth = growth + #ARGV[at] + #ARGV[at + 1] end
   for at = first_item, #ARGV, 3 do

@@ -19,6 +19,8 @@ References:
 
 from __future__ import annotations
 
+from .patched_payloads import PatchedPayload
+
 __all__ = [
     "CLAIM",
     "CLOCK",
@@ -54,6 +56,7 @@ __all__ = [
     "WRITE",
     "WRITE_ENTRIES",
     "WRITE_ITEMS",
+    "payload_arguments",
     "reply_key",
 ]
 
@@ -145,8 +148,17 @@ if ARGV[9] == '0' then
   local old = redis.call('HMGET', row, 'payload')[1]
   step({'HDEL', row, 'payload'}, old and {'HSET', row, 'payload', old})
   step({'HSET', row, 'ver', ARGV[4], 'op_id', ARGV[5], 'schema', ARGV[6]})
+elseif ARGV[9] == '=' then
+  step({'HSET', row, 'ver', ARGV[4], 'op_id', ARGV[5], 'schema', ARGV[6]})
 else
-  step({'HSET', row, 'ver', ARGV[4], 'op_id', ARGV[5], 'schema', ARGV[6], 'payload', ARGV[10]})
+  local payload = ARGV[10]
+  if ARGV[9] ~= '1' then
+    local replaced, stored_size = ARGV[9]:match('(%d+) of (%d+)')
+    local old = redis.call('HMGET', row, 'payload')[1]
+    if not old or #old ~= tonumber(stored_size) then return 0 end
+    payload = payload .. old:sub(replaced + 1)
+  end
+  step({'HSET', row, 'ver', ARGV[4], 'op_id', ARGV[5], 'schema', ARGV[6], 'payload', payload})
 end
 for at = 1, #steps do
   local answer = redis.pcall(unpack(steps[at]))
@@ -174,8 +186,8 @@ WRITE = _BEGIN_WRITE + _END_WRITE
 
 `KEYS`: id, clock, row, reminder index, reply index, and one key per reply.
 
-`ARGV`: store id, highest count seen, expected version, new version, op_id, schema, due time or "", row id, whether
-there is a payload (1 or 0), payload, and each reply's name, value and expiry time in Unix milliseconds.
+`ARGV`: store id, highest count seen, expected version, new version, op_id, schema, due time or "", row id, the two
+`payload_arguments`, and each reply's name, value and expiry time in Unix milliseconds.
 """
 
 WRITE_ITEMS = _BEGIN_WRITE + _CHANGE_ITEMS.replace("PAIRS", "1") + _END_WRITE
@@ -365,6 +377,17 @@ redis.call('SET', KEYS[1], ARGV[2])
 return {1, found}
 """
 """Read a register, and replace its value. `KEYS`: the register. `ARGV`: the expected and the new value, or ""."""
+
+
+def payload_arguments(payload: bytes | None) -> tuple[str, bytes]:
+    """Return what `WRITE` is to do with the row's payload, and the bytes that it needs for that."""
+    if payload is None:
+        return "0", b""
+    if type(payload) is not PatchedPayload:
+        return "1", payload
+    if payload.is_unchanged:
+        return "=", b""
+    return f"{payload.replaced} of {payload.stored_size}", payload.prefix
 
 
 def reply_key(row: str, key: str) -> str:

@@ -11,6 +11,7 @@ import contextlib
 import functools
 import json
 import os
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextvars import Context
 from dataclasses import replace
@@ -42,6 +43,7 @@ from ...stores import (
     with_listing,
 )
 from ...stores.opting_in import not_own
+from ...stores.patched_payloads import smallest_patched_payload
 from ...stores.plain_writes import fitted
 from ...stores.transactions import TransactionStore, with_transactions
 from ..rows.class_names import by_value_class, stored_name
@@ -114,6 +116,8 @@ class NodeStore:
         """The id of the store, once it has been opened."""
         self.begin: Callable[[Write, Told[Written]], None] | None = None
         """Starts a write without a task, if the store is a `PromptStore`. The caller reports the outcome."""
+        self.patches_from = sys.maxsize
+        """The size of the smallest payload that the open store wants as a `PatchedPayload`."""
         self.on_opened: Callable[[str], None] = lambda store_id: None
         """Called with the id of the opened store, or with "" if it is not the cluster's store."""
         self.failures = StoreFailures(lambda: self.successes)
@@ -243,6 +247,7 @@ class NodeStore:
                 await self._begin_uses(self._made)
                 self.store_id = store_id
                 self.begin = getattr(self._made, "begin", None)
+                self.patches_from = smallest_patched_payload(self._made)
                 self._read_replies = None if not_own(self._made, ["replies"]) else cast("Any", self._made).replies
                 is_new = getattr(self._made, "is_new", None)
                 self._log.info("the store is open", store=self._made.name, id=self.store_id, new=is_new)

@@ -19,6 +19,7 @@ from ringcast.errors import CodecError
 from ...codec.cached_values import Place, cached_places, remove_cached
 from ...codec.records import derives
 from ...codec.reuse import KeptRecords, ReusingCodec
+from ...stores.patched_payloads import PatchedPayload
 from .comparison import encodes_to
 from .reminder_table import NO_REMINDERS, Reminder, ReminderTable
 
@@ -38,6 +39,7 @@ _HEADED_TEXT = b"3, which needs a newer ringcast: it has stored collections or u
 _HEADED = bytes([0x93, 0xD9, len(_HEADED_TEXT)]) + _HEADED_TEXT + b"\xc6"
 _RUNS_TEXT = b"4, which needs a newer ringcast: it has runs of resumable handlers".ljust(len(_HEADED_TEXT))
 _HEADED_WITH_RUNS = _HEADED.replace(_HEADED_TEXT, _RUNS_TEXT)
+_HEAD_START = len(_HEADED) + 4  # after the head's length
 _NIL = b"\xc0"
 
 
@@ -51,9 +53,28 @@ def split_head(payload: bytes | None) -> tuple[bytes | None, bytes | None]:
     """Return the arguments with which `with_head` made a payload; for any other, the payload and None."""
     if payload is None or not payload.startswith((_HEADED, _HEADED_WITH_RUNS)):
         return payload, None
-    start = len(_HEADED) + 4
-    end = start + int.from_bytes(payload[len(_HEADED) : start], "big")
-    return None if payload[end:] == _NIL else payload[end:], payload[start:end]
+    end = _end_of_head(payload)
+    return None if payload[end:] == _NIL else payload[end:], payload[_HEAD_START:end]
+
+
+def _end_of_head(payload: bytes) -> int:
+    """Return where the state begins in a payload, which is 0 if it has no head."""
+    if not payload.startswith((_HEADED, _HEADED_WITH_RUNS)):
+        return 0
+    return _HEAD_START + int.from_bytes(payload[len(_HEADED) : _HEAD_START], "big")
+
+
+def as_patch_of(stored: bytes, payload: bytes) -> bytes:
+    """Return a payload as a `PatchedPayload` if at most its head differs from the stored one, and else as it is."""
+    if payload == stored:
+        is_marked = type(payload) is PatchedPayload and payload.is_unchanged
+        return payload if is_marked else PatchedPayload(payload)
+    old_end = _end_of_head(stored)
+    new_end = _end_of_head(payload)
+    state = memoryview(payload)[new_end:]
+    if len(state) == len(stored) - old_end and stored.endswith(state):
+        return PatchedPayload.with_prefix(payload, new_end, replaced=old_end)
+    return payload
 
 
 def is_headless(payload: bytes | None) -> bool:

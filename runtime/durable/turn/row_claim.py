@@ -20,7 +20,7 @@ from ....actors.stored import declared_in
 from ...activation.messages.idempotency import REMEMBERED_MAX
 from ...activation.tracer import NO_SPAN
 from ...stores import Claimed, Reply, Write, Written
-from ..rows.row_format import is_only_head, split_head
+from ..rows.row_format import as_patch_of, is_only_head, split_head
 from ..rows.row_items import AT_ONCE, RESERVED, RowItems
 from .recent_replies import KEEP_ROUND, RecentReplies
 from .write_carrier import NotCommitted, WriteCarrier
@@ -37,6 +37,14 @@ VIEW_WAIT = 1.0
 
 REPAIRS_LOST_MAX = 3
 """How often a row is claimed again at once because a feature has found it changed."""
+
+
+def _patched(write: Write, stored: bytes) -> Write:
+    """Return a write whose payload tells the store what it can keep of the `stored` one, if anything."""
+    if write.payload is None:
+        return write
+    payload = as_patch_of(stored, write.payload)
+    return write if payload is write.payload else write._replace(payload=payload)
 
 
 class RowClaim:
@@ -59,6 +67,7 @@ class RowClaim:
         "_plain_name",
         "_recent",
         "_replies_since_prune",
+        "_stored_payload",
         "is_claiming",
         "is_new",
         "is_stale",
@@ -79,6 +88,8 @@ class RowClaim:
         self._replies_since_prune = KEEP_ROUND
         """Replies stored since old ones were last pruned. An activation's first reply triggers a pruning."""
         self._recent: RecentReplies | None = None
+        self._stored_payload: bytes | None = None
+        """The row's payload at `version`, if this claim has written it and the store wants patches of one so large."""
         self.last_write: Write | None = None
         self.writer: NodeStore | WriteCarrier = cell.store
 
@@ -95,6 +106,7 @@ class RowClaim:
         while (released := store.held_rows.get(self._plain_name)) is not None:
             await released.wait()
         self.is_claiming, self._recent, self.last_write = True, None, None
+        self._stored_payload = None
         store.paced += 1
         failures = store.failures.count
         try:
@@ -197,16 +209,17 @@ class RowClaim:
         write = Write(self.name, self.version, op_id, state.row_format.schema, payload, None, replies, keep, items)
         for participant in cell.participants:
             write = participant.add_to(write, packed)
-        if (row_items := cell.items) is None:
-            return write
-        due, items = AT_ONCE if row_items.has_work else write.due, (*write.items, *row_items.changes.items())
-        return write._replace(payload=row_items.payload(write.payload), due=due, items=items)
+        if (row_items := cell.items) is not None:
+            due, items = AT_ONCE if row_items.has_work else write.due, (*write.items, *row_items.changes.items())
+            write = write._replace(payload=row_items.payload(write.payload), due=due, items=items)
+        return write if self._stored_payload is None else _patched(write, self._stored_payload)
 
     def next_write_like(self, last: Write, items: ItemChanges) -> Write:
         """Return a write that repeats the payload and the due time of the last, with other items."""
         self.operation += 1
         op_id = self.operation.to_bytes(16, "big")
-        return Write(self.name, self.version, op_id, last.schema, last.payload, last.due, (), None, items)
+        write = Write(self.name, self.version, op_id, last.schema, last.payload, last.due, (), None, items)
+        return write if self._stored_payload is None else _patched(write, self._stored_payload)
 
     def too_large(self, size: int) -> StoreError:
         """Return the error for a payload above the limit."""
@@ -253,6 +266,8 @@ class RowClaim:
     def committed(self, write: Write) -> None:
         """Note that the store has taken a write."""
         self.version += 1
+        payload = write.payload
+        self._stored_payload = payload if payload and len(payload) >= self._cell.store.patches_from else None
         if write.replies:
             self._recent = self._recent or RecentReplies()
             self._recent.add(write.replies)

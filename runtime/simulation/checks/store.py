@@ -48,6 +48,8 @@ HEALTHY = Weather(delay=0.0)
 class SimulatedStore(MemoryStore):
     """A `Store` with injected faults, which all nodes of a simulation share."""
 
+    patches_payloads_from = 1  # simulated states are small, and their patches must meet the faults too
+
     def __init__(self, world: World, seed: int | str, weather: Weather | None = None) -> None:
         """Create an empty store, by default with short delays and no faults."""
         super().__init__("simulated")

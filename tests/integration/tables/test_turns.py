@@ -161,6 +161,25 @@ async def test_rows_state_replies_items_and_messages_are_one_commit(library: str
 
 
 @each_library
+async def test_a_large_state_that_a_turn_leaves_alone_stays_whole(library: str, database: Database) -> None:
+    async def grow(ledger: Ledger, session: Any) -> None:
+        ledger.state.extend(range(2000))
+
+    async def add_only_a_line(ledger: Ledger, session: Any) -> None:
+        await ledger.lines.append(ledger.state.pop())
+
+    async with shop(library, database) as node:
+        ledger = node.ref(Ledger, "ann")
+        scripts[:] = [grow, add_only_a_line]
+        await ledger.book(1)
+        await ledger.book_only_a_row(2)
+        await ledger.book(3)
+        await ledger.book_in_a_step(4)
+        assert await node.read(ledger) == [1, *range(2000)]
+        assert await database.numbers("ann") == [1, 2, 3, 4]
+
+
+@each_library
 async def test_a_fenced_turn_commits_no_rows_even_if_its_state_is_unchanged(library: str, database: Database) -> None:
     async with shop(library, database) as node:
         ledger = node.ref(Ledger, "ann")

@@ -25,6 +25,7 @@ class Proxy:
         """Create a proxy for a server on the loopback interface."""
         self.cut = Cut.NOWHERE
         self.cuts = 0
+        self.request_bytes = 0
         self.port = 0
         self.server_port = port
         """The port that new connections are forwarded to."""
@@ -68,6 +69,8 @@ class Proxy:
                 self.cut = Cut.NOWHERE
                 self.cuts += 1
                 return
+            if here is Cut.REQUEST:
+                self.request_bytes += len(data)
             if here is Cut.REQUEST and self.change[0]:
                 data = data.replace(*self.change)
             writer.write(data)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from ringcast import CallError, ConfigError, DurableActor, Node, StoreError
-from ringcast.runtime.stores import store_at
+from ringcast.stores import Claim, PatchedPayload, Write, commit, store_at
 from tests.servers import Server, free_port, redis_server
 from tests.unit.runtime.stores.test_postgresql_login import certificate
 from tests.unit.runtime.stores.test_redis import asking, claimed, opened, refused
@@ -103,6 +103,20 @@ async def test_states_and_dicts_of_a_full_server_shrink_and_do_not_grow(server: 
             await files.set("a", os.urandom(2000))
         await files.pop("a")
         assert await files.get("a") is None
+
+
+async def test_a_full_server_takes_a_patch_only_if_the_row_does_not_grow(server: Server) -> None:
+    store = store_at(server.address)
+    await store.open()
+    await store.claim(Claim("a", "one", 1, "node"))
+    await store.write(Write("a", 1, os.urandom(16), 1, b"long state"))
+    fill_up(server)
+    for ver, patch in enumerate([PatchedPayload(b"long state"), PatchedPayload.with_prefix(b"a state", 1, 4)], 2):
+        await commit(store, Write("a", ver, os.urandom(16), 1, patch), 1)
+    for patch in (PatchedPayload(b"a state"), PatchedPayload.with_prefix(b"the state", 3, 1)):
+        with pytest.raises(StoreError, match="memory is full"):
+            await store.write(Write("a", 4, os.urandom(16), 1, patch, items=(("b", b""),)))
+    await store.close()
 
 
 async def test_addresses_that_hosts_hand_out(tmp_path: Path) -> None:
