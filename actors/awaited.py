@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import inspect
 import sys
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar, cast
+
+from ringcast.interpreter.event_loop import mark_for_asyncio
 
 from .turn import current_turn
 
@@ -27,5 +28,5 @@ def awaited(method: F) -> F:
     if sys.version_info >= (3, 12):  # mocks with a spec look for this mark
         inspect.markcoroutinefunction(call)
     else:
-        vars(call)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
+        mark_for_asyncio(call)
     return cast(F, call)

@@ -12,9 +12,10 @@ from collections.abc import Collection
 from types import FunctionType, MethodType
 from typing import Any
 
+from ringcast.interpreter.code_objects import closure_of
+
 from .actor import Actor, ActorType
 from .messages import Message
-from .methods import closure_of
 
 _DEPTH_MAX = 6
 

@@ -10,12 +10,14 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
-import traceback
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
 from itertools import islice
-from types import CodeType, FunctionType, MethodType
+from types import FunctionType, MethodType
 from typing import Any
+
+from ringcast.interpreter.code_objects import closure_of, names_and_texts_in, written_name
+from ringcast.interpreter.frames import codes_passed_by
 
 from .messages import HandlerOptions
 from .signatures import signature
@@ -90,7 +92,7 @@ def stand_in(value: Any, *, streams: bool) -> Callable[..., Any]:
 
 def is_binding_error(name: str, function: Callable[..., Any] | None, error: TypeError) -> bool:
     """Return whether an error, caught where a handler was called, means that the arguments did not fit."""
-    codes = [frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__)]
+    codes = codes_passed_by(error)
     if len(codes) <= 1 or function is None:
         return len(codes) == 1
     inner = _written(name, function)
@@ -107,25 +109,11 @@ def _written(name: str, function: Callable[..., Any]) -> Any:
     return found[0]
 
 
-def closure_of(function: FunctionType) -> Iterator[Any]:
-    """Yield the values of a function's free variables."""
-    for cell in function.__closure__ or ():
-        with contextlib.suppress(ValueError):  # the variable is not assigned yet
-            yield cell.cell_contents
-
-
 def words_in(value: object) -> Iterator[str]:
-    """Yield the names and texts in a method, its decorators and its inner functions."""
+    """Return the names and texts in a method, its decorators and its inner functions."""
     layers = _layers("", value)
     held = [*layers, *(one for layer in layers for one in _held_by(layer))]
-    found: list[Any] = [one.__code__ for one in held if type(one) is FunctionType]
-    for one in found:  # grows while it is read
-        if isinstance(one, CodeType):
-            found += (*one.co_names, *one.co_consts)
-        elif isinstance(one, tuple):
-            found += one  # pyright: ignore[reportUnknownArgumentType]
-        elif isinstance(one, str):
-            yield one
+    return names_and_texts_in(one.__code__ for one in held if type(one) is FunctionType)
 
 
 def _is_async(layer: Any) -> bool:
@@ -151,7 +139,7 @@ def _unfit_decorator(layers: list[Any]) -> str | None:
                 "is a plain function: the decorator functools.cache or lru_cache keeps its coroutine, which can be "
                 "awaited only once. Keep the results in an attribute instead"
             )
-        if type(layer) is FunctionType and layer.__code__.co_qualname.startswith("asynccontextmanager."):
+        if type(layer) is FunctionType and written_name(layer).startswith("asynccontextmanager."):
             return "has the decorator asynccontextmanager, and a context manager cannot be a reply: make it private"
     return None
 

@@ -11,8 +11,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from types import CodeType
 from typing import Any, TypeVar, Unpack, cast
+
+from ringcast.interpreter.code_objects import names_in
 
 from .actor import Actor, ClassKeywords
 from .messages import handler
@@ -134,14 +135,10 @@ def supervisor_of(cls: type[Any]) -> type[Supervisor] | None:
         supervisors += supervisor.__subclasses__()
         children = supervisor.children
         if inspect.isfunction(children) and any(
-            children.__globals__.get(name) is cls for name in _names_in(children.__code__)
+            children.__globals__.get(name) is cls for name in names_in(children.__code__)
         ):
             return supervisor
     return None
-
-
-def _names_in(code: CodeType) -> set[str]:
-    return set(code.co_names).union(*(_names_in(inner) for inner in code.co_consts if isinstance(inner, CodeType)))
 
 
 def specs_of(supervisor: Supervisor, names: set[str]) -> Iterator[ChildSpec]:

@@ -24,6 +24,8 @@ from typing import (
     overload,
 )
 
+from ringcast.interpreter.standard_library import is_protocol
+
 from .dicts import SchemaOptions
 from .queues import FailedItem
 from .shared import SharedAccess, checked_name
@@ -191,7 +193,7 @@ def classes_of(annotation: Any) -> tuple[type[Any], ...]:
         raise TypeError(
             f"expected the type of its messages or values, such as Payment or dict, not {annotation!r:.100}"
         )
-    if annotation is Any or getattr(cls, "_is_protocol", False):
+    if annotation is Any or is_protocol(cls):
         return (object,)
     return (dict,) if _is_typed_dict(cls) else (float, int) if cls is float else (cls,)
 

@@ -15,6 +15,7 @@ import asyncio
 import contextlib
 from collections.abc import Iterator
 
+from .interpreter.event_loop import shadow_method, unshadow_method
 from .system.clocks import boot_time, monotonic, unix_time
 
 __all__ = ["boot_time", "keep_real_time", "monotonic", "real_time", "unix_time"]
@@ -26,7 +27,7 @@ def keep_real_time(loop: asyncio.AbstractEventLoop) -> None:
     A loop that has a clock of its own, such as uvloop's or a virtual one, is left alone.
     """
     if getattr(loop.time, "__func__", None) is asyncio.BaseEventLoop.time:
-        vars(loop)["time"] = monotonic
+        shadow_method(loop, "time", monotonic)
 
 
 _users: list[asyncio.AbstractEventLoop] = []
@@ -43,4 +44,4 @@ def real_time(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
     finally:
         _users.remove(loop)
         if loop not in _users and loop.time is monotonic:
-            del vars(loop)["time"]
+            unshadow_method(loop, "time")

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 from typing import Any
 
-from .gc_pacing import paced_collections
+from ringcast.interpreter.gc_pacing import paced_collections
+from ringcast.interpreter.memory import exempt_existing_objects
 
 __all__ = ["run"]
 
@@ -18,7 +18,7 @@ def run(main: Any) -> Any:
     them blocks the loop for tens of milliseconds, and large messages can trigger that scan repeatedly. Full collections
     that take long are spaced out, unless the program sets its own thresholds with `gc.set_threshold`.
     """
-    gc.freeze()
+    exempt_existing_objects()
     with paced_collections():
         return run_on_new_loop(main)
 

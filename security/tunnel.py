@@ -28,6 +28,8 @@ import ssl
 from collections.abc import Iterable
 from typing import Any, cast
 
+from ringcast.interpreter.standard_library import inner_tls_object
+
 __all__ = ["LINGER", "Tunnel"]
 
 LINGER = 1.0
@@ -73,7 +75,7 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
         super().__init__()
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server)
-        self._cipher: ssl.SSLObject = getattr(self._tls, "_sslobj", self._tls)
+        self._cipher = inner_tls_object(self._tls)
         """The C object to which `SSLObject.read` and `write` only delegate."""
         self.has_begun = False
         self._inside = inside

@@ -27,8 +27,8 @@ from types import FrameType
 from typing import Any
 
 from benchmarks.growth import svg
+from ringcast.interpreter.gc_pacing import paced_collections
 from ringcast.runtime.activation.tasks import handler_tasks
-from ringcast.runtime.gc_pacing import paced_collections
 from ringcast.runtime.routing import deadlines
 
 from .curves import CURVES, LIMIT, Curve

@@ -14,6 +14,8 @@ import sys
 from collections.abc import Generator
 from contextlib import contextmanager
 
+from ..interpreter.event_loop import shadow_method, unshadow_method
+
 __all__ = ["accepting_in_turns"]
 
 if sys.platform == "win32":
@@ -67,10 +69,10 @@ def accepting_in_turns() -> Generator[None]:
                     given.__class__ = _Listener
                 return create(*arguments, **options)
 
-            vars(loop)["create_server"] = create_server
+            shadow_method(loop, "create_server", create_server)
             try:
                 yield
             finally:
-                del vars(loop)["create_server"]
+                unshadow_method(loop, "create_server")
             return
     yield

@@ -26,7 +26,9 @@ import socket
 import threading
 import weakref
 from collections.abc import Collection, Iterable
-from typing import Any, Protocol, cast
+from typing import Protocol
+
+from ..interpreter.event_loop import descriptors_of, replace_kernel_object, selector_of
 
 __all__ = ["Inherited", "close_inherited", "close_inherited_loop", "leave_to_parent", "notify_after_fork"]
 
@@ -70,11 +72,7 @@ def close_inherited(descriptors: Iterable[int]) -> None:
 
 def close_inherited_loop(loop: asyncio.SelectorEventLoop) -> None:
     """Close the selector, the registered descriptors and the wakeup socket of a loop that the child never runs."""
-    inside: Any = loop
-    descriptors = [*inside._selector.get_map(), inside._csock.fileno()]
-    with contextlib.suppress(AttributeError, ValueError):  # `poll` has no descriptor, and a kqueue is closed
-        descriptors.append(inside._selector.fileno())
-    close_inherited(descriptors)
+    close_inherited(descriptors_of(loop))
 
 
 def leave_to_parent(loop: asyncio.AbstractEventLoop, port: int | None, peers: Collection[tuple[str, int]]) -> None:
@@ -89,16 +87,14 @@ def leave_to_parent(loop: asyncio.AbstractEventLoop, port: int | None, peers: Co
     if threading.current_thread() is threading.main_thread():
         signal.set_wakeup_fd(-1)  # otherwise the child's signals would be delivered to the parent's loop
     if isinstance(loop, asyncio.SelectorEventLoop):
-        _renew(cast("Any", loop)._selector)
+        _renew(selector_of(loop))
 
 
-def _renew(selector: Any) -> None:
+def _renew(selector: object) -> None:
     """Give a selector an empty kernel object, so that unregistering neither changes the parent's nor fails."""
     for name, kind in (("EpollSelector", "epoll"), ("KqueueSelector", "kqueue")):
         if getattr(selectors, name, None) in type(selector).__mro__:
-            with contextlib.suppress(OSError):
-                selector._selector.close()
-            selector._selector = getattr(select, kind)()
+            replace_kernel_object(selector, getattr(select, kind))
 
 
 def _sockets_between(port: int | None, peers: Collection[tuple[str, int]]) -> list[int]:

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import gc
 import os
 import pkgutil
 import select
@@ -24,6 +23,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping
 
+from ..interpreter.memory import exempt_existing_objects
 from . import process_groups
 from .child import INTERRUPTING, PIPES, Child, Ends, Entry, Exit, Parent, calling, in_background
 from .shared_files import allow_descriptors
@@ -166,7 +166,7 @@ def serve(descriptor: int, parent: int, fields: tuple[str, str, list[str]], fork
     remove = pkgutil.resolve_name(entry.remove)
     if forks:
         pkgutil.resolve_name(entry.work)
-        gc.freeze()  # collections in workers would copy the shared pages
+        exempt_existing_objects()  # collections in workers would copy the shared pages
     os.set_inheritable(descriptor, False)
     workers: dict[int, int] = {}
     wakeup, waker = socket.socketpair()

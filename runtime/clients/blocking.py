@@ -24,6 +24,7 @@ from types import TracebackType
 from typing import Any, Generic, NoReturn, ParamSpec, Self, TypeVar, cast, overload
 
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallTimeout, NodeStopped, Unreachable
+from ringcast.interpreter.event_loop import running_loop
 from ringcast.system.forks import notify_after_fork
 
 from ...actors.durable import DurableActor
@@ -344,7 +345,7 @@ class _Session:
 
     def run(self, work: Callable[[Client], Awaitable[R]], context: Context | None = None) -> R:
         """Await ``work(client)`` on the session's thread, in `context` or a copy of this one, and return the result."""
-        blocked = asyncio._get_running_loop()
+        blocked = running_loop()
         if blocked is self._thread.loop:
             raise RuntimeError("a blocking call was made while a reply was decoded, and would wait for itself")
         outcome = _Outcome()

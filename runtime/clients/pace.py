@@ -23,7 +23,6 @@ References:
 from __future__ import annotations
 
 import asyncio
-import gc
 import ssl
 from collections import deque
 from collections.abc import Callable
@@ -31,6 +30,7 @@ from time import thread_time
 from typing import Protocol, TypeVar
 
 from ringcast.clock import monotonic
+from ringcast.interpreter.memory import collections_since_full
 
 from ...security.tunnel import Tunnel
 from .handshakes import HandshakeWorker
@@ -171,11 +171,11 @@ class Pace:
             client.hold()
             asyncio.get_running_loop().call_later(wait, self.enter, client)
             return monotonic()
-        young, in_turns = gc.get_count()[-1], self._in_turns
+        young, in_turns = collections_since_full(), self._in_turns
         if client.step():
             self._enqueue(client)
         end = monotonic()
-        if end - now > LONG and gc.get_count()[-1] >= young:  # a lower count means that a full collection ran
+        if end - now > LONG and collections_since_full() >= young:  # a lower count means that a full collection ran
             took = thread_time() - zero - now - (self._in_turns - in_turns)
             if took > LONG:
                 quota.spend(took, end)

@@ -15,6 +15,8 @@ from itertools import repeat
 from types import MemberDescriptorType
 from typing import Any, cast
 
+from ringcast.interpreter.standard_library import GENERATED_GETSTATE
+
 from .checked_calls import call_class, changed_in, construct_checked, constructor_of, refuse_changed
 from .extensions import Code
 from .record_kind import (
@@ -31,7 +33,7 @@ from .record_kind import (
 from .unknown_fields import Fields, carried, unknown_fields
 
 _BUILT_IN = (int, float, complex, str, bytes, bytearray, tuple, list, dict, set, frozenset)
-_PLAIN_STATES = (object.__getstate__, getattr(dataclasses, "_dataclass_getstate", None))
+_PLAIN_STATES = (object.__getstate__, GENERATED_GETSTATE)
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any, cast
 
 from ringcast.errors import CodecError
+from ringcast.interpreter.standard_library import cached_members
 
 from ...actors.naming import wire_name
 from .extensions import Code
@@ -89,7 +90,7 @@ class EnumKind(RecordKind):
             except KeyError:
                 raise KeyError(f"{wire_name(cls)} has no member {content!r:.100} here") from None
         [value] = cast("list[object]", content) if isinstance(content, list) else [content]
-        known = cls._value2member_map_
+        known = cached_members(cls)
         if len(known) > COMBINATIONS_MAX and value not in known:
             # Python caches combinations permanently; newer versions cache even those with unknown bits.
             raise CodecError(f"more than {COMBINATIONS_MAX} combinations of {wire_name(cls)} have come")

@@ -19,6 +19,7 @@ from types import TracebackType
 from typing import Any, Protocol, cast
 
 from ringcast.errors import CallError, CodecError, RemoteError, RingcastError
+from ringcast.interpreter.frames import skip_modules
 
 from .decoder import Decoder
 from .error_parts import CAUSE, REMOTE_HEADING, EditedError, bare_parts, has_custom_reduce, own_notes
@@ -212,10 +213,7 @@ def _traceback(error: BaseException, node: str) -> str:
 
 def _skip_runtime_frames(raised: TracebackType | None) -> TracebackType | None:
     """Skip the runtime's frames before the handler's, which are uninformative and slow to format."""
-    frame = raised
-    while frame is not None and frame.tb_frame.f_globals.get("__name__", "").startswith(_RUNTIME_PREFIX):
-        frame = frame.tb_next
-    return frame or raised
+    return skip_modules(raised, _RUNTIME_PREFIX) or raised
 
 
 def _attach_traceback(error: BaseException, remote: str) -> BaseException:

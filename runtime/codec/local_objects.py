@@ -13,6 +13,8 @@ import types
 from dataclasses import dataclass
 from typing import Any
 
+from ringcast.interpreter.event_loop import is_unused
+
 _USE_ACTOR = "keep it in one actor, and pass a ref to that"
 
 _ASYNCIO = (asyncio.Lock, asyncio.Event, asyncio.Condition, asyncio.Semaphore, asyncio.Barrier, asyncio.Queue)
@@ -56,7 +58,4 @@ class WithOwnLocks:
 
 def is_unused_lock(value: Any) -> bool:
     """Return whether `value` is one of asyncio's locks or queues that nobody holds, and nobody has ever waited for."""
-    if not isinstance(value, _ASYNCIO):
-        return False
-    attributes = vars(value)
-    return not any(attributes.get(name) for name in ("_loop", "_locked", "_waiters", "_unfinished_tasks"))
+    return isinstance(value, _ASYNCIO) and is_unused(value)

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import enum
-import functools
 import operator
 import sys
 import weakref
 from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any, cast
+
+from ringcast.interpreter.memory import allocator
 
 from .checked_calls import Values, construct_checked, is_same
 from .extensions import Code
@@ -63,7 +64,8 @@ class StructKind(RecordKind):
                     struct = cls(**known)
             values = known
             if struct is None:
-                struct, values = _allocator()(cls, 0), known | self._defaults(known)
+                # msgspec refuses `object.__new__`, and each of its own ways to a first instance runs `__post_init__`.
+                struct, values = allocator()(cls, 0), known | self._defaults(known)
             for name, value in values.items():
                 self.assign(struct, name, value)
         return struct if len(known) == len(content) else self._with_unknown(struct, content)
@@ -94,18 +96,6 @@ class StructKind(RecordKind):
             if derives(default.__class__, "msgspec._core", "Factory"):
                 defaults[name] = default.factory()
         return defaults
-
-
-@functools.cache
-def _allocator() -> Callable[[type, int], object]:
-    """Return the function that makes an instance with unset fields, as ``object.__new__`` does for other classes.
-
-    msgspec refuses that one, and each of its own ways to a first instance runs ``__post_init__``.
-    """
-    import ctypes  # late: few programs need it
-
-    prototype = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.py_object, ctypes.c_ssize_t)
-    return prototype(("PyType_GenericAlloc", ctypes.pythonapi))
 
 
 def _content(value: Any) -> Fields:

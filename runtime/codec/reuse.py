@@ -17,7 +17,6 @@ kept with it. Otherwise a change between the two would be in the note and not in
 from __future__ import annotations
 
 import functools
-import gc
 import sys
 from collections.abc import Callable, Iterable
 from itertools import chain
@@ -25,6 +24,7 @@ from operator import is_
 from typing import Any, NamedTuple, cast
 
 from ringcast.errors import CodecError
+from ringcast.interpreter import memory
 
 from .codec import Codec
 from .copier import TIMES, has_fixed_zone
@@ -64,7 +64,7 @@ class _Kept(NamedTuple):
     def is_unchanged(self) -> bool:
         """Return whether the record still refers to the very same objects."""
         containers, referents, named, names, _, _ = self
-        now = gc.get_referents(*containers)
+        now = memory.referents(*containers)
         return len(now) == len(referents) and all(map(is_, now, referents)) and tuple(chain(*named)) == names
 
 
@@ -171,7 +171,7 @@ class ReusingCodec(Codec):
             names: Any = None
             if kind.__dictoffset__ and self._is_watched(kind):
                 vars(one)  # Python creates this dict at its first use, which changes what the record refers to
-            parts = gc.get_referents(one)
+            parts = memory.referents(one)
             if kind is dict and len(parts) >= len(one):
                 containers.append(one)
                 named += one, _END

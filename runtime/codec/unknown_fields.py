@@ -8,17 +8,18 @@ record. A field that has the name of a method is kept under a `HiddenName`.
 from __future__ import annotations
 
 import copy
-import dis
 import functools
 import inspect
 import sys
 import weakref
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from types import CodeType, FunctionType
+from types import FunctionType
 from typing import Any, NamedTuple, TypeVar
 
 from ringcast.errors import CodecError
+from ringcast.interpreter.instructions import attributes_assigned_by
+from ringcast.interpreter.memory import reference_count
 from ringcast.logger import get_logger
 
 from ...actors.methods import words_in
@@ -109,7 +110,7 @@ class _Table:
 
 
 def _references(entry: tuple[object, Fields]) -> int:
-    return sys.getrefcount(entry[0])
+    return reference_count(entry[0])
 
 
 _table = _Table()
@@ -260,12 +261,4 @@ def _names_in(cls: type) -> Iterator[str]:
                 yield name
             for function in (member.fget, member.fset) if issubclass(kind, property) else (member,):
                 if isinstance(function, FunctionType):
-                    yield from _assigned_by(inspect.unwrap(function))
-
-
-def _assigned_by(function: object) -> Iterator[str]:
-    code: object = getattr(function, "__code__", None)
-    if isinstance(code, CodeType):
-        yield from (step.argval for step in dis.get_instructions(code) if step.opname == "STORE_ATTR")
-        if not {"__setattr__", "setattr", "__dict__", "vars"}.isdisjoint(code.co_names):  # as a frozen class must
-            yield from (constant for constant in code.co_consts if isinstance(constant, str))
+                    yield from attributes_assigned_by(inspect.unwrap(function))

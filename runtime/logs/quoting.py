@@ -11,6 +11,8 @@ import traceback
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TextIO, cast
 
+from ringcast.interpreter.standard_library import change_message
+
 from .printable import MARK, on_lines, on_one_line
 
 if TYPE_CHECKING:
@@ -82,7 +84,7 @@ def print_traceback(out: TextIO, raised: Any) -> None:
 
 def _quote_texts(one: Any) -> None:
     """Escape the text of a `TracebackException` in place; the class has no hook for this."""
-    one._str = on_lines(one._str)
+    change_message(one, on_lines)
     if sys.version_info >= (3, 13):
         one.exc_type_qualname = one.exc_type_qualname and on_one_line(one.exc_type_qualname)
         one.exc_type_module = on_one_line(str(one.exc_type_module))

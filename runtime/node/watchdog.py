@@ -18,27 +18,26 @@ from __future__ import annotations
 import asyncio
 import builtins
 import contextlib
-import gc
-import sys
 import threading
-import traceback
 from collections import deque
 from collections.abc import Callable
-from functools import partial
-from operator import call
 from time import process_time
-from types import FrameType
-from typing import NamedTuple, TypeVar, cast
+from typing import NamedTuple
 
 from ringcast.clock import monotonic
+from ringcast.interpreter.frames import (
+    format_frames,
+    frames_of_thread,
+    function_of,
+    is_application,
+    package_of,
+    place_of,
+)
 from ringcast.logger import get_logger
 from ringcast.repeated_lines import repeated_lines
 
 from ...discovery.threads import TickThread
-from ..reports.frames import is_application, place_of
 from .gil_sharing import GilSharing
-
-T = TypeVar("T")
 
 BEAT = 0.25
 """Seconds between heartbeats, and between checks."""
@@ -46,7 +45,6 @@ BEAT = 0.25
 RECENT = 60.0
 """Seconds that `Watchdog.longest_stall` looks back."""
 
-_FRAMES_MAX = 10_000
 
 _PROMPTS = frozenset({("pdb", "interaction"), ("pudb", "interaction"), ("pydevd", "do_wait_suspend")})
 """The package and function in which a debugger waits for its user. ipdb uses pdb; PyCharm and debugpy use pydevd."""
@@ -111,27 +109,14 @@ class Watchdog:
         lag = self._lag(monotonic())
         return self._describe(lag) if lag >= BEAT else None
 
-    def _frames(self) -> list[FrameType]:
-        """Return the loop's frames, innermost first. Its thread runs on meanwhile."""
-        frames: list[FrameType] = []
-        frame: object = _uncollected(sys._current_frames).get(self._watched)
-        while isinstance(frame, FrameType) and len(frames) < _FRAMES_MAX:
-            frames.append(frame)
-            frame = _uncollected(partial(getattr, frame, "f_back"))
-        return frames
-
     def _describe(self, seconds: float) -> Stall:
-        if not (frames := self._frames()):
+        if not (frames := frames_of_thread(self._watched)):
             return Stall(seconds, "unknown", "unknown")
-        innermost = traceback.StackSummary.extract((frame, frame.f_lineno) for frame in reversed(frames[:8]))
-        return Stall(seconds, place_of(next(filter(is_application, frames), frames[0])), "".join(innermost.format()))
+        return Stall(seconds, place_of(next(filter(is_application, frames), frames[0])), format_frames(frames[:8]))
 
     def _is_at_breakpoint(self) -> bool:
         with self._survival:
-            return any(
-                (str(frame.f_globals.get("__name__")).partition(".")[0], frame.f_code.co_name) in _PROMPTS
-                for frame in self._frames()
-            )
+            return any((package_of(frame), function_of(frame)) in _PROMPTS for frame in frames_of_thread(self._watched))
         return False
 
     def _lag(self, now: float) -> float:
@@ -193,22 +178,6 @@ class Watchdog:
             where=stall.at,
             stack=stall.stack,
         )
-
-
-def _uncollected(read: Callable[[], T]) -> T:
-    """Call a function of C that makes frame objects, without a garbage collection.
-
-    Python 3.11 collects while it allocates such an object. A finalizer can then let the other thread leave the frame,
-    and the process crashes. The three calls run as one, so that no other thread sees the collector disabled.
-    """
-    if sys.version_info >= (3, 12) or not gc.isenabled():
-        return read()
-    steps: list[Callable[[], object]] = [gc.disable, read, gc.enable]
-    try:
-        return cast("T", list(map(call, steps))[1])
-    except BaseException:
-        gc.enable()
-        raise
 
 
 class _Survival:

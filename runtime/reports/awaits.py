@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import gc
-from collections.abc import Iterator
-from types import FrameType
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
+from ringcast.interpreter.awaiting import futures_behind, suspended_at
 
 from ..activation.tasks.runner import resumed
 from ..links.calls import Call
 from ..routing.node_calls import SYSTEM
-from .frames import is_application, place_of
 from .shapes import Activity, Awaited
 
 if TYPE_CHECKING:
@@ -29,9 +26,11 @@ def activities(cell: Cell) -> list[Activity]:
     if cell.current is not None and cell.is_saving:
         turns.append((cell.current.message.name, cell.since, "the save of its state"))
     elif cell.current is not None and cell.task is not None:
-        turns.append((cell.current.message.name, cell.since, _line(_running_task(cell).get_coro())))
+        turns.append(
+            (cell.current.message.name, cell.since, suspended_at(_running_task(cell).get_coro(), resumed.__code__))
+        )
     for envelope, task, since, _ in list(cell.side_turns)[:LISTED_MAX]:
-        turns.append((envelope.message.name, since, _line(task.get_coro())))
+        turns.append((envelope.message.name, since, suspended_at(task.get_coro(), resumed.__code__)))
     return [{"method": method, "seconds": round(now - since, 3), "at": at} for method, since, at in turns]
 
 
@@ -70,28 +69,5 @@ def _calls(futures: list[Any]) -> set[Call]:
             if not future.done() and future.route.kind.name != SYSTEM:
                 calls.add(future)
         elif future is not None:
-            futures += [getattr(future, "_fut_waiter", None), *getattr(future, "_children", ())]
+            futures += futures_behind(future)
     return calls
-
-
-def _line(coroutine: object) -> str | None:
-    """Return the innermost ``file:line`` in the handler's own file at which a chain of coroutines is suspended."""
-    frames = [frame for frame in _frames(coroutine) if is_application(frame)]
-    own = [frame for frame in frames if frame.f_code.co_filename == frames[0].f_code.co_filename]
-    return place_of(own[-1]) if own else None
-
-
-def _frames(link: object) -> Iterator[FrameType]:
-    while link is not None:
-        if type(link).__name__ in ("async_generator_asend", "coroutine_wrapper"):  # these expose no attributes
-            link = gc.get_referents(link)[0]
-        if (frame := _first(link, "cr_frame", "gi_frame", "ag_frame")) is not None:
-            yield frame
-            if frame.f_code is resumed.__code__:  # it drives its coroutine by hand
-                link = frame.f_locals["steps"]
-                continue
-        link = _first(link, "cr_await", "gi_yieldfrom", "ag_await")
-
-
-def _first(value: object, *names: str) -> Any:
-    return next((getattr(value, name) for name in names if hasattr(value, name)), None)

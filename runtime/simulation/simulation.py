@@ -25,7 +25,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import gc
 import sys
 import time
 import traceback
@@ -38,6 +37,7 @@ from hashlib import sha256
 from typing import Any, Protocol, TypeVar
 
 from ringcast.errors import ConfigError
+from ringcast.interpreter.memory import collect_garbage, pause_collections
 
 from ...discovery.agreement.generation import GenerationState
 from ...discovery.agreement.quorum import is_quorum
@@ -246,12 +246,9 @@ class Simulation:
             AssertionError: If a check fails or an exception was not caught.
         """
         substitutes.claim()
-        was_collecting = gc.isenabled()
         # Garbage collection runs finalizers at times that the seed does not determine. So collect only once, at the
         # end, and only objects that the simulation has created.
-        gc.disable()
-        gc.collect()
-        gc.freeze()
+        resume_collections = pause_collections()
         try:
             self._substitutes.install()
             bench = self._story.boot()
@@ -267,9 +264,7 @@ class Simulation:
         finally:
             self._substitutes.remove()
             substitutes.release()
-            gc.unfreeze()
-            if was_collecting:
-                gc.enable()
+            resume_collections()
         try:
             result = task.result()
             for observer in self.observers:
@@ -305,7 +300,7 @@ class Simulation:
                 machine.former.clear()
             self.ether.listeners.clear()
             self.world.forget()
-            gc.collect()
+            collect_garbage()
 
     def digest(self) -> str:
         """Return the hash of the trace; identical runs have the same hash."""

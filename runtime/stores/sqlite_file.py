@@ -31,6 +31,7 @@ from typing import TypeVar
 
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, StoreError
+from ringcast.interpreter.memory import never_free
 from ringcast.system.files import read_at
 
 from .interfaces import Write, Written
@@ -150,9 +151,7 @@ class SQLiteFile:
         if self._is_fit_to_close():
             self._connection.close()
         else:
-            import ctypes  # slow to import and rarely needed
-
-            ctypes.pythonapi.Py_IncRef(ctypes.py_object(self._connection))
+            never_free(self._connection)
 
     def _is_fit_to_close(self) -> bool:
         if self._guard is None:

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypedDict, TypeVar, Unpack, overload
 
 from ringcast.errors import NOT_SENT, MailboxFull
+from ringcast.interpreter.event_loop import running_loop
 
 from .dispatcher import Dispatcher
 from .executor import TaskExecutor
@@ -232,7 +233,7 @@ class TaskMethods:
 
     def _on_loop(self) -> Dispatcher:
         dispatcher = self._task_dispatcher()
-        if asyncio._get_running_loop() is not dispatcher.loop:
+        if running_loop() is not dispatcher.loop:
             raise RuntimeError("tasks are submitted on the node's event loop; other threads use node.executor()")
         return dispatcher
 

@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Protocol
 
+from ringcast.interpreter.event_loop import running_loop
+
 from .jobs import Classes, Group, Job, Payload, Sink, Span, TaskOptions
 from .kept import Kept
 
@@ -83,5 +85,5 @@ class Dispatcher(Protocol):
 
 def refuse_on_loop(dispatcher: Dispatcher, what: str, instead: str) -> None:
     """Raise `RuntimeError` if the caller, which is about to block, runs on the dispatcher's event loop."""
-    if asyncio._get_running_loop() is dispatcher.loop:
+    if running_loop() is dispatcher.loop:
         raise RuntimeError(f"{what} would block the node's own event loop, and so wait for itself: use {instead}")

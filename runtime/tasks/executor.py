@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import concurrent.futures
 import contextlib
 import logging
@@ -13,6 +12,7 @@ from typing import Any, ParamSpec, Self, TypeVar
 
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, NodeStopped
+from ringcast.interpreter.event_loop import running_loop
 
 from .blocking_map import BlockingMap
 from .dispatcher import Dispatcher, refuse_on_loop
@@ -103,7 +103,7 @@ class TaskFuture(concurrent.futures.Future[R]):
         self._executor._dispatcher.cancel(self)
 
     def _check_waiting(self, timeout: float | None) -> None:
-        if asyncio._get_running_loop() is not None and timeout != 0 and not self.done():
+        if running_loop() is not None and timeout != 0 and not self.done():
             refuse_on_loop(self._executor._dispatcher, "result()", "`await asyncio.wrap_future(future)`")
 
 
@@ -263,7 +263,7 @@ class TaskExecutor(concurrent.futures.Executor):
     def _finish(self, is_in_background: bool) -> None:
         errors = [unfinished.finish(is_in_background=is_in_background) for unfinished in list(self._maps)]
         with self._emptied:
-            if asyncio._get_running_loop() is not self._dispatcher.loop:
+            if running_loop() is not self._dispatcher.loop:
                 self._emptied.wait_for(lambda: not self._futures)
         if (group := self._group) is not None and group.name:
             self._post(lambda: self._dispatcher.disband(group))
@@ -272,7 +272,7 @@ class TaskExecutor(concurrent.futures.Executor):
 
     def _let_idle_workers_begin(self) -> None:
         """Give the loop two turns: one queues the submitted tasks, and one hands them to this node's free workers."""
-        if asyncio._get_running_loop() is not self._dispatcher.loop:
+        if running_loop() is not self._dispatcher.loop:
             turned = threading.Event()
             self._post(lambda: self._post(turned.set))
             turned.wait(TURN_SECONDS)

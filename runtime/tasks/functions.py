@@ -6,12 +6,13 @@ import contextlib
 import functools
 import os
 import sys
-import zlib
 from collections.abc import Iterable, Iterator
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any, cast
 
 import cloudpickle
+
+from ringcast.interpreter.code_objects import checksum_of, names_in
 
 from ...actors.naming import MAIN_MODULES
 from .jobs import NUMBERS
@@ -35,7 +36,7 @@ def captured(fn: Any) -> list[object] | None:
         if kind is not FunctionType or value.__closure__ or value.__dict__ or value.__kwdefaults__:
             return None
         expanded.add(id(value))
-        found += [value.__code__, *(value.__defaults__ or ()), *map(value.__globals__.get, _names(value.__code__))]
+        found += [value.__code__, *(value.__defaults__ or ()), *map(value.__globals__.get, names_in(value.__code__))]
     return found
 
 
@@ -67,30 +68,18 @@ def _is_importable(value: object) -> bool:
     return getattr(sys.modules.get(value.__module__), value.__name__, None) is value
 
 
-@functools.lru_cache(maxsize=1024)
-def _names(code: CodeType) -> tuple[str, ...]:
-    inner = (name for constant in code.co_consts if isinstance(constant, CodeType) for name in _names(constant))
-    return (*code.co_names, *inner)
-
-
 def digest_of(fn: object) -> str:
     """Return ``python:checksum`` for the code of a function that travels by name, and otherwise an empty string."""
     inner = unwrapped(fn)[0]
     if type(inner) is not FunctionType or not _is_importable(inner):
         return ""
-    return f"{sys.hexversion}-{sys.flags.optimize}:{_checksum(inner.__code__)}"
+    return f"{sys.hexversion}-{sys.flags.optimize}:{checksum_of(inner.__code__)}"
 
 
 def differs(fn: object, digest: str) -> bool:
     """Return whether the code of `fn` is known to differ from the code with this digest."""
     own = digest_of(fn)
     return own != digest and own.partition(":")[0] == digest.partition(":")[0]
-
-
-@functools.lru_cache(maxsize=1024)
-def _checksum(code: CodeType) -> int:
-    constants = [_checksum(it) if type(it) is CodeType else it for it in code.co_consts if type(it) is not frozenset]
-    return zlib.crc32(code.co_code + ascii((code.co_names, constants)).encode())
 
 
 def own_modules(missing: str) -> list[str]:
@@ -122,7 +111,7 @@ def by_value(names: Iterable[str]) -> Iterator[None]:
 
 def is_cached(fn: object) -> bool:
     """Return whether a value is a function with `functools.lru_cache`."""
-    return type(fn) is type(_names)
+    return type(fn) is type(names_in)
 
 
 def reduce_cached(fn: Any) -> tuple[Any, ...] | None:

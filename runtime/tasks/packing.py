@@ -26,6 +26,7 @@ from types import CodeType, FunctionType
 from typing import Any, NamedTuple, cast
 
 from ringcast.errors import CodecError, Unreachable
+from ringcast.interpreter.code_objects import file_of, in_file
 
 from ...actors.actor import Actor
 from ...actors.bytecode import stamped, unstamped
@@ -303,7 +304,7 @@ class _Pickler(ByValuePickler):
         if isinstance(obj, type):
             return self._reduce_class(obj)
         if type(obj) is CodeType:
-            return _load_code, (_dump_code(obj), obj.co_filename)
+            return _load_code, (_dump_code(obj), file_of(obj))
         return self._reduce_object(obj) or self._reduce_code(obj)
 
     def _reduce_object(self, obj: object) -> Any:
@@ -405,10 +406,5 @@ def _dump_code(code: CodeType) -> bytes:
 
 @functools.lru_cache(maxsize=1024)
 def _load_code(pickled: bytes, filename: str) -> CodeType:
-    return _in_file(pickle.loads(unstamped(pickled)), filename)
-
-
-def _in_file(code: CodeType, filename: str) -> CodeType:
-    """Restore the file name for tracebacks; some versions of cloudpickle drop it."""
-    constants = tuple(_in_file(it, filename) if type(it) is CodeType else it for it in code.co_consts)
-    return code.replace(co_filename=filename, co_consts=constants)
+    # Some versions of cloudpickle drop the file name, which tracebacks need.
+    return in_file(pickle.loads(unstamped(pickled)), filename)

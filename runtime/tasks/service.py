@@ -8,6 +8,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import NOT_SENT, ConfigError, NodeStopped, NotAllowed
+from ringcast.interpreter.event_loop import running_loop
 from ringcast.system.hardware import hardware
 
 from ..transport import rpc
@@ -57,7 +58,7 @@ class TaskService:
     def is_current(self) -> bool:
         """Whether the node runs on the caller's event loop."""
         host = self._host
-        return host.ended is None and host.kinds.view is not None and host.loop is asyncio._get_running_loop()
+        return host.ended is None and host.kinds.view is not None and host.loop is running_loop()
 
     def closeness(self, node: str) -> int:
         """Return 2 if this node is `node`, 1 if it can fetch from it, and otherwise 0."""

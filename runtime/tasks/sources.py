@@ -8,7 +8,6 @@ module is read once, and again when it is reloaded, so an edit reaches the worke
 from __future__ import annotations
 
 import contextlib
-import dis
 import functools
 import hashlib
 import os
@@ -20,6 +19,7 @@ from types import CodeType, ModuleType
 from typing import Any, NamedTuple
 
 from ringcast.clock import monotonic
+from ringcast.interpreter.instructions import imports_in
 
 from ...actors.naming import MAIN_MODULES
 from .importer import LOCAL, Sent
@@ -36,7 +36,6 @@ _IMPORT = re.compile(
 _NAME = re.compile(r"(?:^|,)[\s(\\]*([\w.]+)")
 _PACKAGES = re.compile(r"[/\\](?:site|dist)-packages[/\\]")
 _COMMENT = re.compile("#.*")
-_IMPORT_NAME = dis.opmap["IMPORT_NAME"]
 _NEVER_OWN = {"ringcast", *MAIN_MODULES}
 
 
@@ -86,15 +85,7 @@ def is_sourceless(name: object) -> bool:
 
 def note_imports(code: CodeType) -> None:
     """Add the modules that some code imports to `wanted`."""
-    module = ""
-    for instruction in dis.get_instructions(code) if _IMPORT_NAME in code.co_code[::2] else ():
-        if instruction.opname == "IMPORT_NAME":
-            wanted.add(module := instruction.argval)
-        elif instruction.opname == "IMPORT_FROM":
-            wanted.add(f"{module}.{instruction.argval}")
-    for constant in code.co_consts:
-        if type(constant) is CodeType:
-            note_imports(constant)
+    wanted.update(imports_in(code))
 
 
 class Sources:

@@ -6,18 +6,15 @@ A list's key is the item's number, which never changes. A dict's key is a text t
 from __future__ import annotations
 
 import contextlib
-import dis
-import functools
 import operator
-import sys
 import warnings
 from collections.abc import AsyncIterator, Callable, Iterable
 from enum import Enum
-from types import CodeType, FrameType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, cast
 from uuid import UUID
 
 from ringcast.errors import CodecError, StoreError
+from ringcast.interpreter.instructions import caller_has_just_read
 
 from ....actors.awaited import awaited
 from ....actors.keys import plain_key
@@ -93,9 +90,6 @@ class _Decoding(Generic[V]):
         return self._decode(await anext(self._items))
 
 
-_LOADS = "LOAD_FAST", "LOAD_DEREF", "LOAD_NAME", "LOAD_GLOBAL"
-
-
 class _Collection:
     """What lists and dicts have in common."""
 
@@ -115,7 +109,7 @@ class _Collection:
     def __bool__(self) -> bool:
         """Return whether it has items for ``if self.name:``. Any other test may be one for None, and is true."""
         if self._extent() is None:
-            if _has_just_read(sys._getframe(1), self._cell.actor, self._name):  # pyright: ignore[reportPrivateUsage]
+            if caller_has_just_read(self._cell.actor, self._name):
                 return False
             what = f"the stored {self._name!r} is true although it is empty: test `await ….count()`, or `is not None`"
             warnings.warn(what, RuntimeWarning, stacklevel=2)
@@ -353,25 +347,3 @@ def _count(method: str, number: int) -> int:
     if operator.index(number) < 0:
         raise ValueError(f"{method}({number}): it takes a number of items, at least 0")
     return number
-
-
-def _has_just_read(frame: FrameType, actor: object, attribute: str) -> bool:
-    """Return whether the operand of the frame's current instruction can only be this attribute of this actor."""
-    variable = _read_from(frame.f_code, frame.f_lasti, attribute)
-    return variable is not None and frame.f_locals.get(variable, frame.f_globals.get(variable)) is actor
-
-
-@functools.lru_cache(maxsize=256)
-def _read_from(code: CodeType, offset: int, attribute: str) -> str | None:
-    """Return the variable whose attribute is the operand of the instruction at `offset` on every path, if any."""
-    *before, current = (step for step in dis.get_instructions(code) if step.offset <= offset)
-    passed = [current]
-    while before and before[-1].opname in ("PRECALL", "COPY", "EXTENDED_ARG"):
-        passed.append(before.pop())
-    if len(before) < 2 or any(step.is_jump_target for step in (before[-1], *passed)):
-        return None
-    load, read = before[-2:]
-    if (read.opname, read.argval) != ("LOAD_ATTR", attribute) or not any(one in load.opname for one in _LOADS):
-        return None
-    names: str | tuple[str, ...] = load.argval  # one step may name two variables
-    return names if isinstance(names, str) else names[-1]

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, cast
 from ringcast.clock import monotonic
 from ringcast.delays import delays
 from ringcast.errors import CallError, ConfigError, StoreError
+from ringcast.interpreter.event_loop import running_loop
 
 from ....actors.actor import Actor, imported_type
 from ....actors.naming import NAME_MAX, travels_by_value
@@ -253,7 +254,7 @@ class Enqueuing(DurableFeature):
         """Tell the owner to poll at short pauses. A hint that is lost only delays the message until the next poll."""
         if self._row is None or not self._is_running:
             return
-        if asyncio._get_running_loop() is not self._host.loop:
+        if running_loop() is not self._host.loop:
             with contextlib.suppress(RuntimeError):  # the loop is closed
                 self._host.loop.call_soon_threadsafe(self._hint)
         elif self._row.is_mine:

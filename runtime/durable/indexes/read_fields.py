@@ -9,24 +9,20 @@ from any other object with those attributes. Every other function gets the whole
 
 from __future__ import annotations
 
-import dis
 import inspect
 from collections.abc import Iterable
-from itertools import pairwise
-from types import FunctionType, MemberDescriptorType
+from types import MemberDescriptorType
 from typing import Any, cast
 
 import msgpack
+
+from ringcast.interpreter.instructions import attributes_read_by
 
 from ...codec.extensions import Code
 from ...codec.pydantic_kind import is_plain_model
 from ...codec.records import kind_of
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
-
-_LOADS = "LOAD_FAST", "LOAD_FAST_BORROW"
-_REACH_LOCALS = frozenset({"locals", "vars", "eval", "exec", "super", "f_locals"})
-"""The names by which a function can get at its parameter without naming it."""
 
 
 def fields_read_by(functions: Iterable[object], state_type: Any) -> frozenset[str] | None:
@@ -38,31 +34,12 @@ def fields_read_by(functions: Iterable[object], state_type: Any) -> frozenset[st
         return None
     fields: set[str] = set()
     for function in functions:
-        attributes = _attributes_read_by(function)
+        attributes = attributes_read_by(function)
         if attributes is None:
             return None
         fields |= attributes
     are_plain = all(name in kind.names and not _has_descriptor(kind.cls, name) for name in fields)
     return frozenset(fields) if are_plain else None
-
-
-def _attributes_read_by(function: object) -> set[str] | None:
-    """Return the attributes that a function reads of its first parameter, or None if it uses that in any other way."""
-    if not isinstance(function, FunctionType) or function.__code__.co_argcount == 0:
-        return None
-    code = function.__code__
-    parameter = code.co_varnames[0]
-    if parameter in code.co_cellvars or not _REACH_LOCALS.isdisjoint(code.co_names):
-        return None
-    attributes: set[str] = set()
-    for instruction, following in pairwise(dis.get_instructions(code)):
-        # From Python 3.13 on, one instruction may name two variables.
-        variables = instruction.argval if instruction.argval.__class__ is tuple else (instruction.argval,)
-        if instruction.opcode in dis.haslocal and parameter in variables:
-            if instruction.opname not in _LOADS or following.opname != "LOAD_ATTR":
-                return None
-            attributes.add(following.argval)
-    return attributes
 
 
 def _has_descriptor(cls: type, name: str) -> bool:

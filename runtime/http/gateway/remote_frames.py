@@ -10,13 +10,14 @@ import re
 import sys
 from functools import lru_cache
 from pathlib import PurePath
-from types import FrameType, TracebackType
+from types import TracebackType
+
+from ringcast.interpreter.frames import made_up_frame
 
 FRAMES_MAX = 50
 
 _FRAME = re.compile(r'^  File "([^"\n\0]{1,1000})", line (\d{1,9}), in ([^\n\0]{1,200})$', re.MULTILINE)
 _HEADING = "\nTraceback (most recent call last):\n"
-_CODE = compile("frame = current_frame()", "", "exec")
 
 
 def with_remote_frames(error: BaseException) -> BaseException:
@@ -24,16 +25,8 @@ def with_remote_frames(error: BaseException) -> BaseException:
     frames = _FRAME.findall(str(getattr(error, "remote_traceback", "")).rpartition(_HEADING)[2])
     traceback: TracebackType | None = None
     for file, line, function in reversed(frames[-FRAMES_MAX:]):
-        traceback = TracebackType(traceback, _frame(file, int(line), function), -1, int(line))
+        traceback = TracebackType(traceback, made_up_frame(_module_in(file), file, int(line), function), -1, int(line))
     return error if traceback is None else error.with_traceback(traceback)
-
-
-def _frame(file: str, line: int, function: str) -> FrameType:
-    """Return a finished frame without variables. Frames cannot be constructed, so fixed code runs under these names."""
-    names: dict[str, FrameType] = {}
-    code = _CODE.replace(co_filename=file, co_name=function, co_qualname=function, co_firstlineno=line)
-    exec(code, {"__name__": _module_in(file), "current_frame": sys._getframe}, names)
-    return names.pop("frame")
 
 
 @lru_cache(maxsize=1000)

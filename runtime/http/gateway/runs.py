@@ -26,6 +26,7 @@ from ringcast.errors import (
     UnknownRun,
     Unreachable,
 )
+from ringcast.interpreter.awaiting import is_running
 
 from ....actors.actor import actor_type
 from ....actors.messages import TIMEOUT_MAX, Message
@@ -205,7 +206,7 @@ class Events:
 
     async def aclose(self) -> None:
         """End the stream, unless that task is about to."""
-        if not self._events.ag_running:  # type: ignore[attr-defined]
+        if not is_running(self._events):
             await self._events.aclose()
 
 

@@ -7,19 +7,17 @@ that functions use, and does not enter libraries. It can miss code, so `update` 
 
 from __future__ import annotations
 
-import contextlib
-import dis
 import functools
 import inspect
 import sysconfig
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Iterator, Sequence
-from itertools import takewhile
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
-from typing import Any, NamedTuple
+from typing import Any
 
-_CONSTANTS = "LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT"
-_PLAIN_STEPS = (*_CONSTANTS, "LOAD_FAST", "LOAD_DEREF", "PRECALL")
+from ringcast.interpreter.code_objects import closure_of, file_of, names_in
+from ringcast.interpreter.dict_lookups import Findings, findings_in
+
 _LIBRARIES = tuple({sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib")})
 SCALARS = frozenset({type(None), bool, int, float, str, bytes})
 _TABLES = frozenset({dict, tuple, list, set, frozenset})
@@ -28,20 +26,9 @@ OBJECTS_MAX = 500
 """The most objects that one search looks at, nearest first. A longer container is taken for data, and is skipped."""
 
 
-class Findings(NamedTuple):
-    """What some code has been seen to do."""
-
-    tests_exact_type: bool = False
-    """It may compare the type of a value with `dict` by identity."""
-    has_lookup: bool = False
-    """It names `get` or `pop`."""
-    has_open_lookup: bool = False
-    """It has such a lookup whose default is not a constant, and so may be a dict."""
-
-
 def search(function: object, arguments: Sequence[object]) -> Findings:
     """Return what a function does, together with the application's functions that it names or is given."""
-    found = [_findings_in(code) for code in _reachable_code(function, arguments)]
+    found = [findings_in(code) for code in _reachable_code(function, arguments)]
     return Findings(
         tests_exact_type=any(one.tests_exact_type for one in found),
         has_lookup=any(one.has_lookup for one in found),
@@ -67,7 +54,7 @@ def _reachable_code(function: object, arguments: Sequence[object]) -> Iterator[C
             continue
         package = str(one.__module__).partition(".")[0]
         own_package = own_package or package  # the application may be installed like a library
-        if package == own_package or not one.__code__.co_filename.startswith(_LIBRARIES):
+        if package == own_package or not file_of(one.__code__).startswith(_LIBRARIES):
             yield one.__code__
             waiting += _named_by(one, owners)
 
@@ -96,11 +83,9 @@ def _parts_of(value: Any) -> list[object]:
 
 def _named_by(function: FunctionType, owners: list[object]) -> list[object]:
     """Return a function's globals, free variables and defaults, and the attributes that it names of any object."""
-    names = _names_in(function.__code__)
+    names = names_in(function.__code__)
     found: list[object] = [function.__globals__[name] for name in names if name in function.__globals__]
-    for cell in function.__closure__ or ():
-        with contextlib.suppress(ValueError):  # the cell is empty
-            found.append(cell.cell_contents)
+    found += closure_of(function)
     found += [function.__defaults__, function.__kwdefaults__]
     with_methods = [*filter(_may_have_methods, found), *owners]
     return found + [attribute for owner in with_methods for attribute in _attributes_of(owner, names)]
@@ -111,44 +96,3 @@ def _attributes_of(owner: object, names: Sequence[str]) -> list[object]:
     if type(owner) is ModuleType:  # most owners are, and `getattr_static` is slow
         return [vars(owner).get(name) for name in names]
     return [inspect.getattr_static(owner, name, None) for name in names]
-
-
-@functools.lru_cache(maxsize=1024)
-def _names_in(code: CodeType) -> tuple[str, ...]:
-    return tuple(dict.fromkeys(name for one in nested_code(code) for name in one.co_names))
-
-
-@functools.lru_cache(maxsize=1024)
-def _findings_in(code: CodeType) -> Findings:
-    globals_read: Counter[str] = Counter()
-    compares_identity = has_lookup = has_open_lookup = False
-    for steps in (list(dis.get_instructions(one)) for one in nested_code(code)):
-        for at, step in enumerate(steps):
-            if step.opname == "LOAD_GLOBAL":
-                globals_read[step.argval] += 1
-            elif step.opname == "IS_OP":
-                compares_identity |= steps[at - 1].opname not in _CONSTANTS
-            elif step.opname in ("LOAD_ATTR", "LOAD_METHOD") and step.argval in ("get", "pop"):
-                has_lookup = True
-                has_open_lookup |= not has_constant_default(step.argval, steps[at + 1 :])
-    # Either `type(a) is dict` or `type(a) is type(b)`. A test for the class of an event, say, is neither.
-    has_both_sides = globals_read["type"] > 0 and globals_read["type"] + globals_read["dict"] > 1
-    return Findings(compares_identity and has_both_sides, has_lookup, has_open_lookup)
-
-
-def nested_code(code: CodeType) -> Iterator[CodeType]:
-    """Yield some code, and that of the functions and comprehensions in it."""
-    yield code
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from nested_code(constant)
-
-
-def has_constant_default(method: str, following: list[dis.Instruction]) -> bool:
-    """Return whether the steps call a method at once with a constant default, or call `get` with none."""
-    given = list(takewhile(lambda one: one.opname.startswith(_PLAIN_STEPS), following))
-    call, loads = following[len(given)], [one for one in given if one.opname != "PRECALL"]
-    count = sum(max(one.opname.count("LOAD_FAST"), 1) for one in loads)  # one step may load two variables
-    if call.opname != "CALL" or call.arg != count:  # that call only makes an argument
-        return False
-    return (count == 2 and loads[-1].opname in _CONSTANTS) or (count == 1 and method == "get")

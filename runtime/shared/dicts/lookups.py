@@ -12,17 +12,17 @@ from __future__ import annotations
 
 import builtins
 import copy
-import dis
-import functools
 import inspect
 import sys
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import Enum, auto
-from types import CodeType, FunctionType
+from types import FunctionType
 from typing import Any
 
-from .code_search import SCALARS, Findings, has_constant_default, nested_code, search
+from ringcast.interpreter.dict_lookups import Findings, globals_if_plain
+
+from .code_search import SCALARS, search
 
 _CONTAINERS = frozenset({tuple, list, set, frozenset})
 _METHODS = frozenset(
@@ -161,7 +161,7 @@ def _makes_no_lookup(found: list[Any]) -> bool:
         if kind in SCALARS or id(one) in seen:
             continue
         seen.add(id(one))
-        if kind is FunctionType and (names := _globals_if_plain(one.__code__)) is not None:
+        if kind is FunctionType and (names := globals_if_plain(one.__code__, _METHODS)) is not None:
             found += [one.__globals__.get(name, getattr(builtins, name, None)) for name in names]
             try:
                 found += [one.__defaults__, one.__kwdefaults__, *(cell.cell_contents for cell in one.__closure__ or ())]
@@ -174,19 +174,3 @@ def _makes_no_lookup(found: list[Any]) -> bool:
         if len(found) > _SEARCHED_MAX:
             return False
     return True
-
-
-@functools.lru_cache(maxsize=1024)
-def _globals_if_plain(code: CodeType) -> frozenset[str] | None:
-    """Return the globals that code reads. Return None if it uses a name in any way that is not known to be harmless."""
-    names: set[str] = set()
-    for steps in (list(dis.get_instructions(one)) for one in nested_code(code)):
-        for at, step in enumerate(steps):
-            if step.opname == "LOAD_GLOBAL":
-                names.add(step.argval)
-            elif step.opcode in dis.hasname:
-                if step.opname not in ("LOAD_ATTR", "LOAD_METHOD") or step.argval not in _METHODS:
-                    return None
-                if step.argval in ("get", "pop") and not has_constant_default(step.argval, steps[at + 1 :]):
-                    return None
-    return frozenset(names)

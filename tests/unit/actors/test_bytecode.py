@@ -17,9 +17,11 @@ import cloudpickle
 import pytest
 
 from ringcast import CodecError
-from ringcast.actors import bytecode, naming
-from ringcast.actors.bytecode import HERE, is_native, stamped, unstamped
+from ringcast.actors import naming
+from ringcast.actors.bytecode import HERE, stamped, unstamped
 from ringcast.actors.naming import class_from_blob
+from ringcast.interpreter import foreign_bytecode
+from ringcast.interpreter.foreign_bytecode import is_native
 from ringcast.runtime.codec import pickles
 
 MADE = {
@@ -217,7 +219,7 @@ def test_bytes_that_no_python_makes_are_foreign(code: bytes) -> None:
 
 
 def test_a_python_that_the_rules_do_not_fit_takes_no_code_without_a_stamp(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bytecode, "_passes_self_test", lambda: False)
+    monkeypatch.setattr(foreign_bytecode, "_passes_self_test", lambda: False)
     data = _dumped(lambda: 1)
     with pytest.raises(CodecError, match="another version"):
         unstamped(data)

@@ -12,14 +12,13 @@ loop as always. Tasks and futures remain those of the real loop, so a handler ca
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from contextvars import Context, copy_context
 from typing import Any, Protocol
 
+from ringcast.interpreter.scheduling_shadows import Callback, SchedulingShadows
+
 from .....actors.turn import BetweenSteps, current_turn, running_turn
 from .ready_queue import ReadyQueue
-
-Callback = Callable[..., object]
 
 
 class Scheduler(Protocol):
@@ -34,26 +33,8 @@ class Scheduler(Protocol):
         ...
 
 
-class LoopInterceptor:
-    """Shadows the scheduling methods of one event loop between `open` and `close`, which may be nested.
-
-    Attributes:
-        real_call_at: The loop's own `call_at`, which is never diverted.
-    """
-
-    def __init__(self, loop: Any) -> None:
-        """Use `of`, since a loop must have only one."""
-        self._loop = loop
-        self._depth = 0
-        self._real_call_soon = loop.call_soon
-        self.real_call_at = loop.call_at
-        self._real_call_later = loop.call_later
-        self._shadows = (self._call_soon, self._call_at, self._call_later)
-        # An application or a debugger may have put its own functions on the loop. They must be there again after
-        # `close`. This is None if it had done so before the first workflow.
-        methods = (loop.call_soon, loop.call_at, loop.call_later)
-        is_unpatched = all(getattr(method, "__self__", None) is loop for method in methods)
-        self._unpatched_methods = methods if is_unpatched else None
+class LoopInterceptor(SchedulingShadows):
+    """Diverts what workflow code schedules on one event loop. Get it from `of`, since a loop must have only one."""
 
     @classmethod
     def of(cls, loop: Any) -> LoopInterceptor:
@@ -62,33 +43,6 @@ class LoopInterceptor:
         if interceptor is None:
             interceptor = loop._ringcast_interceptor = cls(loop)
         return interceptor
-
-    @property
-    def is_open(self) -> bool:
-        """Whether workflow code is executing."""
-        return self._depth > 0
-
-    def open(self) -> None:
-        """Start to divert callbacks, because workflow code is about to execute."""
-        self._depth += 1
-        if self._depth == 1:
-            loop = self._loop
-            self._real_call_soon = loop.call_soon
-            self.real_call_at = loop.call_at
-            self._real_call_later = loop.call_later
-            loop.call_soon, loop.call_at, loop.call_later = self._shadows
-
-    def close(self) -> None:
-        """Leave the loop exactly as the outermost `open` has found it."""
-        self._depth -= 1
-        if self._depth:
-            return
-        loop = self._loop
-        found = (self._real_call_soon, self.real_call_at, self._real_call_later)
-        if found == self._unpatched_methods:
-            del loop.call_soon, loop.call_at, loop.call_later  # uncovers the methods of the loop's class
-        else:
-            loop.call_soon, loop.call_at, loop.call_later = found
 
     def _call_soon(self, callback: Callback, *args: Any, context: Context | None = None) -> Any:
         scheduler = self._scheduler_for(context)

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import functools
-from typing import Any
+
+from ringcast.interpreter.event_loop import after_construction
 
 from .....actors.turn import BetweenSteps, running_turn
 
@@ -20,20 +21,13 @@ _MAKER = "_ringcast_made_by"
 def mark_new_primitives() -> None:
     """Have each event, condition, queue, lock and semaphore that workflow code makes remember its execution."""
     for cls in (asyncio.Event, asyncio.Condition, asyncio.Queue, asyncio.Lock, asyncio.Semaphore):
-        _wrap_constructor(cls)
+        after_construction(cls, _mark)
 
 
-def _wrap_constructor(cls: Any) -> None:
-    original = cls.__init__
-
-    @functools.wraps(original)
-    def init(self: object, *args: Any, **kwargs: Any) -> None:
-        original(self, *args, **kwargs)
-        turn = running_turn()
-        if type(turn) is BetweenSteps:
-            vars(self)[_MAKER] = turn.steps.scheduler.tasks.mark
-
-    cls.__init__ = init
+def _mark(primitive: object) -> None:
+    turn = running_turn()
+    if type(turn) is BetweenSteps:
+        vars(primitive)[_MAKER] = turn.steps.scheduler.tasks.mark
 
 
 def is_made_by(primitive: object, mark: object) -> bool:

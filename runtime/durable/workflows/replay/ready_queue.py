@@ -14,6 +14,8 @@ from collections.abc import Callable
 from contextvars import Context
 from typing import Protocol
 
+from ringcast.interpreter.event_loop import run_handle
+
 SLICE = 256
 """How many callbacks and outcomes a workflow may take before it lets the event loop do other work."""
 
@@ -68,7 +70,7 @@ class ReadyQueue:
     def add(self, handle: asyncio.Handle) -> asyncio.Handle:
         """Schedule a callback, and return its handle. Once the queue is closed, the event loop runs it."""
         if self._on_idle is None:
-            self._loop.call_soon(_run, handle, context=Context())
+            self._loop.call_soon(run_handle, handle, context=Context())
         else:
             self.ready.append(handle)
             self.check_soon()
@@ -127,7 +129,7 @@ class ReadyQueue:
             self._left_in_round = len(self.ready)
             self._rounds += 1
         self._left_in_round -= 1
-        _run(self.ready.popleft())
+        run_handle(self.ready.popleft())
         return True
 
     def _pause_busy_cancelling(self) -> bool:
@@ -137,9 +139,3 @@ class ReadyQueue:
         self.is_cancelling_repeatedly = False
         self._loop.call_later(BUSY_CANCEL_PAUSE, self.check_soon, context=Context())
         return True
-
-
-def _run(handle: asyncio.Handle) -> None:
-    """Run a callback as the event loop would. asyncio has no public method for that."""
-    if not handle.cancelled():
-        handle._run()

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from ringcast.interpreter.memory import never_free
+
 STEPS_AFTER_EVICTION_MAX = 500
 """The steps that one task may take after an eviction. Unwinding takes one for each compensation that is pending."""
 
@@ -17,6 +19,4 @@ def never_finalize(coroutine: Any) -> None:
 
     Freeing it would throw `GeneratorExit` into it. Its loop would swallow that too, and spin where nothing can stop it.
     """
-    import ctypes  # only here, because few processes ever need it
-
-    ctypes.pythonapi.Py_IncRef(ctypes.py_object(coroutine))
+    never_free(coroutine)

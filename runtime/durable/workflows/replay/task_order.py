@@ -16,7 +16,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from typing import Any, cast
+from typing import Any
+
+from ringcast.interpreter.event_loop import replace_set_in_asyncio
 
 from .....actors.turn import BetweenSteps, running_turn
 from .task_identity import TaskIdentity, recorded_paths
@@ -117,4 +119,4 @@ def _set_in_asyncio(items: Iterable[Any] = (), /) -> set[Any]:
 
 def keep_order_in_asyncio_sets() -> None:
     """Shadow ``set`` in `asyncio.tasks`, so that `wait` and `as_completed` have the same order in each execution."""
-    cast("Any", asyncio.tasks).set = _set_in_asyncio
+    replace_set_in_asyncio(_set_in_asyncio)

@@ -18,9 +18,9 @@ from types import TracebackType
 from typing import Any, cast
 
 from ringcast.errors import RunCancelled
+from ringcast.interpreter.awaiting import awaited_primitive, awaits_event_or_queue, awaits_own_tasks
 
 from ...turn.stored_errors import leaves
-from .awaiting import awaited_primitive, awaits_event_or_queue, awaits_own_tasks
 from .loop_interceptor import LoopInterceptor
 from .own_primitives import mark_new_primitives
 from .runaways import STEPS_AFTER_EVICTION_MAX, never_finalize

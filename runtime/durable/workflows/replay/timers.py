@@ -16,6 +16,8 @@ from collections.abc import Callable
 from contextvars import Context
 from typing import Any, Protocol
 
+from ringcast.interpreter.event_loop import anyio_scope_of, ends_a_sleep
+
 from ..history.format import encode_timer_origin, timer_origin
 from ..history.records import INTERNAL, TIMER, StepRecord, StepStatus, TimerOrigin
 from .loop_interceptor import LoopInterceptor
@@ -70,13 +72,11 @@ class WorkflowTimer:
         task: TaskIdentity,
     ) -> None:
         """Set the timer for the loop time `when`."""
-        # Only the private names of their callbacks tell the timers of asyncio and anyio apart.
-        callback_name = getattr(callback, "__name__", "")
-        scope = getattr(callback, "__self__", None)
-        if callback_name == "_timeout" and hasattr(scope, "deadline"):
+        self.is_sleep = ends_a_sleep(callback)
+        scope = anyio_scope_of(callback)
+        if scope is not None:
             callback = _expire_anyio_scope
             args = (scope, loop)
-        self.is_sleep = callback_name == "_set_result_unless_cancelled"
         self.delay = max(when - loop.time(), 0.0)
         self.name = ""
         self.task = task

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
+from ringcast.interpreter.event_loop import running_loop
 
 from .....actors.call_limits import LimitedCalls, limited_calls
 from .....actors.turn import AskingStep, Turn
@@ -71,7 +71,7 @@ class TryScope(AsTurn):
         """Give an item to the run's followers, as `Context.emit` does inside the block."""
         execution = self._execution
         name = self._step.record.name
-        if execution is None or asyncio._get_running_loop() is not execution.actor.loop:
+        if execution is None or running_loop() is not execution.actor.loop:
             raise RuntimeError(
                 f"emit() was called from another thread, or after the try of the step {name!r} has ended: let the "
                 f"step's own coroutine emit, or a task that it awaits"

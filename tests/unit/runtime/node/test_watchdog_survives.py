@@ -59,6 +59,7 @@ def test_a_stuck_node_is_given_up_while_neither_frames_nor_log_work(monkeypatch:
 
 LOOKS_AT_A_BUSY_LOOP = """
 import asyncio, gc, threading, time
+from ringcast.interpreter.frames import frames_of_thread
 from ringcast.runtime.node.watchdog import Watchdog
 
 def descend(levels):
@@ -75,7 +76,8 @@ async def main():
     watchdog = Watchdog("n", 600, 600, print)
     watchdog.start(asyncio.get_running_loop())
     stacks = []
-    looker = threading.Thread(target=lambda: [stacks.append(watchdog._frames()) for _ in range(100)], name="looker")
+    loop = threading.get_ident()
+    looker = threading.Thread(target=lambda: [stacks.append(frames_of_thread(loop)) for _ in range(100)], name="looker")
     gc.callbacks.append(collecting)
     gc.set_threshold(1)
     looker.start()

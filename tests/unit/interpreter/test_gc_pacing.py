@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from ringcast.runtime.gc_pacing import DELAY_MAX, LONG, SHARE, Pacer, paced_collections
+from ringcast.interpreter.gc_pacing import DELAY_MAX, LONG, SHARE, Pacer, paced_collections
 
 DEFAULT = (700, 10, 10)
 

@@ -1,4 +1,4 @@
-"""Finds out what a suspended task of a workflow is waiting for, by looking at the frames of its coroutines.
+"""Finds out what a suspended task is waiting for, by looking at the frames of its coroutines.
 
 A workflow may leave memory only if nothing but its steps and timers can make it continue. asyncio has no way to ask
 that, so this module relies on the names of modules, functions and local variables in asyncio and anyio. If a new
@@ -10,8 +10,10 @@ from __future__ import annotations
 import asyncio
 import gc
 from collections.abc import Container, Iterable, Iterator
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Any, cast
+
+from .frames import is_application, place_of
 
 _JOINING_MODULES = ("asyncio.tasks", "asyncio.taskgroups")
 """The modules in which `sleep`, `wait`, `as_completed` and task groups are suspended."""
@@ -110,3 +112,41 @@ def _joins_only(frame: FrameType, own_tasks: Container[object]) -> bool:
     """Return whether a suspended function of asyncio waits for nothing but `own_tasks`."""
     # `asyncio.wait` has its futures in the variable `fs`. The others have none, and need a timer or their own tasks.
     return all(needs_only(future, own_tasks) for future in frame.f_locals.get("fs", ()))
+
+
+def futures_behind(future: object) -> list[object]:
+    """Return the future that a task waits for, or the children of a `gather`. The list may contain None."""
+    return [getattr(future, "_fut_waiter", None), *getattr(future, "_children", ())]
+
+
+def is_running(generator: Any) -> bool:
+    """Return whether a task is inside an async generator, which cannot be closed then."""
+    return bool(generator.ag_running)
+
+
+def suspended_at(coroutine: object, driver: CodeType) -> str | None:
+    """Return the innermost ``file:line`` at which a chain of coroutines waits, in the application's outermost file.
+
+    `driver` is the code of a function that steps through a coroutine by hand, and has it in its variable ``steps``.
+    """
+    frames = [frame for frame in _frames_through(coroutine, driver) if is_application(frame)]
+    own = [frame for frame in frames if frame.f_code.co_filename == frames[0].f_code.co_filename]
+    return place_of(own[-1]) if own else None
+
+
+def _frames_through(link: object, driver: CodeType) -> Iterator[FrameType]:
+    """Yield the frames of a chain of coroutines and of all kinds of generators, from the outermost inwards."""
+    while link is not None:
+        if type(link).__name__ in ("async_generator_asend", "coroutine_wrapper"):  # these expose no attributes
+            link = gc.get_referents(link)[0]
+        frame = _first_attribute(link, "cr_frame", "gi_frame", "ag_frame")
+        if frame is not None:
+            yield frame
+        if frame is not None and frame.f_code is driver:
+            link = frame.f_locals["steps"]
+        else:
+            link = _first_attribute(link, "cr_await", "gi_yieldfrom", "ag_await")
+
+
+def _first_attribute(value: object, *names: str) -> Any:
+    return next((getattr(value, name) for name in names if hasattr(value, name)), None)

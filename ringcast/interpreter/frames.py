@@ -1,0 +1,93 @@
+"""Reads stack frames and tracebacks: of an exception, or of another thread while it runs."""
+
+from __future__ import annotations
+
+import gc
+import os
+import sys
+import traceback
+from collections.abc import Callable, Sequence
+from functools import partial
+from operator import call
+from types import CodeType, FrameType, TracebackType
+from typing import TypeVar, cast
+
+T = TypeVar("T")
+
+_FRAMES_MAX = 10_000
+_CAPTURE_FRAME = compile("frame = current_frame()", "", "exec")
+
+
+def package_of(frame: FrameType) -> str:
+    """Return the top package of the module whose code a frame runs."""
+    return str(frame.f_globals.get("__name__")).partition(".")[0]
+
+
+def function_of(frame: FrameType) -> str:
+    """Return the name of the function that a frame runs."""
+    return frame.f_code.co_name
+
+
+def is_application(frame: FrameType) -> bool:
+    """Return whether a frame runs code from outside ringcast and the standard library."""
+    package = package_of(frame)
+    return package != "ringcast" and package not in sys.stdlib_module_names
+
+
+def place_of(frame: FrameType) -> str:
+    """Return ``shop/orders.py:24``: the file from its top package on, and the line."""
+    path = frame.f_code.co_filename.split(os.sep)
+    depth = str(frame.f_globals.get("__name__")).count(".") + 1 + (path[-1] == "__init__.py")
+    return f"{'/'.join(path[-depth:])}:{frame.f_lineno}"
+
+
+def format_frames(frames: Sequence[FrameType]) -> str:
+    """Return frames, which are given innermost first, in the text and the order of a traceback."""
+    summary = traceback.StackSummary.extract((frame, frame.f_lineno) for frame in reversed(frames))
+    return "".join(summary.format())
+
+
+def codes_passed_by(error: BaseException) -> list[CodeType]:
+    """Return the code of each function that an exception has passed so far, outermost first."""
+    return [frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__)]
+
+
+def skip_modules(raised: TracebackType | None, prefix: str) -> TracebackType | None:
+    """Return a traceback from its first frame on whose module's name does not begin with `prefix`."""
+    while raised is not None and raised.tb_frame.f_globals.get("__name__", "").startswith(prefix):
+        raised = raised.tb_next
+    return raised
+
+
+def made_up_frame(module: str, file: str, line: int, function: str) -> FrameType:
+    """Return a finished frame without variables. Frames cannot be constructed, so fixed code runs under these names."""
+    names: dict[str, FrameType] = {}
+    code = _CAPTURE_FRAME.replace(co_filename=file, co_name=function, co_qualname=function, co_firstlineno=line)
+    exec(code, {"__name__": module, "current_frame": sys._getframe}, names)
+    return names.pop("frame")
+
+
+def frames_of_thread(thread_id: int) -> list[FrameType]:
+    """Return the frames of a thread, innermost first. The thread runs on meanwhile."""
+    frames: list[FrameType] = []
+    frame: object = _uncollected(sys._current_frames).get(thread_id)
+    while isinstance(frame, FrameType) and len(frames) < _FRAMES_MAX:
+        frames.append(frame)
+        frame = _uncollected(partial(getattr, frame, "f_back"))
+    return frames
+
+
+def _uncollected(read: Callable[[], T]) -> T:
+    """Call a function of C that makes frame objects, without a garbage collection.
+
+    Python 3.11 collects while it allocates such an object. A finalizer can then let the other thread leave the frame,
+    and the process crashes. The three calls run as one, so that no other thread sees the collector disabled.
+    """
+    if sys.version_info >= (3, 12) or not gc.isenabled():
+        return read()
+    steps: list[Callable[[], object]] = [gc.disable, read, gc.enable]
+    try:
+        return cast("T", list(map(call, steps))[1])
+    except BaseException:
+        gc.enable()
+        raise

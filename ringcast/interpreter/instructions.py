@@ -1,0 +1,94 @@
+"""Answers questions about a function by reading its instructions, whose names change between versions of Python.
+
+Each function is cautious about an instruction that it does not know.
+"""
+
+from __future__ import annotations
+
+import dis
+import functools
+import sys
+from collections.abc import Iterator
+from itertools import pairwise
+from types import CodeType, FunctionType
+
+from .code_objects import nested_code
+
+_IMPORT_NAME = dis.opmap["IMPORT_NAME"]
+_VARIABLE_LOADS = "LOAD_FAST", "LOAD_DEREF", "LOAD_NAME", "LOAD_GLOBAL"
+_LOCAL_LOADS = "LOAD_FAST", "LOAD_FAST_BORROW"
+
+
+_REACH_LOCALS = frozenset({"locals", "vars", "eval", "exec", "super", "f_locals"})
+"""The names by which a function can get at its parameter without naming it."""
+
+
+def attributes_read_by(function: object) -> set[str] | None:
+    """Return the attributes that a function reads of its first parameter, or None if it uses that in any other way."""
+    if not isinstance(function, FunctionType) or function.__code__.co_argcount == 0:
+        return None
+    code = function.__code__
+    parameter = code.co_varnames[0]
+    if parameter in code.co_cellvars or not _REACH_LOCALS.isdisjoint(code.co_names):
+        return None
+    attributes: set[str] = set()
+    for instruction, following in pairwise(dis.get_instructions(code)):
+        # From Python 3.13 on, one instruction may name two variables.
+        variables = instruction.argval if instruction.argval.__class__ is tuple else (instruction.argval,)
+        if instruction.opcode in dis.haslocal and parameter in variables:
+            if instruction.opname not in _LOCAL_LOADS or following.opname != "LOAD_ATTR":
+                return None
+            attributes.add(following.argval)
+    return attributes
+
+
+def attributes_assigned_by(function: object) -> Iterator[str]:
+    """Yield the names of the attributes that a function may assign, on any object."""
+    code: object = getattr(function, "__code__", None)
+    if not isinstance(code, CodeType):
+        return
+    yield from (step.argval for step in dis.get_instructions(code) if step.opname == "STORE_ATTR")
+    # A frozen class must assign indirectly. Then each of the function's strings may be such a name.
+    if not {"__setattr__", "setattr", "__dict__", "vars"}.isdisjoint(code.co_names):
+        yield from (constant for constant in code.co_consts if isinstance(constant, str))
+
+
+def imports_in(code: CodeType) -> Iterator[str]:
+    """Yield the modules that some code or its inner functions import. ``from a import b`` gives ``a`` and ``a.b``."""
+    for inner in nested_code(code):
+        opcodes = inner.co_code[::2]
+        if _IMPORT_NAME not in opcodes:  # most code has no import, and decoding it is slow
+            continue
+        module = ""
+        for instruction in dis.get_instructions(inner):
+            if instruction.opname == "IMPORT_NAME":
+                module = instruction.argval
+                yield module
+            elif instruction.opname == "IMPORT_FROM":
+                yield f"{module}.{instruction.argval}"
+
+
+def caller_has_just_read(owner: object, attribute: str) -> bool:
+    """Return whether the code that has invoked the calling function can only be operating on ``owner.attribute``.
+
+    A ``__bool__`` asks this to tell ``if self.items:`` from a test of a variable that holds the same object.
+    """
+    frame = sys._getframe(2)  # pyright: ignore[reportPrivateUsage]
+    variable = _read_from(frame.f_code, frame.f_lasti, attribute)
+    return variable is not None and frame.f_locals.get(variable, frame.f_globals.get(variable)) is owner
+
+
+@functools.lru_cache(maxsize=256)
+def _read_from(code: CodeType, offset: int, attribute: str) -> str | None:
+    """Return the variable whose attribute is the operand of the instruction at `offset` on every path, if any."""
+    *before, current = (step for step in dis.get_instructions(code) if step.offset <= offset)
+    passed = [current]
+    while before and before[-1].opname in ("PRECALL", "COPY", "EXTENDED_ARG"):
+        passed.append(before.pop())
+    if len(before) < 2 or any(step.is_jump_target for step in (before[-1], *passed)):
+        return None
+    load, read = before[-2:]
+    if (read.opname, read.argval) != ("LOAD_ATTR", attribute) or not any(one in load.opname for one in _VARIABLE_LOADS):
+        return None
+    names: str | tuple[str, ...] = load.argval  # one step may name two variables
+    return names if isinstance(names, str) else names[-1]

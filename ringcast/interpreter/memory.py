@@ -1,0 +1,62 @@
+"""Reads and steers how CPython manages memory: reference counts, allocation and the garbage collector."""
+
+from __future__ import annotations
+
+import functools
+import gc
+import sys
+from collections.abc import Callable
+from typing import Final
+
+# These two are called for each record of a saved state, so they are aliases rather than functions.
+referents: Final = gc.get_referents
+"""Returns the objects that its arguments refer to directly, without running any of their code."""
+
+reference_count: Final = sys.getrefcount
+"""Returns the number of references to an object. What the call itself adds depends on the version of Python."""
+
+
+def never_free(value: object) -> None:
+    """Keep an object alive until the process ends, and also while the interpreter shuts down."""
+    import ctypes  # slow to import, and few processes need it
+
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(value))
+
+
+@functools.cache
+def allocator() -> Callable[[type, int], object]:
+    """Return the function of C that makes an instance with unset fields. Its arguments are the class and 0."""
+    import ctypes  # slow to import, and few processes need it
+
+    prototype = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.py_object, ctypes.c_ssize_t)
+    return prototype(("PyType_GenericAlloc", ctypes.pythonapi))
+
+
+def collect_garbage() -> None:
+    """Run a full collection now."""
+    gc.collect()
+
+
+def exempt_existing_objects() -> None:
+    """Leave all objects that exist now out of later collections."""
+    gc.freeze()
+
+
+def collections_since_full() -> int:
+    """Return a count of younger collections, which falls only when a full collection has run."""
+    return gc.get_count()[-1]
+
+
+def pause_collections() -> Callable[[], None]:
+    """Collect only in `collect_garbage`, and only objects made from now on, until the returned function is called."""
+    was_collecting = gc.isenabled()
+    gc.disable()
+    gc.collect()
+    gc.freeze()
+
+    def resume() -> None:
+        gc.unfreeze()
+        if was_collecting:
+            gc.enable()
+
+    return resume

@@ -1,0 +1,34 @@
+"""The private names that ringcast uses in `dataclasses`, `enum`, `ssl`, `traceback` and `typing`."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Mapping
+from enum import Enum
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    import ssl
+
+GENERATED_GETSTATE: Final[object] = getattr(dataclasses, "_dataclass_getstate", None)
+"""The ``__getstate__`` that a frozen dataclass with slots is given."""
+
+
+def cached_members(cls: type[Enum]) -> Mapping[Any, Enum]:
+    """Return an enum's members by value, with each combination of flags that has ever been made."""
+    return cls._value2member_map_
+
+
+def is_protocol(cls: object) -> bool:
+    """Return whether a class is a `typing.Protocol`. Python 3.13 is the first to have a public function for that."""
+    return bool(getattr(cls, "_is_protocol", False))
+
+
+def inner_tls_object(tls: ssl.SSLObject) -> ssl.SSLObject:
+    """Return the object of C to which `SSLObject.read` and `write` only delegate."""
+    return getattr(tls, "_sslobj", tls)
+
+
+def change_message(printed: Any, change: Callable[[str], str]) -> None:
+    """Change the message that a `traceback.TracebackException` will print."""
+    printed._str = change(printed._str)
