@@ -5,7 +5,7 @@ would stop, and certificates would get dates that OpenSSL rejects. These functio
 built-in `time` module, so they are not found, and are just as fast.
 
 Use `boot_time` for leases, because the other nodes go on while this machine sleeps. Use `monotonic` for all other
-durations: like the loop's timers, it stands still during sleep. Dates that the application sees, such as those of
+durations: like the loop's timers, it stands still during sleep. Times that the application sees, such as those of
 reminders, use `time.time`.
 """
 

@@ -438,7 +438,8 @@ class Cluster(IndexAccess):
     async def suspend(self, node: Party) -> None:
         """Put a node's or client's machine to sleep, until `resume`.
 
-        Its process is paused, and no packet passes. Its timers and `time.monotonic` stand still; the date goes on.
+        Its process is paused, and no packet passes. Its timers and `time.monotonic` stand still; the wall clock goes
+        on.
         """
         self.sim.suspend(self._named(node))
 
@@ -451,12 +452,12 @@ class Cluster(IndexAccess):
         self.sim.stall(self._named(node), seconds)
 
     async def step_date(self, seconds: float, *nodes: Party) -> None:
-        """Set the date forwards, or back if `seconds` is negative, as an operator or a time service may.
+        """Set the wall clock forwards, or back if `seconds` is negative, as an operator or a time service may.
 
         Timers and `time.monotonic` go on as before. The step outlasts restarts, until the opposite one takes it back.
 
         Args:
-            seconds: What to add to the date.
+            seconds: What to add to the wall clock.
             nodes: The nodes or clients whose machines it strikes; by default all, and the test itself.
 
         Raises:
@@ -467,7 +468,7 @@ class Cluster(IndexAccess):
         self.sim.step_date(seconds, dict.fromkeys(map(self._named, nodes)) or None)
 
     async def skip(self, duration: float | timedelta) -> None:
-        """Move the date of all nodes and of the test on, and fire what falls due, in order, each at its own date.
+        """Move the wall clock of all nodes and of the test on, and fire what falls due, in order, each at its own time.
 
         Every tick of a repeating reminder fires, and so does every match of a `Cron` timer. Other timers, sleeps,
         timeouts and ``idle_after`` go by `time.monotonic`, and see only the moments that the fired work takes.

@@ -42,7 +42,7 @@ This allows for clock skew and for last-moment renewals, since files are checked
 """
 
 SET_BACK = 60.0
-"""Seconds by which the date must go back for the material to be made again, since it may not be valid yet."""
+"""Seconds by which the wall clock must go back for the material to be made again, since it may not be valid yet."""
 
 ENDING = 10.0
 """Seconds before a connection expires during which the peer is asked for a renewed certificate."""
@@ -318,7 +318,7 @@ class Trust:
     # ---- reloading -----------------------------------------------------------------------------
 
     def refresh(self) -> bool:
-        """Reload changed files, and renew the certificate when that is due or the date was set back.
+        """Reload changed files, and renew the certificate when that is due or the wall clock was set back.
 
         An invalid file is logged, and the previous material stays in use.
 

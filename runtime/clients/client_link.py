@@ -169,7 +169,7 @@ class ClientLink(Link):
             return
         if self._end is not None:
             self._end.cancel()
-        self.gateway.host.wall_clock.forget(self._on_step)
+        self.gateway.host.wall_clock.forget(self._on_clock_jump)
         self._pending.clear()
         self._weighing = None
         super().down(connection, why)
@@ -186,10 +186,10 @@ class ClientLink(Link):
         self._end_after(max(end - unix_time(), 0.0), self.dismiss, why)
         self._expiry = end, why
         if self.connection is not None:
-            self.gateway.host.wall_clock.listen(self._on_step)
+            self.gateway.host.wall_clock.listen(self._on_clock_jump)
 
-    def _on_step(self, _: float) -> None:
-        """Bring the dismissal forward if it was planned while the date was behind. No step postpones it."""
+    def _on_clock_jump(self, _: float) -> None:
+        """Bring the dismissal forward if it was planned while the wall clock was behind. No clock jump postpones it."""
         end, why = self._expiry
         left = max(end - unix_time() + self.gateway.host.wall_clock.lead, 0.0)
         if self.loop.time() + left < self._ends_at:

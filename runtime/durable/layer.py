@@ -55,7 +55,7 @@ class DurableLayer:
         system.serve(rpc.SENDERS, self.unsent.senders)
         system.serve(rpc.INDEXES, lambda name: self.indexing.indexes.standing(name))
         system.serve(rpc.ERASE, self.retention.answer_erase)
-        system.serve(rpc.DATE, self.retention.answer_date)
+        system.serve(rpc.WALL_TIME, self.retention.answer_wall_time)
         system.serve(rpc.WAKE_PARENT, self.runs.wake_parent)
 
     def _begin(self, store: Store) -> None:

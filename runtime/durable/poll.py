@@ -22,7 +22,7 @@ from ...actors.ref import is_spawned
 from ..flow.slices import UPDATE, Job, run_to_end
 from .access import scan
 from .reminders.alarms import LOOKAHEAD
-from .reminders.date_mark import DateMark
+from .reminders.clock_mark import ClockMark
 from .retention.time_to_live import TimeToLive
 from .rows.row_items import AFTER_PARKED, PARKED
 from .rows.row_names import actor_of_row
@@ -66,17 +66,17 @@ class Poll:
         self._on_poll = on_poll
         self._host, self._store, self._runs, self._retention, self._orphans = host, store, runs, retention, orphans
         self._suspect_until = 0.0
-        """Until the next poll has ended: the due time up to which rows may have been planned at a wrong date."""
-        self._date_mark = DateMark(host.wall_clock, host.node_id)
+        """Until the next poll has ended: the due time up to which rows may have been planned while the clock was wrong."""
+        self._clock_mark = ClockMark(host.wall_clock, host.node_id)
         self._look_again = asyncio.Event()
-        host.wall_clock.listen(self._on_step)
+        host.wall_clock.listen(self._on_clock_jump)
 
     def view_changed(self) -> None:
         """Poll at once, for the actors that this node may have gained."""
-        self._date_mark.view_changed()
+        self._clock_mark.view_changed()
         self._look_again.set()
 
-    def _on_step(self, fall: float) -> None:
+    def _on_clock_jump(self, fall: float) -> None:
         """Mark the step in the store at once."""
         self._suspect(fall)
         self._look_again.set()
@@ -95,7 +95,7 @@ class Poll:
             self._on_poll()
             await self._store.look_for_return()
             try:
-                await self._date_mark.update(store)
+                await self._clock_mark.update(store)
             except StoreError as error:
                 self._host.log.warning("a step of the date could not be noted in the store", error=str(error))
             try:
@@ -125,7 +125,7 @@ class Poll:
         async for page in scan.due_rows(store, before, last, PAGE):
             if is_first and (len(page) < PAGE or page[-1][0] != PARKED):
                 is_first = False
-                self._suspect(self._date_mark.read(page))
+                self._suspect(self._clock_mark.read(page))
             doubtful: list[tuple[float, str, Any]] = []
             await run_to_end(self._expect_each(page, class_of, doubtful))
             for due, name, written in doubtful:

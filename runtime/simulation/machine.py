@@ -46,7 +46,7 @@ class Clock:
 
     Attributes:
         origin: The monotonic time and the boot time at the start of the simulation, in seconds.
-        wall: The Unix time at the start of the simulation, plus the steps of the date since.
+        wall: The Unix time at the start of the simulation, plus the clock jumps since.
         rate: Seconds of this clock per second of world time.
         slept: World seconds of the sleeps that have ended.
     """

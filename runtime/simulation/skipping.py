@@ -1,7 +1,7 @@
-"""Moves the date of a simulation on by days, and stops wherever something falls due.
+"""Moves the wall clock of a simulation on by days, and stops wherever something falls due.
 
-Only the date that applications read moves, `time.time`. The real clocks of `ringcast.clock` do not, so no node sees a
-step, and leases, certificates and the loops' timers go on as before.
+Only the wall clock that applications read moves, `time.time`. The real clocks of `ringcast.clock` do not, so no node
+sees a step, and leases, certificates and the loops' timers go on as before.
 
 At each stop the simulation runs until the nodes have done what fell due. Work that never ends is waited for less each
 time, and what keeps failing is tried ever more rarely, so that neither makes a skip slow.
@@ -27,14 +27,14 @@ TURNS_TIMEOUT, BACKGROUND_TIMEOUT = 30.0, 1.0
 """Virtual seconds that the first stop waits for turns and takeovers, and for calls of background handlers."""
 
 GLANCE = 0.002
-"""Virtual seconds in which a node notices a new date, and begins what is due."""
+"""Virtual seconds in which a node notices that the clock has moved, and begins what is due."""
 
 _PAST = 1e-4
-"""Seconds by which a stop lies behind its date, against rounding."""
+"""Seconds by which a stop lies behind its due time, against rounding."""
 
 
 class Skip:
-    """One move of the date."""
+    """One move of the wall clock."""
 
     def __init__(self, sim: Simulation) -> None:
         """Prepare a move."""
@@ -44,7 +44,7 @@ class Skip:
         """The least seconds until the next stop that only serves a retry."""
 
     async def run(self, seconds: float) -> None:
-        """Move the date of every machine on by at least `seconds`, including the virtual time that this takes."""
+        """Move the wall clock of every machine on by at least `seconds`, including the virtual time that this takes."""
         world = self._sim.world
         slowest = min([1.0, *(machine.clock.rate for machine in self._sim.machines.values())])
         end = world.skipped + world.now * slowest + seconds
@@ -58,18 +58,18 @@ class Skip:
     def _nodes(self) -> list[SimulatedNode]:
         return [node for node in self._sim._nodes.values() if not node.process.is_paused]
 
-    def _date(self, node: SimulatedNode) -> float:
+    def _wall_time(self, node: SimulatedNode) -> float:
         clock, world = node.process.machine.clock, self._sim.world
         return clock.wall + world.now * clock.rate + world.skipped
 
     async def _next_stop(self) -> float:
-        """Return the seconds until something falls due by the date of some node."""
+        """Return the seconds until something falls due by the wall clock of some node."""
         planned = retry = math.inf
         for node in self._nodes():
-            date = self._date(node)
-            dates = [await _next_row(node, date), *_dates_in_memory(node)]
-            planned = min([planned, *(due - date for due in dates if due > date)])
-            retry = min(retry, node._parts.durable.alarms.earliest - date)
+            wall_time = self._wall_time(node)
+            due_times = [await _next_row(node, wall_time), *_due_times_in_memory(node)]
+            planned = min([planned, *(due - wall_time for due in due_times if due > wall_time)])
+            retry = min(retry, node._parts.durable.alarms.earliest - wall_time)
         if planned <= max(retry, self._stride) + GLANCE:
             self._stride *= retry < planned - GLANCE
             return planned
@@ -100,7 +100,7 @@ class Skip:
         return any(
             not self._sim.lease_left(node.process.machine.name)
             or not ids.issuperset(node._host.kinds.members)
-            or node._parts.durable.alarms.earliest <= self._date(node)
+            or node._parts.durable.alarms.earliest <= self._wall_time(node)
             or any(
                 cell.task is not None or cell.queue or (isinstance(cell, DurableCell) and _has_mail(cell))
                 for cell in node._host.walk()
@@ -116,20 +116,20 @@ def _has_mail(cell: DurableCell) -> bool:
     return cell.items is not None and cell.items.has_work
 
 
-async def _next_row(node: SimulatedNode, date: float) -> float:
-    """Return the first `due` in a node's store that lies behind `date`."""
+async def _next_row(node: SimulatedNode, wall_time: float) -> float:
+    """Return the first `due` in a node's store that lies behind `wall_time`."""
     store = node._parts.store
     if store.store_id is None or store._made is None:
         return math.inf
     try:
-        rows = await node.process.spawn(store._made.due(1e13, (math.nextafter(date, math.inf), ""), 1))
+        rows = await node.process.spawn(store._made.due(1e13, (math.nextafter(wall_time, math.inf), ""), 1))
     except (StoreError, ProcessGone):
         return math.inf
     return rows[0][0] if rows else math.inf
 
 
-def _dates_in_memory(node: SimulatedNode) -> Iterator[float]:
-    """Yield the next dates of the active actors. A row has only its first, and that of a spawned actor has none."""
+def _due_times_in_memory(node: SimulatedNode) -> Iterator[float]:
+    """Yield the next due times of the active actors. A row has only its first, and that of a spawned actor has none."""
     for cell in node._host.walk():
         if isinstance(cell, DurableCell):
             yield cell.reminders.known.unfired.earliest()

@@ -45,7 +45,7 @@ class World:
 
     Attributes:
         now: Seconds since the simulation began.
-        skipped: Seconds that `Skip` has added to the date of all machines.
+        skipped: Seconds that `Skip` has added to the wall clock of all machines.
         limit: The world time at which `run` gives up.
         seed: The source of all randomness.
         current: The loop whose callback is running.

@@ -197,7 +197,7 @@ ERASE: RpcMethod[[str, Key, bytes | None], tuple[bool, str]] = RpcMethod("erase"
 
 # ---- to any member: `durable.retention.agreed_date` -----------------------------------------------------------------
 
-DATE: RpcMethod[[], float] = RpcMethod("date")
+WALL_TIME: RpcMethod[[], float] = RpcMethod("date")
 
 # ---- to the owner of a run that waits for a child: `durable.workflows.lifecycle.parent_wakeups` --------------------
 

@@ -36,14 +36,14 @@ MIN_DELAY, MAX_DELAY = 0.001, 60.0
 """Bounds on the timer's delay in seconds. The wall clock may be adjusted during a long one."""
 
 NOTED_MAX = 1000
-"""How many of the reminders that were set after a step of the date are remembered, to be named in the log."""
+"""How many of the reminders that were set after a clock jump are remembered, to be named in the log."""
 
 
 class Alarms:
     """Schedules work by Unix time.
 
     Attributes:
-        set_back: The seconds by which the date has been taken back so far; see `WallClock`.
+        set_back: The seconds by which the clock has been set back so far; see `WallClock`.
     """
 
     def __init__(self, host: Host, store: NodeStore) -> None:
@@ -59,7 +59,7 @@ class Alarms:
         """Takes over an actor that may be due only to expire, and returns whether it has."""
         self.is_diverted: Callable[[], bool] = lambda: False
         """Returns whether such work is under way."""
-        host.wall_clock.listen(self._on_step)
+        host.wall_clock.listen(self._on_clock_jump)
 
     @property
     def earliest(self) -> float:
@@ -71,10 +71,10 @@ class Alarms:
         return min(self._callbacks.earliest(), self._idle.earliest())
 
     def note_set(self, actor: str, reminder: str) -> None:
-        """Remember that a reminder was given a fixed time, which may have been computed from a wrong date."""
+        """Remember that a reminder was given a fixed time, which may have been computed from a wrong clock."""
         self._noted.append((self._host.wall_clock.now(), actor, reminder))
 
-    def _on_step(self, fall: float) -> None:
+    def _on_clock_jump(self, fall: float) -> None:
         """Set the timer anew. After a step back, have each actor look at its times."""
         if fall:
             self.set_back += fall

@@ -9,7 +9,7 @@ actor nor its other reminders. A retiring activation leaves its reminders to the
 A tick is *missed* if no node could fire it within `GRACE`. The next due time is saved in the tick's transaction, so a
 tick repeats only if its turn was not saved.
 
-A repeating reminder that was planned while the date was ahead is restarted, by a tick that runs no handler.
+A repeating reminder that was planned while the wall clock was ahead is restarted, by a tick that runs no handler.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ class Reminders(TurnParticipant):
         """The Unix time before which each paused reminder is not retried."""
         self._is_armed = False
         self._set_back: float | None = None
-        """`Alarms.set_back` when the due times were last compared with the date; None if they never were."""
+        """`Alarms.set_back` when the due times were last compared with the wall clock; None if they never were."""
         self._causes: dict[str, object] | None = None
         """With tracing: where each reminder was set, if that was in this activation."""
 
@@ -294,7 +294,7 @@ class Reminders(TurnParticipant):
     def arm(self) -> None:
         """Set the alarm for the next due reminder."""
         if self._set_back != self._alarms.set_back:
-            self._follow_date()
+            self._follow_clock()
         due = min(self.known.unfired.earliest(), self._pauses.earliest())
         if due == math.inf or self._cell.life.is_ending or len(self.ticks) >= TICKS_MAX:
             self.disarm()
@@ -302,8 +302,8 @@ class Reminders(TurnParticipant):
             self._is_armed = True
             self._alarms.call_at(due, self._fire)
 
-    def _follow_date(self) -> None:
-        """Bring forward what was planned at a date that has been taken back."""
+    def _follow_clock(self) -> None:
+        """Bring forward what was planned before the clock was set back."""
         cell, set_back, now = self._cell, self._alarms.set_back, self._cell.host.wall_clock.latest()
         for name in list(self._pauses) if self._set_back is not None else ():
             self._pauses.put(name, self._pauses[name][0] - (set_back - (self._set_back or 0.0)))

@@ -1,7 +1,7 @@
-"""The date by which states expire, for which one machine's word is not enough; see `rules.agreed`.
+"""The wall-clock time by which states expire, for which one machine's word is not enough; see `rules.agreed`.
 
-The witnesses are a few other members, and the store's server if it has a clock. Their dates are kept as offsets from a
-clock that is never set, so a step of this machine's date does not move them. They are asked only when that matters.
+The witnesses are a few other members, and the store's server if it has a clock. Their times are kept as offsets from a
+clock that is never set, so a jump of this machine's clock does not move them. They are asked only when that matters.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ PEERS = 4
 """The most members that are asked."""
 
 TIMEOUT = 1.0
-"""Seconds for a witness to answer. This bounds the error of its date, which must stay below `JUMP_MIN`."""
+"""Seconds for a witness to answer. This bounds the error of its wall clock, which must stay below `JUMP_MIN`."""
 
 FRESH, STALE = 5.0, 60.0
 """Seconds for which the answers serve for a deletion, and for a save."""
@@ -37,13 +37,13 @@ _STORE = ""
 
 
 class AgreedDate:
-    """One node's knowledge of the dates of others."""
+    """One node's knowledge of the wall clocks of others."""
 
     def __init__(self, host: Host, store: NodeStore) -> None:
         """Start without having asked."""
         self._host, self._store = host, store
         self._offsets: dict[str, float | None] = {}
-        """Each witness's date minus the boot time; None for a member that has not answered yet."""
+        """Each witness's wall-clock time minus the boot time; None for a member that has not answered yet."""
         self._asked_at = -math.inf
         self._asking: asyncio.Task[None] | None = None
         self._has_asked = self._is_disputed = False
@@ -86,10 +86,10 @@ class AgreedDate:
         host = self._host
         peers = [id for id in host.kinds.members if id != host.node_id][:PEERS]
         witnesses: dict[str, Callable[[], Awaitable[float]]] = {
-            id: partial(self._store.call, id, rpc.DATE()) for id in peers
+            id: partial(self._store.call, id, rpc.WALL_TIME()) for id in peers
         }
-        if (date := getattr(self._store.index_store(), "date", None)) is not None:
-            witnesses[_STORE] = date
+        if (read_clock := getattr(self._store.index_store(), "date", None)) is not None:
+            witnesses[_STORE] = read_clock
         answers = await asyncio.gather(*(self._offset_of(name, ask) for name, ask in witnesses.items()))
         self._offsets = {name: offset for answer in answers for name, offset in answer.items()}
         self._asked_at, self._has_asked = monotonic(), True

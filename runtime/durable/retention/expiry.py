@@ -26,7 +26,7 @@ from ..rows.class_names import stored_name
 from ..rows.row_format import is_only_head, split_head
 from ..rows.row_names import actor_of_row, row_prefix
 from .agreed_date import AgreedDate
-from .rules import EARLIEST_DATE, SPAN, expiry
+from .rules import EARLIEST_TIME, SPAN, expiry
 from .stored_actor import SWEEP_SECONDS, StoredActor
 from .time_to_live import TimeToLive
 
@@ -62,7 +62,7 @@ class Expiry:
         self._workers = self._reading = 0
         self._walks: dict[HostedClass, bool] = {}
         """The classes whose rows are being walked, with whether another walk must follow."""
-        self.date, self.alarms = AgreedDate(self._host, self._store), retention.alarms
+        self.agreed_clock, self.alarms = AgreedDate(self._host, self._store), retention.alarms
         self._unlogged = Counter[str]()
         self._warned_classes: set[str] = set()
 
@@ -76,7 +76,7 @@ class Expiry:
     def due_of(self, actor: ActorType, row: Row) -> float | None:
         """Return the Unix time at which a row's state expires, unless the row has work; None without a span."""
         span = self._store.span_of(actor)
-        return None if span is None else expiry(row.due, _span(row), span, self.date.latest())
+        return None if span is None else expiry(row.due, _span(row), span, self.agreed_clock.latest())
 
     def has_work(self, row: Row) -> bool:
         """Return whether a row has work, which keeps its state from expiring, or has no state."""
@@ -85,7 +85,7 @@ class Expiry:
     async def is_over(self, actor: ActorType, row: Row) -> bool:
         """Return whether the state has expired in a row that was read with its item `SPAN`."""
         due = self.due_of(actor, row)
-        return due is not None and await self.date.has_passed(due) and not self.has_work(row)
+        return due is not None and await self.agreed_clock.has_passed(due) and not self.has_work(row)
 
     async def gone(self, actor: ActorType, ids: Sequence[str]) -> set[str]:
         """Return those of a class's rows whose states have expired, or were deleted by now."""
@@ -94,14 +94,14 @@ class Expiry:
 
     async def is_behind(self, actor: ActorType) -> bool:
         """Return whether a class may have states that have expired, and are not deleted yet."""
-        page = await self._store.index_store().due(self._host.wall_clock.earliest(), (EARLIEST_DATE, ""), _OVERDUE_PAGE)
+        page = await self._store.index_store().due(self._host.wall_clock.earliest(), (EARLIEST_TIME, ""), _OVERDUE_PAGE)
         return len(page) == _OVERDUE_PAGE or any(row.startswith(row_prefix(stored_name(actor))) for _, row in page)
 
     # ---- deleting ----------------------------------------------------------------------------------
 
     async def load(self, cell: TransactionalCell, claimed: Claimed, span: float) -> Claimed | None:
         """See `Feature.load`. A state that has expired is deleted, and the row must then be claimed again."""
-        await self.date.known()
+        await self.agreed_clock.known()
         actor, due = cell.kind.actor, None
         if claimed.payload is not None and self._store.is_readable(cell.row.name):  # no other state expires
             rows = await self._store.index_store().read_rows([cell.row.name], SPAN)
@@ -221,7 +221,7 @@ class _ExpiringActor(StoredActor):
         if expiry.has_work(row):
             return True
         if self._store.span_of(actor) is not None:
-            await expiry.date.known()
+            await expiry.agreed_clock.known()
         is_over = await expiry.is_over(actor, row)
         if not is_over and expiry.due_of(actor, row) == row.due:
             return False

@@ -63,7 +63,7 @@ class Retention(DurableFeature):
     def view_changed(self) -> None:
         """Look at the rows that this node may have gained."""
         if "expiry" in vars(self):
-            self.expiry.date.view_changed()
+            self.expiry.agreed_clock.view_changed()
         self.follow()
         if self.collector is not None:
             self.collector.resume()
@@ -105,8 +105,8 @@ class Retention(DurableFeature):
                     if self.store.span_of(kind.actor) is not None:
                         self.expiry.walk(kind)
 
-    async def answer_date(self) -> float:
-        """Tell another node this machine's date."""
+    async def answer_wall_time(self) -> float:
+        """Tell another node the time by this machine's clock."""
         return unix_time()
 
     async def erase(self, ref: ActorRef) -> bool:

@@ -10,7 +10,8 @@ must look after it has missed the receipt: in between, the message could be hand
 
 **A state** expires by its row's `due`, which each save sets to its own time plus the class's *span*. The span is stored
 too, in the item `SPAN`, so that a release may change it. A row that lacks either is of unknown age, and starts now.
-From that moment on it is gone, whether or not it was deleted yet. No machine's date decides that alone; see `agreed`.
+From that moment on it is gone, whether or not it was deleted yet. No machine's wall clock decides that alone; see
+`agreed`.
 """
 
 from __future__ import annotations
@@ -22,8 +23,8 @@ from collections.abc import Collection
 SPAN = "@expiry"
 """The key of the item that holds the span with which a row's `due` was computed, as text."""
 
-EARLIEST_DATE = 2.0
-"""A `due` below this is no date, but marks work."""
+EARLIEST_TIME = 2.0
+"""A `due` below this is no time, but marks work."""
 
 
 def may_remove_row(claimant: str, me: str, members: Collection[str], *, is_owner: bool, is_active: bool) -> bool:
@@ -33,16 +34,16 @@ def may_remove_row(claimant: str, me: str, members: Collection[str], *, is_owner
 
 def expiry(due: float | None, stored_span: float | None, span: float, now: float) -> float:
     """Return the Unix time at which a state expires, given the `due` and the span in a row that has no work."""
-    if due is None or stored_span is None or due < EARLIEST_DATE:
+    if due is None or stored_span is None or due < EARLIEST_TIME:
         return now + span
     return due + (span - stored_span)
 
 
 def agreed(leads: Collection[float | None], tolerance: float) -> tuple[float, float]:
-    """Return by how much the date is at least and at most ahead of this node's, if fewer than half of all are wrong.
+    """Return by how much the true time is at least and at most ahead of this node's, if most clocks are right.
 
     Args:
-        leads: By how many seconds each witness's date is ahead of this node's; None if that is unknown.
+        leads: By how many seconds each witness's wall clock is ahead of this node's; None if that is unknown.
         tolerance: A smaller difference counts as none.
     """
     known = [0.0, *(lead if abs(lead) >= tolerance else 0.0 for lead in leads if lead is not None)]

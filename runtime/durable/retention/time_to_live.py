@@ -50,7 +50,7 @@ class TimeToLive(TurnParticipant):
         has_work = write.due is not None or (items is not None and (items.has_work or RUNS in items.extents))
         if write.payload is None or has_work or not (self.has_span or cell.store.is_readable(write.id)):
             return write
-        self._planned = self._expiry.date.latest() + self._span
+        self._planned = self._expiry.agreed_clock.latest() + self._span
         changes = write.items if self.has_span else (*write.items, (SPAN, repr(self._span).encode()))
         return write._replace(due=self._planned, items=changes)
 
@@ -64,7 +64,7 @@ class TimeToLive(TurnParticipant):
     def expire_if_due(self) -> bool:
         """Have a state that has expired deleted before the actor's next message, and return whether it has."""
         cell, due = self._cell, self._due
-        if due is None or due > time.time() or due > self._expiry.date.earliest() or cell.actor is None:
+        if due is None or due > time.time() or due > self._expiry.agreed_clock.earliest() or cell.actor is None:
             return False
         if not (self._is_deleting or cell.life.is_ending):
             self._is_deleting = True
@@ -77,7 +77,7 @@ class TimeToLive(TurnParticipant):
 
     async def _delete(self, due: float) -> None:
         try:
-            if self._due == due and await self._expiry.date.has_passed(due):  # a turn may have saved meanwhile
+            if self._due == due and await self._expiry.agreed_clock.has_passed(due):  # a turn may have saved meanwhile
                 context = self._cell.create_context()
                 await context.delete_state()
                 await context.save()

@@ -44,7 +44,7 @@ CHECK = 4.0
 """Seconds without a write after which an owner looks whether a node outside its view has written the row."""
 
 SHIFT_MIN, CLOCKS_APART = 60.0, 5.0
-"""Seconds that a ledger's clock must be ahead of the date for that to be stored, and that right dates may differ."""
+"""Seconds that a ledger's clock must lead the wall clock for that to be stored. Right clocks differ by less."""
 
 POSTPONED = "postponed: "
 """How the error of a result begins if the taker has not tried the item. That is not counted as a try."""
@@ -117,7 +117,7 @@ class Ledger(ABC):
         self.items, self.head = items, items.head
         self.accounts: dict[str, Account] = {}
         self.now: float = self.head.get("clock", 0.0)
-        """Unix time, shifted so that it never goes back, nor stands still when the date does; see `_move_clock`."""
+        """Unix time, shifted so that it never goes back, nor stands still when the wall clock does; see `_move_clock`."""
         self.operations: dict[str, Callable[..., Awaitable[Any]]] = {
             "close": self._close,
             "leaving": self._note_leaving,
@@ -173,17 +173,18 @@ class Ledger(ABC):
         if leaving := [sender for sender in leaving if sender in members]:
             self.head["leaving"] = leaving
 
-    def _move_clock(self, date: float, elapsed: float) -> None:
-        """Move the clock on by the time that has passed, or to the date if that is later.
+    def _move_clock(self, wall_time: float, elapsed: float) -> None:
+        """Move the clock on by the time that has passed, or to the wall clock if that is later.
 
         The clock's lead is its *shift*. A large one is stored, so that the next owner counts the time in between.
-        That owner drops it if its date has reached the stored clock: the date that was behind was the wrong one then,
-        and adding the shift would delete what has not expired. To tell the two apart, the stored clock is kept recent.
+        That owner drops it if its wall clock has reached the stored clock: the wall clock that was behind was the wrong
+        one then, and adding the shift would delete what has not expired. To tell the two apart, the stored clock is
+        kept recent.
         """
         stored: float = self.head.get("shift", 0.0)
-        is_shifted = self._is_new and date < self.now - CLOCKS_APART
-        self.now, self._is_new = max(self.now + elapsed, date + stored if is_shifted else date), False
-        shift = self.now - date if self.now - date > SHIFT_MIN else 0.0
+        is_shifted = self._is_new and wall_time < self.now - CLOCKS_APART
+        self.now, self._is_new = max(self.now + elapsed, wall_time + stored if is_shifted else wall_time), False
+        shift = self.now - wall_time if self.now - wall_time > SHIFT_MIN else 0.0
         self.step = shift - stored if abs(shift - stored) > CLOCKS_APART else 0.0
         if self.step or (shift and self.now - self.head.get("clock", 0.0) > shift / 2):
             self.head["shift"] = shift

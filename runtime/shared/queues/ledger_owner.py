@@ -61,7 +61,7 @@ class LedgerOwner(Actor, ABC, name="ringcast:LedgerOwner"):
     async def _plan_sweep(self, ledger: Ledger) -> None:
         """Arrange for expired data to be deleted without further use."""
 
-    def _date(self) -> float:
+    def _wall_time(self) -> float:
         """Return the Unix time that the ledger follows."""
         return time.time()
 
@@ -132,7 +132,7 @@ class LedgerOwner(Actor, ABC, name="ringcast:LedgerOwner"):
             members = {f"{member.id} {member.incarnation}" for member in self._cell.host.kinds.members.values()}
             before, self._advanced_at = self._advanced_at, boot_time()
             elapsed = self._advanced_at - before if ledger is self._ledger else 0.0
-            await ledger.advance(self._date(), members if is_use else None, elapsed)
+            await ledger.advance(self._wall_time(), members if is_use else None, elapsed)
             if ledger.step > 0:
                 what = "a queue or kept topic has seen a later date than this node's, and counts on from there"
                 self._cell.host.log.warning(what, actor=self._cell.name, ahead_seconds=round(ledger.step))
@@ -255,8 +255,8 @@ class LogOwner(DurableOwner, name="ringcast:Log"):
     def _new_ledger(self) -> Ledger:
         return LogLedger(StoredItems(self))
 
-    def _date(self) -> float:
-        return self._cell.host.wall_clock.steady()  # a moment at a wrong date must not delete messages
+    def _wall_time(self) -> float:
+        return self._cell.host.wall_clock.steady()  # a moment in which the clock was wrong must not delete messages
 
     async def _guard(self) -> None:
         await self._shared.guard(self._cell.kind.name, "topic", self._cell.key[0])

@@ -59,7 +59,7 @@ class SimulatedStore(MemoryStore):
         self.rows = Rows()
         self._world = world
         self.clock: Callable[[], float] | None = None
-        """Gives the date of the server."""
+        """Gives the wall-clock time of the server."""
         self._rng = random.Random(f"{seed} store")
         self._in_flight: list[tuple[float, Write]] = []
         self._telling: set[asyncio.Task[None]] = set()
@@ -162,7 +162,7 @@ class SimulatedStore(MemoryStore):
     leftovers = MemoryStore.leftovers
 
     async def date(self) -> float:
-        """Return the date of the server, without drawing a delay."""
+        """Return the wall-clock time of the server, without drawing a delay."""
         if self.clock is None:
             raise StoreError("the simulated store has no clock", certainty=NOT_SENT)
         return self.clock()

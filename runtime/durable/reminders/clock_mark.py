@@ -1,10 +1,10 @@
-"""Keeps the latest date that a node has seen at a step in the store, for the nodes that did not see that step.
+"""Stores the latest time that a node has seen at a clock jump, for the nodes that did not see that jump.
 
-A node that finds the mark ahead of its own date knows that reminders may have been planned at that date. It searches
+A node that finds the mark ahead of its own clock knows that reminders may have been planned at that time. It searches
 for them at once, after each change of the view, and a last time after `HOLD`. Then it removes the mark.
 
-The mark is a row whose `due` is the negated date. So every poll for reminders begins with it, and reading it costs no
-request. Its id names no actor, and earlier releases skip it. Nothing is written until a date steps.
+The mark is a row whose `due` is the negated time. So every poll for reminders begins with it, and reading it costs no
+request. Its id names no actor, and earlier releases skip it. Nothing is written until a clock jumps.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ HOLD = 300.0
 """Seconds for which a mark that is ahead is kept after the last change of the view, so that every owner sees it."""
 
 
-class DateMark:
+class ClockMark:
     """One node's use of the mark."""
 
-    def __init__(self, dates: WallClock, node: str) -> None:
+    def __init__(self, wall_clock: WallClock, node: str) -> None:
         """Start without having seen a mark."""
-        self._dates, self._node = dates, node
+        self._wall_clock, self._node = wall_clock, node
         self._seen = 0.0
-        """The mark's date at the last poll; 0 if there was none."""
+        """The mark's time at the last poll; 0 if there was none."""
         self._searched_at: float | None = None
         """When the search for this mark and view began."""
         self._is_spent = False
@@ -45,7 +45,7 @@ class DateMark:
     def read(self, first_page: list[tuple[float, str]]) -> float:
         """Find the mark in a poll. If a search should begin, return by how many seconds it is ahead, otherwise 0."""
         seen = next((-due for due, row in first_page if row == ROW), 0.0)
-        ahead = seen - self._dates.latest()
+        ahead = seen - self._wall_clock.latest()
         if seen != self._seen or ahead < JUMP_MIN:
             self._seen, self._searched_at, self._is_spent = seen, None, False
         if ahead < JUMP_MIN or self._is_spent:
@@ -58,22 +58,23 @@ class DateMark:
 
     async def update(self, store: Store) -> None:
         """Raise the mark after a step, or remove it if it is spent. What fails is left to the next call."""
-        dates = self._dates
-        peak = dates.peak
-        if not (peak or self._is_spent or (dates.has_jumped and not self._seen)):  # this date may still be wrong
+        wall_clock = self._wall_clock
+        peak = wall_clock.peak
+        # A clock that has jumped may still be wrong.
+        if not (peak or self._is_spent or (wall_clock.has_jumped and not self._seen)):
             return
         claimed = await store.claim(Claim(ROW, uuid.uuid4().hex, 0, self._node))
         assert claimed is not None, "each claim is of a generation of its own"
-        date = float(claimed.payload or 0.0)
-        if self._is_spent and date == self._seen:
-            date = 0.0
-        if dates.has_jumped:
-            date = max(date, peak, dates.now())
-        payload, due = (repr(date).encode(), -date) if date else (None, None)
+        wall_time = float(claimed.payload or 0.0)
+        if self._is_spent and wall_time == self._seen:
+            wall_time = 0.0
+        if wall_clock.has_jumped:
+            wall_time = max(wall_time, peak, wall_clock.now())
+        payload, due = (repr(wall_time).encode(), -wall_time) if wall_time else (None, None)
         if (
             await store.write(Write(ROW, claimed.ver, uuid.uuid4().bytes, 1, payload, due))
         ).outcome is Outcome.COMMITTED:
-            if date != self._seen:
-                self._seen, self._searched_at, self._is_spent = date, None, False
-            if dates.peak == peak:
-                dates.peak = 0.0
+            if wall_time != self._seen:
+                self._seen, self._searched_at, self._is_spent = wall_time, None, False
+            if wall_clock.peak == peak:
+                wall_clock.peak = 0.0

@@ -11,7 +11,7 @@ import pytest
 
 from ringcast import Actor, At, Cron, DurableActor, Every, Node, props, using
 from ringcast.errors import CallError
-from ringcast.runtime.durable.reminders import date_mark
+from ringcast.runtime.durable.reminders import clock_mark
 from ringcast.runtime.simulation.simulation import SECRET
 from ringcast.security.credential import issue
 from ringcast.security.secret import Secret
@@ -260,7 +260,7 @@ async def test_the_search_after_a_step_ends(monkeypatch: pytest.MonkeyPatch) -> 
     async def claims(node: Node) -> float:
         return node.stats()["state_claims"]
 
-    monkeypatch.setattr(date_mark, "HOLD", 1.0)
+    monkeypatch.setattr(clock_mark, "HOLD", 1.0)
     async with cluster(1) as c:
         await c.ref(SleepyBell, "fixed").after(3600)
         assert len(await c.sim.store.due(math.inf, None, 9)) == 1, "there is no mark without a step"
