@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from ..activation.placement.hosted_classes import HostedClass
     from .access.node_store import NodeStore
     from .collections.stored_collections import Collections
-    from .outbox.relay import Relay
+    from .outbox.relay import OutboxRelay
     from .reminders.alarms import Alarms
     from .turn.participant import DurableFeature
     from .workflows.node_workflows import NodeWorkflows
@@ -50,7 +50,7 @@ class CellServices(NamedTuple):
     store: NodeStore
     features: Sequence[DurableFeature]
     alarms: Alarms
-    relay: Relay
+    relay: OutboxRelay
     runs: NodeWorkflows
     collections: Collections
 
@@ -256,7 +256,7 @@ class DurableCell(TransactionalCell):
     async def save_leftovers(self) -> None:
         """Save a stray change and the end of deliveries, and leave the rest to the next activation."""
         if self.outbox is not None:
-            self.outbox.withdraw_marks()
+            self.outbox.take_back_crash_counts()
         try:
             await self._save_end_of_keeping()
             await self.maintenance.finish()

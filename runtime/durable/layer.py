@@ -12,7 +12,7 @@ from .enqueue.feature import Enqueuing
 from .indexes.indexing import Indexing
 from .inspection.orphans import Orphans
 from .inspection.unsent import Unsent
-from .outbox.relay import Relay
+from .outbox.relay import OutboxRelay
 from .poll import Poll
 from .reminders.alarms import Alarms
 from .retention.retention import Retention
@@ -22,17 +22,17 @@ if TYPE_CHECKING:
     from ..activation.host import Host
     from ..stores import Store
     from .access.node_store import NodeStore
-    from .outbox.relay import Locate, NodeCalls
+    from .outbox.relay import LocateActor, NodeRpc
     from .turn.participant import DurableFeature
 
 
 class DurableLayer:
     """The durable features of one run of a node."""
 
-    def __init__(self, host: Host, store: NodeStore, system: NodeCalls, locate: Locate, *, is_limited: bool) -> None:
+    def __init__(self, host: Host, store: NodeStore, system: NodeRpc, locate: LocateActor, *, is_limited: bool) -> None:
         self._host, self.store = host, store
         self.alarms = Alarms(host, store)
-        self.relay = Relay(host, store)
+        self.relay = OutboxRelay(host, store)
         self.runs = NodeWorkflows(host, store, self.alarms, self.relay)
         self.indexing = Indexing(host, store, system.timeout)
         self.retention = Retention(host, store, self.runs, self.indexing)

@@ -139,7 +139,7 @@ class Parts:
         )
         locate, is_limited = lifecycle.registry.locate, self.trust.is_limited
         self.durable = DurableLayer(host, self.store, system, locate, is_limited=is_limited)
-        self.durable.relay.read_json = SQLArguments(config.client_max_values)
+        self.durable.relay.receiver.read_json = SQLArguments(config.client_max_values)
         self.durable.enqueuing.hosts_by_value = options.hosts is None
         host.forward = routes.forward
         self.peers.on_up, self.peers.on_expired = registry.linked, registry.shut_out

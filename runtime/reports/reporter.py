@@ -171,7 +171,7 @@ class Reporter:
             "delivered": int(stats.get("messages_sent", 0)),
             "waiting": waiting,
             "put_aside": put_aside,
-            "runs_put_aside": sum(len(runs.aside) for runs in self._parts.durable.runs.failed.values()),
+            "runs_put_aside": sum(len(runs.dead_lettered) for runs in self._parts.durable.runs.failed.values()),
             "undelivered": [
                 {
                     "id": row["id"],

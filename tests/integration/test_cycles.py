@@ -41,7 +41,7 @@ LIMITS = (
     "ringcast.runtime.supervision.watches.always_on.STOPS_MAX",
     "ringcast.runtime.supervision.watches.watcher_side.NOTIFIED_MAX",
     "ringcast.runtime.routing.locations.OVER_MAX",
-    "ringcast.runtime.durable.outbox.relay.RECENT",
+    "ringcast.runtime.durable.outbox.receiver.REMEMBERED_IDS_MAX",
     "ringcast.runtime.links.peers.REMOVED_MAX",
     "ringcast.discovery.agreement.view_log.VIEWS_KEPT",
     "ringcast.runtime.routing.locations.KNOWN_MAX",

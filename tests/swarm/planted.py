@@ -32,7 +32,7 @@ from ringcast import (
     Unreachable,
 )
 from ringcast.runtime.durable.enqueue.outbox import EnqueuedOutbox
-from ringcast.runtime.durable.outbox.receipts import Senders
+from ringcast.runtime.durable.outbox.sender_rows import SenderRows
 from ringcast.runtime.durable.transactions.application_transaction import ApplicationTransaction
 from ringcast.runtime.durable.turn.shared_commit import SharedCommit
 from ringcast.runtime.durable.workflows.lifecycle.runner import WorkflowRunner
@@ -649,6 +649,6 @@ async def tell_fails_its_actor(real: Method, actor: object, id: int, *args: Any)
 bug("story", "asks partition", around(Cluster, "heal"))(nothing)
 
 
-@bug("chore-cost", "transfers ballast", around(Senders, "note_origin"))
+@bug("chore-cost", "transfers ballast", around(SenderRows, "record_origin"))
 def forget_where_a_message_came_from(_: Method, *args: Any) -> None:
     pass

@@ -1,7 +1,7 @@
 """`Backlog`: shows operators the enqueued messages that are only in the store, and retries or drops them.
 
-These are the messages that are put aside, those for a class that no node hosts, and those behind a full line. There may
-be millions, so the owner keeps only their numbers and a sample, which it refreshes every few seconds.
+These are the messages that are put aside, those for a class that no node hosts, and those behind a full channel. There
+may be millions, so the owner keeps only their numbers and a sample, which it refreshes every few seconds.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ from ...stores.enqueued_items import (
     sent_at,
     waiting_key,
 )
-from ..outbox.outbox import TRIES, Sent
+from ..outbox.channel import TRIES
+from ..outbox.message import OutboxMessage
 from .messages import describe, is_readable, prefix_for
 from .row import PAGE_BYTES
 
@@ -55,7 +56,7 @@ class Survey:
     Attributes:
         waiting, put_aside: The numbers of messages.
         waiting_ids: The ids of some that wait.
-        troubles: Descriptions of some that are put aside or cannot be delivered, as `Outbox.troubles` gives them.
+        troubles: Descriptions of some that are put aside or cannot be delivered, as `Outbox.describe_stuck` gives them.
     """
 
     waiting: int = 0
@@ -123,9 +124,9 @@ class Backlog:
             return 0
         return await self._row.store.index_store().count_entries(ROW, prefix, prefix + AFTER_ALL)
 
-    async def _first_messages(self, prefix: str, limit: int) -> list[Sent]:
+    async def _first_messages(self, prefix: str, limit: int) -> list[OutboxMessage]:
         """Return the first messages whose keys begin with `prefix`, without their arguments."""
-        found: list[Sent] = []
+        found: list[OutboxMessage] = []
         after = prefix
         for _ in range(1 + limit // SAMPLE):  # large messages make short pages, and must not make the survey slow
             messages = self._row.messages_in(await self._row.page(prefix, after, min(PAGE, limit - len(found))))
@@ -190,11 +191,11 @@ class Backlog:
 
     async def _chosen(
         self, prefix: str, ids: Collection[str] | None, *, with_values: bool
-    ) -> AsyncIterator[dict[str, Sent | None]]:
+    ) -> AsyncIterator[dict[str, OutboxMessage | None]]:
         """Yield, a page at a time, the keys of the messages that have these ids, and if wanted the messages."""
         after = prefix
         while True:
-            items: list[tuple[str, Sent | None]]
+            items: list[tuple[str, OutboxMessage | None]]
             if with_values:
                 items = [*self._row.messages_in(await self._row.page(prefix, after, PAGE, PAGE_BYTES))]
             else:
@@ -204,7 +205,7 @@ class Backlog:
             after = items[-1][0]
             yield {key: message for key, message in items if ids is None or id_in(key) in ids}
 
-    async def _requeued(self, chosen: dict[str, Sent | None]) -> list[tuple[str, bytes | None]]:
+    async def _requeued(self, chosen: dict[str, OutboxMessage | None]) -> list[tuple[str, bytes | None]]:
         """Return the changes that turn messages that are put aside into waiting ones, behind those that wait now."""
         changes: list[tuple[str, bytes | None]] = []
         clock = await self._row.items.microseconds() if chosen else 0

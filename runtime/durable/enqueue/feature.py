@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from ...stores import Claimed, Store
     from ...stores.postgresql_enqueued import PostgreSQLEnqueued
     from ..access.node_store import NodeStore
-    from ..outbox.relay import NodeCalls, Relay
+    from ..outbox.relay import NodeRpc, OutboxRelay
     from ..turn.cell import TransactionalCell
     from .connections import Connection
 
@@ -81,7 +81,7 @@ class Enqueuing(DurableFeature):
 
     hosts_by_value = False
 
-    def __init__(self, host: Host, store: NodeStore, relay: Relay, system: NodeCalls) -> None:
+    def __init__(self, host: Host, store: NodeStore, relay: OutboxRelay, system: NodeRpc) -> None:
         self._host = host
         self._store = store
         self._relay = relay
@@ -214,7 +214,7 @@ class Enqueuing(DurableFeature):
             kwargs,
             codec=self._store.codec,
             max_bytes=self._store.max_state_bytes,
-            class_name=self._relay.stored_name,
+            class_name=self._relay.target_classes.stored_name,
         )
         if self._is_running and self._store.store_id is None:
             await self._store.opened()

@@ -14,8 +14,8 @@ from ringcast.errors import CodecError
 
 from ....actors.ref import is_spawned
 from ...stores.enqueued_items import id_in, key_prefix
-from ..outbox.batches import FROM_SQL, Target
-from ..outbox.outbox import Sent
+from ..outbox.batches import FROM_SQL
+from ..outbox.message import OutboxMessage, Target
 from ..rows.row_names import row_id
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ def prefix_for(target: Target) -> str:
     return key_prefix(class_name, row_id(class_name, key))
 
 
-def decode(key: str, value: bytes, codec: Codec) -> Sent:
+def decode(key: str, value: bytes, codec: Codec) -> OutboxMessage:
     """Return the message in an item, without a number. If it cannot be read, it has an error and no target.
 
     Only a later release, or somebody who writes the table by hand, can have stored such an item.
@@ -51,15 +51,15 @@ def decode(key: str, value: bytes, codec: Codec) -> Sent:
             header, _, arguments = value.partition(b"\n")
             class_name, key_text, handler = json.loads(header)
             target = class_name, _KEY_TYPES[key_text[0]](key_text[1:]), None
-            return Sent(0, id_in(key), target, FROM_SQL + handler, arguments)
+            return OutboxMessage(0, id_in(key), target, FROM_SQL + handler, arguments)
         _, (class_name, actor_key, node), method, packed, error = codec.unpack_stored(value)
         hash(actor_key)
-        return Sent(0, id_in(key), (str(class_name), actor_key, node), str(method), bytes(packed), error)
+        return OutboxMessage(0, id_in(key), (str(class_name), actor_key, node), str(method), bytes(packed), error)
     except (CodecError, TypeError, ValueError, LookupError) as error:
-        return Sent(0, id_in(key), ("", "", None), "", b"", f"this release cannot read it: {error!r:.200}")
+        return OutboxMessage(0, id_in(key), ("", "", None), "", b"", f"this release cannot read it: {error!r:.200}")
 
 
-def is_readable(message: Sent) -> bool:
+def is_readable(message: OutboxMessage) -> bool:
     """Return whether `decode` has understood a message."""
     return bool(message.method)
 

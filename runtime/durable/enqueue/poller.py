@@ -23,7 +23,7 @@ from ...stores.versions import INTERVAL, Versions
 from .outbox import Window
 
 if TYPE_CHECKING:
-    from ..outbox.outbox import Sent
+    from ..outbox.message import OutboxMessage
     from .backlog import Backlog
     from .row import EnqueuedRow
 
@@ -107,7 +107,7 @@ class Poller:
         is_last_page = len(messages) == len(page.keys) < self._page_size
 
         window = Window() if outbox is None or not messages else outbox.window()
-        taken: dict[str, Sent] = {}
+        taken: dict[str, OutboxMessage] = {}
         cursor = self._cursor
         for key, message in messages:
             if window.is_full:

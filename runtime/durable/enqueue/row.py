@@ -10,7 +10,7 @@ from ringcast.errors import NOT_SENT, CallError, StoreError
 from ....actors.actor import actor_type
 from ....actors.ref import is_spawned
 from ...stores.enqueued_items import AFTER_ALL, Page
-from ..outbox.outbox import Sent
+from ..outbox.message import OutboxMessage
 from .actor import Enqueuer
 from .messages import decode, is_readable
 from .outbox import EnqueuedOutbox
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from ...stores.memory_enqueued import MemoryEnqueued
     from ...stores.postgresql_enqueued import PostgreSQLEnqueued
     from ..access.node_store import NodeStore
-    from ..outbox.relay import Relay
+    from ..outbox.relay import OutboxRelay
     from ..turn.cell import TransactionalCell
 
 KEY = 0
@@ -38,7 +38,9 @@ class EnqueuedRow:
         changing: Held from reading items until they are deleted, so that a message is not both taken and dropped.
     """
 
-    def __init__(self, host: Host, store: NodeStore, relay: Relay, items: PostgreSQLEnqueued | MemoryEnqueued) -> None:
+    def __init__(
+        self, host: Host, store: NodeStore, relay: OutboxRelay, items: PostgreSQLEnqueued | MemoryEnqueued
+    ) -> None:
         self.host = host
         self.store = store
         self.items = items
@@ -87,11 +89,11 @@ class EnqueuedRow:
         """Return the items whose keys begin with `prefix` and follow `after`."""
         return await self.items.page(after, prefix + AFTER_ALL, limit, max_bytes)
 
-    def messages_in(self, page: Page) -> list[tuple[str, Sent]]:
+    def messages_in(self, page: Page) -> list[tuple[str, OutboxMessage]]:
         """Return the keys and messages of those items of a page that have come with their values."""
         return [(key, decode(key, value, self.store.codec)) for key, value in zip(page.keys, page.values, strict=False)]
 
-    def is_hosted(self, message: Sent) -> bool:
+    def is_hosted(self, message: OutboxMessage) -> bool:
         """Return whether a message's class runs in this cluster. Otherwise the message stays in the store."""
         class_name, key, _ = message.target
-        return is_readable(message) and (is_spawned(key) or self._relay.is_hosted(class_name))
+        return is_readable(message) and (is_spawned(key) or self._relay.target_classes.is_hosted(class_name))

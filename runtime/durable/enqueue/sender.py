@@ -12,7 +12,8 @@ from ....actors.keys import plain_key
 from ....actors.ref import ActorRef, display
 from ...stores.enqueue_statements import FIND_STORES, INSERT, Location
 from ...stores.enqueued_items import new_id
-from ..outbox.outbox import Sent, pack_call, resolve_call
+from ..outbox.calls import pack_call, resolve_call
+from ..outbox.message import OutboxMessage
 from .connections import Connection, adapt
 from .messages import prefix_for
 
@@ -52,7 +53,9 @@ def encode(
             "the id of a row instead",
             certainty=NOT_SENT,
         )
-    sent = Sent(0, new_id(time.time()), (class_name(ref), plain_key(ref._key), ref._node), message.name, packed)
+    sent = OutboxMessage(
+        0, new_id(time.time()), (class_name(ref), plain_key(ref._key), ref._node), message.name, packed
+    )
     return Item(prefix_for(sent.target), sent.id, sent.to_value(codec))
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from ringcast.errors import CodecError
 
-from ..outbox.outbox import Sent
+from ..outbox.message import OutboxMessage
 from ..retention.stored_actor import StoredActor
 from ..rows.json_forms import plain
 from ..rows.reminder_table import Reminder
@@ -47,7 +47,7 @@ class ShownActor(StoredActor):
             ]:
                 shown["collections"] = collections
             if OUTBOX in extents:
-                unsent = [self._message(Sent.from_item(item, codec)) for item in listed[OUTBOX]]
+                unsent = [self._message(OutboxMessage.from_item(item, codec)) for item in listed[OUTBOX]]
                 shown["unsent"] = {"count": extents[OUTBOX].size, "first": unsent}
             if runs:
                 first = [describe(run.id, run.header, run.records.values(), None, run.metadata) for run in runs[:SHOWN]]
@@ -71,7 +71,7 @@ class ShownActor(StoredActor):
         first = [self._sample(value, lambda parts: [parts[2], parts[1]]) for _, value in items]
         return {"name": name, "kind": "dict", "count": extent.size, "items": first}
 
-    def _message(self, sent: Sent) -> dict[str, Any]:
+    def _message(self, sent: OutboxMessage) -> dict[str, Any]:
         return sent.describe() | {
             "args": self._sample(sent.packed, lambda parts: [*parts[0], *filter(None, parts[1:2])])
         }

@@ -18,7 +18,8 @@ from ....actors.ref import display, is_spawned
 from ...activation.placement.traits import traits_of
 from ...stores import Claim, Write
 from ..access import scan
-from ..outbox.outbox import MESSAGES, Sent, mark_key
+from ..outbox.crash_counts import crash_count_key
+from ..outbox.message import MESSAGE_PREFIX, OutboxMessage, message_key
 from ..reminders.reminder_pages import ReminderPages
 from ..rows.reminder_table import Reminder
 from ..rows.row_format import pages_of, split_head
@@ -46,7 +47,7 @@ class OrphanedMessages:
 
     def __init__(self, host: Host, store: NodeStore, inactive: Callable[[list[str]], Awaitable[list[str]]]) -> None:
         """`inactive` returns those of some rows whose messages no member holds."""
-        self.found: dict[str, list[Sent]] = {}
+        self.found: dict[str, list[OutboxMessage]] = {}
         self.errors: list[str] = []
         self._host, self._store, self._inactive = host, store, inactive
 
@@ -68,14 +69,14 @@ class OrphanedMessages:
                 read = dict(zip(some, await asyncio.gather(*map(self._messages, some)), strict=True))
                 self.found |= {row: read[row] for row in await self._inactive(some) if read[row]}
 
-    async def _messages(self, row: str) -> list[Sent]:
-        found: list[Sent] = []
-        async for page in scan.items(self._store, row, MESSAGES):
-            found += (Sent.from_item(item, self._store.codec)._replace(packed=b"") for item in page)
+    async def _messages(self, row: str) -> list[OutboxMessage]:
+        found: list[OutboxMessage] = []
+        async for page in scan.items(self._store, row, MESSAGE_PREFIX):
+            found += (OutboxMessage.from_item(item, self._store.codec)._replace(packed=b"") for item in page)
         return found
 
     def described(self) -> list[dict[str, Any]]:
-        """Describe the messages as `Outbox.troubles` does, but all of them: none is on its way."""
+        """Describe the messages as `Outbox.describe_stuck` does, but all of them: none is on its way."""
         described: list[dict[str, Any]] = []
         for row, messages in self.found.items():
             name, key = _sender(row)
@@ -109,7 +110,7 @@ class OrphanedMessages:
                     self.errors.append(f"{display(*_sender(row))}: {error}; try again")
         return done
 
-    async def _drop(self, row: str, chosen: list[Sent]) -> list[str]:
+    async def _drop(self, row: str, chosen: list[OutboxMessage]) -> list[str]:
         """Delete messages, and leave the state's bytes and schema as they are."""
         view = self._host.kinds.view
         assert view is not None, "a view has named this node as the one that answers"
@@ -121,10 +122,14 @@ class OrphanedMessages:
         items = RowItems(self._store, row, head)
         if (extent := items.committed.get(OUTBOX)) is None:
             return []
-        keys = {sent.key(extent.prefix): sent for sent in chosen}
+        keys = {message_key(extent.prefix, sent.number): sent for sent in chosen}
         present = [keys[key] for key in await self._store.find_items(row, list(keys))]
         items.resize(OUTBOX, extent._replace(end=extent.end - len(present)))
-        changes = tuple((key, None) for sent in present for key in (sent.key(extent.prefix), mark_key(sent.number)))
+        changes = tuple(
+            (key, None)
+            for sent in present
+            for key in (message_key(extent.prefix, sent.number), crash_count_key(sent.number))
+        )
         due = AT_ONCE if items.has_work or RUNS in items.extents else await self._due(row, payload)
         write = Write(row, claimed.ver, os.urandom(16), claimed.schema, items.payload(payload), due, items=changes)
         await self._store.write(write)

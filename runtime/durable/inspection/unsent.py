@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from ..access.node_store import NodeStore
     from ..enqueue.feature import Enqueuing
     from ..outbox.outbox import Outbox
-    from ..outbox.relay import Relay
+    from ..outbox.relay import OutboxRelay
     from ..workflows.lifecycle.failed_runs import FailedRuns
     from ..workflows.node_workflows import NodeWorkflows
 
@@ -33,7 +33,9 @@ LISTED = 1000
 class Unsent:
     """The answers to `ringcast state unsent`, `retry` and `drop` on one node."""
 
-    def __init__(self, host: Host, store: NodeStore, relay: Relay, runs: NodeWorkflows, enqueuing: Enqueuing) -> None:
+    def __init__(
+        self, host: Host, store: NodeStore, relay: OutboxRelay, runs: NodeWorkflows, enqueuing: Enqueuing
+    ) -> None:
         self._enqueuing = enqueuing
         self._host, self._store, self._relay, self._runs = host, store, relay, runs
 
@@ -47,12 +49,12 @@ class Unsent:
         return {
             "messages_sent": self._relay.delivered,
             "messages_unsent": sum(outbox.waiting for outbox in self._relay.outboxes) + stored.waiting,
-            "messages_put_aside": sum(len(holder.aside) for holder in self._holders) + stored.put_aside,
+            "messages_put_aside": sum(len(holder.dead_lettered) for holder in self._holders) + stored.put_aside,
         }
 
     def troubles(self, limit: int) -> list[dict[str, Any]]:
-        """Describe up to `limit` messages that are put aside, or that hold up their line."""
-        in_memory = chain.from_iterable(holder.troubles() for holder in self._holders)
+        """Describe up to `limit` messages that are put aside, or that hold up their channel."""
+        in_memory = chain.from_iterable(holder.describe_stuck() for holder in self._holders)
         return list(islice(chain(in_memory, self._enqueuing.survey.troubles), limit))
 
     async def answer(self, what: str, ids: list[str] | None) -> dict[str, Any]:
@@ -65,12 +67,15 @@ class Unsent:
             stats, listed = self.stats(), orphaned.described()
             for message in listed:
                 stats["messages_put_aside" if message["is_put_aside"] else "messages_unsent"] += 1
-            stats["runs_put_aside"] = sum(len(runs.aside) for runs in self._runs.failed.values())
+            stats["runs_put_aside"] = sum(len(runs.dead_lettered) for runs in self._runs.failed.values())
             return {"messages": (self.troubles(LISTED) + listed)[:LISTED], "errors": orphaned.errors, **stats}
         wanted = None if ids is None else frozenset(ids)
-        outboxes = [holder for holder in self._holders if holder.holds(wanted)]
-        is_retry, run_ids = what == "retry sent", {id for runs in self._runs.failed.values() for id in runs.aside}
-        results = await asyncio.gather(*(outbox.resolve(wanted, is_retry=is_retry) for outbox in outboxes))
+        outboxes = [holder for holder in self._holders if holder.has_any(wanted)]
+        is_retry, run_ids = (
+            what == "retry sent",
+            {id for runs in self._runs.failed.values() for id in runs.dead_lettered},
+        )
+        results = await asyncio.gather(*(outbox.retry_or_drop(wanted, is_retry=is_retry) for outbox in outboxes))
         resolved = {id for found, _ in results for id in found}
         if wanted is None or wanted - resolved:
             results.append(await self._enqueuing.resolve(wanted and wanted - resolved, is_retry=is_retry))

@@ -1,4 +1,8 @@
-"""Checks a message of the SQL function ``ringcast_send`` on its target's node, before each try."""
+"""Checks a message of the SQL function ``ringcast_send`` on its target's node, before each try.
+
+Anybody who may call that function in the database can name any class and handler, and writes the arguments as JSON. So
+only handlers that opt in are reached, and their arguments are validated against their annotations.
+"""
 
 from __future__ import annotations
 
@@ -11,22 +15,33 @@ if TYPE_CHECKING:
     from ...activation.placement.hosted_classes import HostedClass
 
 Arguments: TypeAlias = tuple[tuple[Any, ...], dict[str, Any]]
+"""The positional and the keyword arguments of a call."""
 
 JsonReader: TypeAlias = Callable[[Message, bytes], Arguments]
 """Validates a JSON object against a handler's parameters, and raises if it does not fit."""
 
 
 class RejectedError(Exception):
-    """A message from SQL does not fit its target. Trying again is useless, so it is put aside at once."""
+    """A message from SQL does not fit its target. Trying again is useless, so it is dead-lettered at once."""
 
 
 def takes_sql(kind: HostedClass) -> bool:
-    """Return whether a class has any handler that SQL may reach."""
+    """Return whether this node has the code of a class, and any handler of it has ``from_sql=True``."""
     return kind.is_here and any(message.is_from_sql for message in kind.actor.messages.values())
 
 
 def checked_call(kind: HostedClass, handler: str, body: bytes, read_json: JsonReader) -> tuple[Message, Arguments]:
-    """Return the message and the arguments of a call from SQL to a class that is here, or raise `RejectedError`."""
+    """Return the handler and the decoded arguments of a call from SQL.
+
+    Args:
+        kind: The target's class, whose code this node has.
+        handler: The name of the handler.
+        body: The arguments, as a JSON object.
+        read_json: Validates and decodes them.
+
+    Raises:
+        RejectedError: If SQL may not make this call, or the arguments do not fit.
+    """
     message = kind.actor.messages.get(handler)
     if message is None:
         raise RejectedError(f"{kind.name} has no handler {handler!r}")

@@ -1,48 +1,119 @@
-"""The turn of a sent message at a durable target, which saves a receipt with the state and so takes effect once."""
+"""Runs a sent message at a durable target, so that it takes effect once however often it is delivered.
+
+The target has one *receipt* for each channel, that is for each sender: ``(number, was_given_up)`` of the last message.
+It is saved in the same write as the message's effect. Numbers only grow, so a message at or below it is a repetition.
+
+A receipt is removed from the store once its sender has no message left. So a message that finds no receipt is either
+the first of its channel, or a late repetition from a paused node. Only the first is still in its sender's row.
+"""
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+from collections.abc import Iterable
+from contextvars import Context
 from typing import TYPE_CHECKING
+
+from ringcast.errors import StoreError
 
 from ...activation.messages.delivery import DeliveryAttempt
 from ..turn.transaction import transact
+from .receiver import OutboxDelivery
 
 if TYPE_CHECKING:
     from ...activation.messages.envelope import Envelope
     from ..turn.cell import TransactionalCell
-    from .relay import Relay
+    from .relay import OutboxRelay
+
+PREFETCH_MAX = 64
+"""The most waiting messages whose receipts and senders a target reads ahead."""
 
 
 async def run_sent_message(
-    relay: Relay, cell: TransactionalCell, delivery: DeliveryAttempt, envelope: Envelope
+    relay: OutboxRelay, cell: TransactionalCell, delivery: DeliveryAttempt, envelope: Envelope
 ) -> None:
-    """Run a sent message unless it was handled before, and save the new receipt with its effect."""
-    if delivery.is_held_up():
-        delivery.end_with(("the message before it has not taken effect", False))
-        return
-    items, sender = cell.open_items(), delivery.sender
-    if cell.shared is None and not items.has_looked_for(sender):
-        await relay.prepare(cell, delivery)
-    receipt, is_waiting = await items.take_receipt(sender), items.take_waiting(sender) == delivery.number
-    if receipt[0] < delivery.number and (receipt[0] or is_waiting or await relay.is_waiting(delivery)):
-        receipt = delivery.number, delivery.is_giving_up
+    """Run a sent message as a transaction that also saves its receipt, unless it was handled or given up before.
 
-        async def run() -> None:
+    A delivery that `is_giving_up` runs no handler, and only saves a receipt which says so.
+    """
+    if delivery.is_held_up():
+        delivery.end_with(("the message before it has not taken effect", False))  # This does not count as a try.
+        return
+    items = cell.open_items()
+    channel_id = delivery.sender
+
+    # Is the message new? A shared commit has read ahead for all its messages already.
+    if cell.shared is None and not items.has_looked_for(channel_id):
+        await _prefetch_with_waiting(relay, cell, delivery)
+    receipt = await items.take_receipt(channel_id)
+    last_number, _ = receipt
+    was_seen_in_outbox = items.take_waiting(channel_id) == delivery.number
+    is_new = last_number < delivery.number
+    if is_new and not last_number:  # There is no receipt, which may have been removed.
+        is_new = was_seen_in_outbox or await relay.is_in_outbox(delivery)
+
+    if is_new:
+        receipt = (delivery.number, delivery.is_giving_up)
+        receipt_item = items.receipt_item(channel_id, receipt)
+
+        async def handle() -> None:
             assert cell.transaction is not None
-            cell.transaction.receipt = (items.receipt_item(sender, receipt),)
+            cell.transaction.receipt = (receipt_item,)
             if not delivery.is_giving_up:
                 await cell.invoke(envelope)
 
-        await transact(cell, run(), envelope)
-        relay.note_origin(delivery)
-        if cell.store.collector is not None:
-            cell.store.collector.note_receipt(cell.row.name, *items.receipt_item(sender, receipt))
-    items.cache_receipt(sender, receipt)
-    delivery.has_receipt, delivery.is_giving_up = True, receipt == (delivery.number, True)
+        await transact(cell, handle(), envelope)
+        relay.record_origin(delivery)
+        collector = cell.store.collector
+        if collector is not None:  # It removes the receipt once the sender no longer needs it.
+            collector.note_receipt(cell.row.name, *receipt_item)
+
+    # The receipt decides the answer: a repetition gets the outcome of the attempt that was saved.
+    items.cache_receipt(channel_id, receipt)
+    delivery.has_receipt = True
+    delivery.is_giving_up = receipt == (delivery.number, True)
 
 
-async def prefetch_receipts(relay: Relay, cell: TransactionalCell, envelopes: list[Envelope]) -> None:
-    """Read the receipts of several messages that share a commit."""
-    if senders := [one.sink.sender for one in envelopes if isinstance(one.sink, DeliveryAttempt)]:
-        await cell.open_items().load_receipts(senders)
-        await relay.look_ahead(cell, (one.sink for one in envelopes), cell.open_items().lacks_receipt)
+async def prefetch_receipts(relay: OutboxRelay, cell: TransactionalCell, envelopes: list[Envelope]) -> None:
+    """Read at once what the sent messages among `envelopes`, which share a commit, would each read from the store."""
+    deliveries = [envelope.sink for envelope in envelopes if isinstance(envelope.sink, DeliveryAttempt)]
+    if deliveries:
+        await _prefetch(relay, cell, deliveries)
+
+
+async def _prefetch_with_waiting(relay: OutboxRelay, cell: TransactionalCell, delivery: DeliveryAttempt) -> None:
+    """In the turn of a message whose receipt is not cached, read ahead for the messages that wait behind it too."""
+    waiting = relay.receiver.throttle.waiting_for(cell, PREFETCH_MAX)
+    if waiting:
+        with contextlib.suppress(StoreError):  # Each turn then reads for itself.
+            await _prefetch(relay, cell, [delivery, *waiting])
+
+
+async def _prefetch(relay: OutboxRelay, cell: TransactionalCell, deliveries: list[DeliveryAttempt]) -> None:
+    """Cache the receipts for some deliveries, and check those that have none against their senders' rows."""
+    await cell.open_items().load_receipts([delivery.sender for delivery in deliveries])
+    await _check_sender_rows(relay, cell, deliveries)
+
+
+async def _check_sender_rows(
+    relay: OutboxRelay, cell: TransactionalCell, deliveries: Iterable[DeliveryAttempt]
+) -> None:
+    """For each channel without a receipt, cache whether its first message is in its sender's row. Read concurrently."""
+    items = cell.open_items()
+
+    async def check(delivery: DeliveryAttempt) -> None:
+        with contextlib.suppress(StoreError):  # Its own turn reads again.
+            if await relay.is_in_outbox(delivery):
+                items.note_waiting(delivery.sender, delivery.number)
+
+    first_of_channel: dict[str, DeliveryAttempt] = {}
+    for delivery in deliveries:
+        channel_id = delivery.sender
+        if not isinstance(delivery, OutboxDelivery):
+            continue
+        if items.lacks_receipt(channel_id) and not items.is_known_to_wait(channel_id):
+            first_of_channel.setdefault(channel_id, delivery)
+    if len(first_of_channel) > 1:  # A single read gains nothing from being made early.
+        # The new context keeps the tasks from belonging to the running turn.
+        await Context().run(asyncio.gather, *map(check, first_of_channel.values()))

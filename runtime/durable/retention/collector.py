@@ -27,7 +27,8 @@ from ....discovery.member import ENDS
 from ...stores import Claim, RemovingStore, Row
 from ..access import scan
 from ..access.scan import IDLE_SHARE
-from ..outbox.receipts import COLLECTED, OWN_ROWS, PAGE, Receipt, Senders, receipts_of
+from ..outbox.receipts import COLLECTED, OWN_ROWS, Receipt, receipts_of
+from ..outbox.sender_rows import PAGE, SenderRows
 from ..rows.row_names import actor_of_row
 from ..turn.step_receipts import STEP_RECEIPT
 from ..workflows.history import receipts as step_receipts
@@ -45,7 +46,7 @@ ROUND = 0.5
 """The least seconds between two rounds, and the time for which a row rests before its first."""
 
 RECEIPT_REST = 3.0
-"""Seconds for which a receipt must stay as it is. That of a busy line is soon needed again."""
+"""Seconds for which a receipt must stay as it is. That of a busy sender is soon needed again."""
 
 TRIES = 8
 """The rounds in which something is looked at, before it is left to the next walk."""
@@ -90,7 +91,7 @@ class Collector:
 
     def __init__(self, host: Host, node_store: NodeStore, store: RemovingStore) -> None:
         """Work on the node's open store."""
-        self.store, self.senders = store, Senders(store, node_store.codec)
+        self.store, self.sender_rows = store, SenderRows(store, node_store.codec)
         self._host, self._node_store = host, node_store
         self._rows: _Noted[str, tuple[HostedClass, Any]] = _Noted(ROUND)
         self._receipts: _Noted[tuple[str, str], bytes] = _Noted(RECEIPT_REST)
@@ -171,7 +172,7 @@ class Collector:
     async def remove_receipts(self, receipts: list[Receipt]) -> list[Receipt]:
         """Remove those of some receipts that nobody needs, and return them."""
         of_steps = [(row, key) for row, key, _ in receipts if key.startswith(STEP_RECEIPT)]
-        unneeded = await self.senders.unneeded([one for one in receipts if not one[1].startswith(STEP_RECEIPT)])
+        unneeded = await self.sender_rows.unneeded([one for one in receipts if not one[1].startswith(STEP_RECEIPT)])
         if unneeded and not self._has_marked:
             if not await self.store.read_rows([COLLECTED], SPAN):
                 await self.store.claim(Claim(COLLECTED, uuid.uuid4().hex, 0, self._host.node_id))

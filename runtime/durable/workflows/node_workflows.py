@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from ...activation.placement.hosted_classes import HostedClass
     from ...stores import Claimed
     from ..access.node_store import NodeStore
-    from ..outbox.relay import Relay
+    from ..outbox.relay import OutboxRelay
     from ..reminders.alarms import Alarms
     from ..turn.cell import TransactionalCell
     from .lifecycle.failed_runs import FailedRuns
@@ -43,7 +43,7 @@ class NodeWorkflows(DurableFeature):
         replays: Whether a test has asked for each run to be evicted and replayed after each step.
     """
 
-    def __init__(self, host: Host, store: NodeStore, alarms: Alarms, relay: Relay) -> None:
+    def __init__(self, host: Host, store: NodeStore, alarms: Alarms, relay: OutboxRelay) -> None:
         self._host = host
         self._store = store
         self.alarms = alarms

@@ -102,7 +102,7 @@ async def erased(node: Node, ref: Ledger) -> bool:
 
 
 async def test_a_backup_carries_the_messages_in_each_place(server: Server, database: Database, tmp_path: Path) -> None:
-    count, backup = 2 * outbox.LINE_MAX, tmp_path / "backup"
+    count, backup = 2 * outbox.CHANNEL_MAX, tmp_path / "backup"
     async with database.node(hosts=(__name__,)) as node:
         await node.send(database.admin, node.ref(Ledger, "a").record, 1)
         await database.admin.execute(TO_ONE, "enqueue.Gate", "count", count)  # half in the outbox, half behind it
@@ -182,7 +182,7 @@ async def earlier_node(folder: Path, store: str, cluster: str) -> AsyncGenerator
 
 
 async def test_messages_wait_through_a_rollback(database: Database, tmp_path: Path) -> None:
-    count = 2 * outbox.LINE_MAX
+    count = 2 * outbox.CHANNEL_MAX
     async with database.node(hosts=(__name__,), config=NodeConfig(drain_timeout=0.5)) as node:
         await database.admin.execute(TO_ONE, "enqueue.Gate", "count", count)
         await database.admin.execute(TO_ONE, "enqueue.Ledger", "wipe", 1)

@@ -115,7 +115,7 @@ async def run_python(*arguments: object, cwd: Path | None = None) -> str:
 async def test_a_full_outbox_takes_the_rows_back_with_the_turn(
     library: str, database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ringcast.runtime.durable.outbox.outbox.LINE_MAX", 20)
+    monkeypatch.setattr("ringcast.runtime.durable.outbox.outbox.CHANNEL_MAX", 20)
     async with open_source(library, database.address, size=1) as source, node_with(source, database.address) as node:
         account = node.ref(Account, "ann")
         await account.book_and_send(1, 20)

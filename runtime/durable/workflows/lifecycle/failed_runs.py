@@ -34,12 +34,12 @@ class FailedRuns:
     """The failed and the blocked runs of one actor. Operators' commands treat it like an outbox with stuck messages.
 
     Attributes:
-        aside: What operators see of each run, by its id.
+        dead_lettered: What operators see of each run, by its id.
         due: Once the activation has gone idle, the Unix time at which the actor has other work. None before that.
     """
 
     def __init__(self, node: FailedRunsOfNode, kind: HostedClass, key: Any) -> None:
-        self.aside: dict[str, dict[str, Any]] = {}
+        self.dead_lettered: dict[str, dict[str, Any]] = {}
         self.due: float | None = None
         self._node = node
         self._actor = (kind, key)
@@ -48,7 +48,7 @@ class FailedRuns:
         """List a run if it is stored and is failed or blocked, and otherwise take it off the list."""
         # A run has a `stop_reason` exactly while it is failed or blocked. The fields are those of a stuck message.
         if is_stored and run.stop_reason is not None:
-            self.aside[run.id] = {
+            self.dead_lettered[run.id] = {
                 "actor": actor_name,
                 "method": run.header.method,
                 "id": run.id,
@@ -60,9 +60,9 @@ class FailedRuns:
                 "waiting": 0,
             }
             self._node.failed[self._actor] = self
-        elif run.id in self.aside:
-            del self.aside[run.id]
-            if not self.aside:
+        elif run.id in self.dead_lettered:
+            del self.dead_lettered[run.id]
+            if not self.dead_lettered:
                 self.close(None)
 
     def close(self, due: float | None) -> None:
@@ -76,20 +76,20 @@ class FailedRuns:
         """
         self.due = due
         lists = self._node.failed
-        if due is not None and self.aside:
+        if due is not None and self.dead_lettered:
             lists[self._actor] = self
         elif lists.get(self._actor) is self:  # a later activation may have put its own there
             del lists[self._actor]
 
-    def troubles(self) -> Iterator[dict[str, Any]]:
+    def describe_stuck(self) -> Iterator[dict[str, Any]]:
         """Describe the runs, with the same fields as an outbox describes its stuck messages."""
-        return iter(self.aside.values())
+        return iter(self.dead_lettered.values())
 
-    def holds(self, ids: Collection[str] | None) -> bool:
+    def has_any(self, ids: Collection[str] | None) -> bool:
         """Return whether any run with one of these ids is listed. None stands for all ids."""
-        return any(ids is None or run_id in ids for run_id in self.aside)
+        return any(ids is None or run_id in ids for run_id in self.dead_lettered)
 
-    async def resolve(self, ids: Collection[str] | None, *, is_retry: bool) -> tuple[list[str], str | None]:
+    async def retry_or_drop(self, ids: Collection[str] | None, *, is_retry: bool) -> tuple[list[str], str | None]:
         """Retry or drop the runs with these ids, or all. Return their ids, or else why that could not be saved."""
         kind, key = self._actor
         return await self._node.resolve_failed(kind, key, ids, is_retry=is_retry)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Protocol
 from .failed_runs import FailedRunsOfNode
 
 if TYPE_CHECKING:
-    from ...outbox.relay import Relay
+    from ...outbox.relay import OutboxRelay
     from ...reminders.alarms import Alarms
     from ..history.unsaved_steps import UnsavedSteps
     from .parent_wakeups import ParentWakeups
@@ -26,7 +26,7 @@ class NodeServices(FailedRunsOfNode, Protocol):
     """
 
     alarms: Alarms
-    relay: Relay
+    relay: OutboxRelay
     parents: ParentWakeups
     unsaved_steps: UnsavedSteps
     warned: set[tuple[str, str]]

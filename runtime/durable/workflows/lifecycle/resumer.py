@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Protocol
 from ringcast.clock import monotonic
 
 from ....flow.slices import TASK, Job
-from ...outbox.batches import RECENT
+from ...outbox.batches import REMEMBERED_IDS_MAX
 from ..history.records import CANCEL, UNTIL, StepStatus
 from ..history.status import RunEvent, RunStatus
 from ..replay.stall import REPLAY_TIMEOUT
@@ -63,7 +63,7 @@ class RunResumer:
         self._cell = runner.cell
         self._table = runner.table
         self._writer = runner.writer
-        self._survived = runner.node.relay.survived
+        self._survived = runner.node.relay.true_crash_counts
         """By run id: the true count of crashes of each run whose activation has ended in this process."""
         self._delayed: set[WorkflowRun] = set()
         """The runs that are suspected of crashes, and so are resumed only after a random pause."""
@@ -165,7 +165,7 @@ class RunResumer:
         for run in self._table:
             if run.header.crashes:
                 self._survived[run.id] = run.header.crashes - 1
-                if len(self._survived) > RECENT:
+                if len(self._survived) > REMEMBERED_IDS_MAX:
                     self._survived.popitem(last=False)
 
     # ---- holding messages back ----

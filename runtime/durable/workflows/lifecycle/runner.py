@@ -411,7 +411,7 @@ class WorkflowRunner(TurnParticipant):
         """Whether the runs let the actor leave memory."""
         # While the row is due, the next poll would activate the actor again at once. With a failed or blocked run the
         # row always is, but then the node's polls skip it.
-        if self.wakeups.saved_wakeup == AT_ONCE and not self._failed_runs.aside:
+        if self.wakeups.saved_wakeup == AT_ONCE and not self._failed_runs.dead_lettered:
             return False
         return self._all_may_leave and not any(self.callers.has_any(run) for run in self.table)
 
@@ -489,9 +489,9 @@ class WorkflowRunner(TurnParticipant):
         cell = self.cell
         wakeups = self.wakeups
         went_idle = cell.life.reason == "idle" and cell.life.fault is None and not cell.row.is_stale
-        # `aside` has the failed and the blocked runs. All others must only be waiting, for nothing that is true
+        # Dead-lettered runs are failed or blocked. All others must only be waiting, for nothing that is true
         # already.
-        if self._failed_runs.aside and went_idle and self._all_may_leave and not wakeups.has_true_condition():
+        if self._failed_runs.dead_lettered and went_idle and self._all_may_leave and not wakeups.has_true_condition():
             # The row is due only because of those runs, and this node need not activate the actor for them again.
             due = min(other_work_due, *wakeups.deadlines(), math.inf)
             self._failed_runs.close(due)

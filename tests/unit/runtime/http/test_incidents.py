@@ -9,7 +9,7 @@ import pytest
 from prometheus_client import REGISTRY, Counter
 
 from ringcast import Actor, DurableActor, Node, Seeds, handler, tell
-from ringcast.runtime.durable.outbox import outbox
+from ringcast.runtime.durable.outbox import channel, outbox
 from ringcast.runtime.http import ports
 from ringcast.runtime.reports import shared_result
 from tests.servers import free_port
@@ -107,6 +107,7 @@ class Sender(DurableActor[list[int]], name="incidents.Sender"):
 
 async def test_a_message_that_is_put_aside_shows_everywhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(outbox, "TRIES", 2)
+    monkeypatch.setattr(channel, "TRIES", 2)
     monkeypatch.setenv("RINGCAST_AUDIT_LOG", str(log := tmp_path / "audit"))
     async with Node(cluster=new_cluster(), discovery=[], store="memory:", http="127.0.0.1:0") as node:
         options = f"--node={node.address}", f"--cluster={node.cluster}", "--timeout=30"

@@ -17,7 +17,8 @@ import pytest
 from ringcast import DurableActor, NodeConfig, handler, testing
 from ringcast.errors import RingcastError, StoreError
 from ringcast.runtime.durable import retention as ends
-from ringcast.runtime.durable.outbox.relay import Relay
+from ringcast.runtime.durable.outbox.receiver import BatchReceiver
+from ringcast.runtime.durable.outbox.relay import OutboxRelay
 from ringcast.runtime.simulation.checks.store import SimulatedStore
 from ringcast.runtime.stores import MemoryStore, Write, memory
 
@@ -54,9 +55,9 @@ class Order(DurableActor[int], name="collection.Order", idle_after=1):
 def faults_found(seed: int, patch: pytest.MonkeyPatch, *, is_origin_told: bool = True) -> set[str]:
     """Run a story, and return the kinds of what went wrong in it."""
     rng, writes, deliveries = random.Random(seed), list[Write](), list[tuple[Any, ...]]()
-    answer, write = Relay._answer, SimulatedStore._write
+    answer, write = BatchReceiver.run_batch, SimulatedStore._write
 
-    async def noted_answer(self: Relay, *request: Any) -> list[Any]:
+    async def noted_answer(self: BatchReceiver, *request: Any) -> list[Any]:
         deliveries.append(request if is_origin_told else request[:6])
         return await answer(self, *request)
 
@@ -65,14 +66,14 @@ def faults_found(seed: int, patch: pytest.MonkeyPatch, *, is_origin_told: bool =
             writes.append(one)
         return await write(self, one)
 
-    patch.setattr(Relay, "_answer", noted_answer)
+    patch.setattr(BatchReceiver, "run_batch", noted_answer)
     patch.setattr(SimulatedStore, "_write", noted_write)
 
     async def repeat(c: testing.Cluster) -> None:
         for request in rng.sample(deliveries, min(len(deliveries), 6)):
             for node in c.running:
                 with contextlib.suppress(RingcastError):
-                    await node.run(lambda node: answer(node._parts.durable.relay, *request))  # noqa: B023
+                    await node.run(lambda node: answer(node._parts.durable.relay.receiver, *request))  # noqa: B023
 
     async def main() -> set[str]:
         placed, epochs = list[str](), dict[int, list[int]]()
@@ -122,10 +123,10 @@ def test_a_row_that_starts_at_the_bottom_again_is_caught(monkeypatch: pytest.Mon
 
 
 def test_a_target_that_trusts_a_missing_receipt_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def trusting(self: Relay, delivery: object) -> bool:
+    async def trusting(self: OutboxRelay, delivery: object) -> bool:
         return True
 
-    monkeypatch.setattr(Relay, "is_waiting", trusting)
+    monkeypatch.setattr(OutboxRelay, "is_in_outbox", trusting)
     assert "twice" in faults_found(1, monkeypatch)
 
 

@@ -27,7 +27,7 @@ from ringcast import (
     testing,
     using,
 )
-from ringcast.runtime.durable.outbox.outbox import TRIES
+from ringcast.runtime.durable.outbox.channel import TRIES
 
 runs: list[tuple[object, str | None]] = []
 """Each start of a handler: its argument and the message's id."""
@@ -288,8 +288,8 @@ async def test_a_crash_between_giving_up_and_putting_aside_loses_nothing() -> No
 
 
 @testing.simulated
-async def test_an_unreachable_target_delays_no_other_and_bounds_its_line(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ringcast.runtime.durable.outbox.outbox.LINE_MAX", 3)
+async def test_an_unreachable_target_delays_no_other_and_bounds_its_channel(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ringcast.runtime.durable.outbox.outbox.CHANNEL_MAX", 3)
     async with testing.cluster(1) as cluster:
         sender, bell, inbox = cluster.ref(Sender, 0), cluster.ref(FarBell, 0), cluster.ref(Inbox, 0)
         await sender.post(bell, 1, 2, 3)

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from ringcast import DurableActor, MailboxFull, Node, stored_dict, stored_list, testing
-from ringcast.runtime.durable.outbox.relay import Relay
+from ringcast.runtime.durable.outbox import receiver
 from ringcast.runtime.stores import MemoryStore
 
 BLOB = 1000
@@ -46,7 +46,7 @@ class Album(DurableActor[int], name="test.LimitedAlbum"):
         await self.titles.clear()
 
 
-@pytest.mark.parametrize("limit", ["LINE_MAX", "MESSAGES_MAX"])
+@pytest.mark.parametrize("limit", ["CHANNEL_MAX", "MESSAGES_MAX"])
 @testing.simulated
 async def test_a_full_outbox_drains_although_each_step_sends_the_next(
     limit: str, monkeypatch: pytest.MonkeyPatch
@@ -86,18 +86,18 @@ async def test_a_small_collection_reads_little_of_its_large_neighbour(monkeypatc
         assert max(sizes) <= 10 * BLOB
 
 
-@pytest.mark.parametrize("step", ["_begin", "cell_of"])
+@pytest.mark.parametrize(("owner", "step"), [(receiver.BatchReceiver, "_start"), (receiver, "local_cell")])
 @testing.simulated
 async def test_a_message_is_repeated_after_an_unexpected_error_on_its_way_in(
-    monkeypatch: pytest.MonkeyPatch, step: str
+    monkeypatch: pytest.MonkeyPatch, owner: object, step: str
 ) -> None:
-    original = getattr(Relay, step)
+    original = getattr(owner, step)
 
     def fail_once(*_: object) -> None:
-        monkeypatch.setattr(Relay, step, original)
+        monkeypatch.setattr(owner, step, original)
         raise RuntimeError("once")
 
-    monkeypatch.setattr(Relay, step, fail_once)
+    monkeypatch.setattr(owner, step, fail_once)
     async with testing.cluster(1) as cluster:
         process = cluster.ref(Process, 0)
         await process.charge()

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from ringcast import At, Backoff, DurableActor, Node, OneForOne, handler, testing
-from ringcast.runtime.durable.outbox.outbox import LOST_TRIES
+from ringcast.runtime.durable.outbox.channel import CRASHES_MAX
 from ringcast.runtime.stores import MemoryStore
 
 events: list[str] = []
@@ -70,7 +70,7 @@ async def test_a_message_during_which_nodes_keep_ending_is_put_aside(size: int) 
             if "hangs" in events:
                 events.remove("hangs")
                 crashes += 1
-                assert crashes <= LOST_TRIES + 2
+                assert crashes <= CRASHES_MAX + 2
                 await cluster.kill(victim := cluster.owner(cluster.ref(Desk, 0)))
                 await cluster.start(victim)
                 await cluster.settled()
@@ -87,7 +87,7 @@ async def test_orderly_ends_of_the_sender_are_no_lost_tries() -> None:
     async with testing.cluster(1) as cluster:
         clerk = cluster.ref(Clerk, 0)
         await clerk.post("hangs", "after")
-        for _ in range(LOST_TRIES + 2):
+        for _ in range(CRASHES_MAX + 2):
             await cluster.node(0).stop(clerk)
             await asyncio.sleep(2)
         await cluster.kill(0)

@@ -10,7 +10,7 @@ import pytest
 
 from ringcast import After, DurableActor, Node, NodeConfig, handler, index, stored_list, testing, using
 from ringcast.errors import ConfigError, StoreError
-from ringcast.runtime.durable.outbox.batches import is_waiting
+from ringcast.runtime.durable.outbox.sender_rows import may_be_delivered
 from ringcast.runtime.durable.retention import rules
 from ringcast.runtime.stores import MemoryStore
 
@@ -270,7 +270,7 @@ async def test_a_store_of_ones_own_is_told_what_it_lacks(monkeypatch: pytest.Mon
 
 
 def test_the_rules() -> None:
-    assert [is_waiting(line, 5, {"a": 5, "b": 6}) for line in "abc"] == [True, False, False]
+    assert [may_be_delivered(line, 5, {"a": 5, "b": 6}) for line in "abc"] == [True, False, False]
     rows = (100, 10), (None, 10), (100, None), (1, 10)
     assert [rules.expiry(due, span, 30, 500) for due, span in rows] == [120, *[530] * 3]
     may = [rules.may_remove_row(one, "me", ["me", "you"], is_owner=True, is_active=False) for one in ("me", "you", "x")]

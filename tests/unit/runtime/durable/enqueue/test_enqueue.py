@@ -67,7 +67,7 @@ def _nothing_is_broken() -> None:  # pyright: ignore[reportUnusedFunction]
 
 @pytest.fixture
 def small_window(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name, value in {"LINES_MAX": 5, "LINE_MAX": 4, "MESSAGES_MAX": 8}.items():
+    for name, value in {"CHANNELS_MAX": 5, "CHANNEL_MAX": 4, "MESSAGES_MAX": 8}.items():
         monkeypatch.setattr(outbox, name, value)
 
 
@@ -178,12 +178,12 @@ def outbox_of(node: ClusterNode) -> Any:
 async def test_slow_handlers_leave_their_backlog_in_the_store(
     small_window: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(outbox, "SLOW_LINES_MAX", 10)
+    monkeypatch.setattr(outbox, "SLOW_CHANNELS_MAX", 10)
     async with cluster(1, hosts=HOSTS) as c:
         node = c.node(0)
         await commit(node, [(c.ref(Till, number).add_very_slowly, number) for number in range(40)])
         await asyncio.sleep(80)
-        assert 10 <= outbox_of(node).waiting <= 10 + outbox.LINES_MAX
+        assert 10 <= outbox_of(node).waiting <= 10 + outbox.CHANNELS_MAX
         await commit(node, [(c.ref(Bell, 1).ring, 1)])
         await c.until(lambda: rung == [1], 2, "a message for another class")
         await asyncio.sleep(400)
@@ -200,7 +200,7 @@ async def test_a_page_costs_the_same_however_many_targets_are_stuck(
         await commit(node, [(c.ref(Till, number).add, number) for number in range(30)])
         await asyncio.sleep(30)
         assert outbox_of(node).waiting == 30
-        monkeypatch.setattr(outbox_of(node), "_size_of_line", measure := Mock(wraps=outbox_of(node)._size_of_line))
+        monkeypatch.setattr(outbox_of(node), "_size_of_channel", measure := Mock(wraps=outbox_of(node)._size_of_channel))
         await commit(node, [(c.ref(Bell, 1).ring, 1)])
         await c.until(lambda: rung == [1], 2, "a message beside the others")
         assert {call.args[0] for call in measure.call_args_list} == {("enqueue.Bell", 1)}
