@@ -252,8 +252,10 @@ class Reminders(TurnParticipant):
         reminder = Reminder.at(name, when, cell.host.wall_clock.now(), message.name, args)
         if reminder.every is None:
             old = self.known.get(name)
-            is_same = old is not None and replace(reminder, misfire=old.misfire) == old
-            reminder = old if old and is_same else replace(reminder, misfire=f"once@{cell.row.version}")
+            if old is not None and replace(reminder, set_at_version=old.set_at_version) == old:
+                reminder = old  # It is set again unchanged, so its tick keeps its id.
+            else:
+                reminder = replace(reminder, set_at_version=cell.row.version)
         self.keep(reminder)
         if cell.host.wall_clock.has_jumped and isinstance(when, At) and cell.kind.traits.is_guarded:
             self._alarms.note_set(cell.name, name)

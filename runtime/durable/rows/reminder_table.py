@@ -14,6 +14,9 @@ from .agenda import Agenda
 GRACE = 5.0
 """Seconds that a tick may be late without counting as missed; at most half its period."""
 
+_ONCE_AT = "once@"
+"""In the stored policy of a reminder that fires once, this precedes `Reminder.set_at_version`."""
+
 
 @dataclass(frozen=True, slots=True)
 class Reminder:
@@ -23,11 +26,12 @@ class Reminder:
         name: Names it within its actor.
         due: Unix seconds of the next tick.
         every: Seconds between ticks; None for one only. With `cron`, the interval that follows the next tick.
-        misfire: See `Every`. A reminder that fires once needs none, and has ``once@`` and the row's version when it was
-            set, which tells its tick from that of an earlier reminder with the same name and time.
+        misfire: How it catches up on missed ticks; see `Every`.
         method: The message that it tells.
         args: The message's arguments.
         cron: The pattern and time zone of a `Cron` schedule.
+        set_at_version: For a reminder that fires once, the row's version when it was set. That tells its tick from the
+            tick of an earlier reminder with the same name and time.
     """
 
     name: str
@@ -37,6 +41,7 @@ class Reminder:
     method: str
     args: tuple[Any, ...]
     cron: tuple[str, str] | None = None
+    set_at_version: int | None = None
 
     @classmethod
     def at(cls, name: str, when: Schedule, now: float, method: str, args: tuple[Any, ...]) -> Reminder:
@@ -54,16 +59,29 @@ class Reminder:
         """Create a reminder from its stored form."""
         name, due, every, policy, method, args = parts
         misfire, *cron = str(policy).split("|")
-        return cls(name, due, every, misfire, method, tuple(args), (cron[0], cron[-1]) if cron else None)
+        set_at_version = None
+        if misfire.startswith(_ONCE_AT) and misfire.removeprefix(_ONCE_AT).isdecimal():
+            set_at_version = int(misfire.removeprefix(_ONCE_AT))
+            misfire = "once"
+        pattern_and_zone = (cron[0], cron[-1]) if cron else None
+        return cls(name, due, every, misfire, method, tuple(args), pattern_and_zone, set_at_version)
 
     def parts(self) -> list[Any]:
-        """Return the stored form. Release 0.1 needs exactly six parts, but preserves any text as the misfire policy."""
-        policy = "|".join((self.misfire, *(self.cron or ())))
+        """Return the stored form.
+
+        Release 0.1 needs exactly six parts, but preserves any text as the misfire policy. So that text carries the
+        later fields too: it is ``once@VERSION``, ``MISFIRE|PATTERN|ZONE``, or the plain policy.
+        """
+        policy = "|".join((self._stored_misfire(), *(self.cron or ())))
         return [self.name, self.due, self.every, policy, self.method, list(self.args)]
+
+    def _stored_misfire(self) -> str:
+        """Return the first part of the stored policy."""
+        return self.misfire if self.set_at_version is None else f"{_ONCE_AT}{self.set_at_version}"
 
     def tick_id(self, row: str) -> str:
         """Return the `Context.message_id` of the tick that is due."""
-        setting = self.misfire if self.every is None else ""
+        setting = self._stored_misfire() if self.every is None else ""
         return hashlib.blake2b(ascii((row, self.name, float(self.due), setting)).encode(), digest_size=16).hexdigest()
 
     def is_like(self, other: Reminder) -> bool:
