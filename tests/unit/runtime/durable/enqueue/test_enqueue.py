@@ -200,7 +200,9 @@ async def test_a_page_costs_the_same_however_many_targets_are_stuck(
         await commit(node, [(c.ref(Till, number).add, number) for number in range(30)])
         await asyncio.sleep(30)
         assert outbox_of(node).waiting == 30
-        monkeypatch.setattr(outbox_of(node), "_size_of_channel", measure := Mock(wraps=outbox_of(node)._size_of_channel))
+        monkeypatch.setattr(
+            outbox_of(node), "_size_of_channel", measure := Mock(wraps=outbox_of(node)._size_of_channel)
+        )
         await commit(node, [(c.ref(Bell, 1).ring, 1)])
         await c.until(lambda: rung == [1], 2, "a message beside the others")
         assert {call.args[0] for call in measure.call_args_list} == {("enqueue.Bell", 1)}
