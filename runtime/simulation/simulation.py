@@ -479,11 +479,11 @@ class Simulation:
         self.process(name).pause()
 
     def suspend(self, name: str) -> None:
-        """Put a machine to sleep: its process, timers and monotonic clock stop, but not its boot time and wall clock."""
+        """Put a machine to sleep: its process, timers and monotonic clock stop; boot time and wall clock go on."""
         self.process(name).suspend()
 
     def step_date(self, seconds: float, names: Collection[str] | None = None) -> None:
-        """Add `seconds` to the wall clock of these machines; by default, of all, of the story and of machines to come."""
+        """Add `seconds` to the wall clock of these machines; by default, of the story and all machines, also later ones."""
         if names is None:
             self._wall += seconds
         for machine in (self._story, *self.machines.values()) if names is None else map(self.machine, names):

@@ -102,7 +102,7 @@ class Reminder:
         return self.every is not None and self.due - now > 2 * self.every + GRACE
 
     def needs_restart(self, now: float) -> bool:
-        """Return whether it was planned while the clock was ahead. With ``"all"``, those ticks have fired, and count."""
+        """Return whether it was planned while the clock was ahead. With ``"all"``, those ticks count as fired."""
         return self.misfire != "all" and self.is_far_ahead(now)
 
     def restarted(self, now: float) -> Reminder:

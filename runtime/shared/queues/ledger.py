@@ -117,7 +117,7 @@ class Ledger(ABC):
         self.items, self.head = items, items.head
         self.accounts: dict[str, Account] = {}
         self.now: float = self.head.get("clock", 0.0)
-        """Unix time, shifted so that it never goes back, nor stands still when the wall clock does; see `_move_clock`."""
+        """Unix time, shifted so that it neither goes back nor stands still with the wall clock; see `_move_clock`."""
         self.operations: dict[str, Callable[..., Awaitable[Any]]] = {
             "close": self._close,
             "leaving": self._note_leaving,

@@ -1,0 +1,84 @@
+"""What a function's instructions say about the attributes, modules and dicts that it uses."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from ringcast.interpreter.dict_lookups import Findings, findings_in, globals_if_plain
+from ringcast.interpreter.instructions import (
+    attributes_assigned_by,
+    attributes_read_by,
+    caller_has_just_read,
+    imports_in,
+)
+
+
+@pytest.mark.parametrize(
+    ("source", "attributes"),
+    [
+        ("lambda state: state.a + state.b.c", {"a", "b"}),
+        ("lambda state: 1", set[str]()),
+        ("lambda state: len(state)", None),
+        ("lambda state: (lambda: state.a)()", None),
+        ("lambda state: locals()['state'].a", None),
+        ("lambda: 1", None),
+        ("len", None),
+    ],
+)
+def test_attributes_are_listed_only_if_the_parameter_has_no_other_use(source: str, attributes: set[str] | None) -> None:
+    assert attributes_read_by(eval(source)) == attributes
+
+
+def test_assignments_are_found_also_in_a_frozen_class() -> None:
+    def plain(self: Any) -> None:
+        self.total = self.price + len("text")
+
+    def frozen(self: Any) -> None:
+        object.__setattr__(self, "total", 1)
+
+    assert list(attributes_assigned_by(plain)) == ["total"]
+    assert list(attributes_assigned_by(frozen)) == ["total"]
+    assert list(attributes_assigned_by(len)) == []
+
+
+def test_imports_are_found_in_inner_functions() -> None:
+    code = compile("import a\ndef f():\n    from b.c import d\ndef g(): pass", "shop.py", "exec")
+    assert set(imports_in(code)) == {"a", "b.c", "b.c.d"}
+
+
+def test_a_test_of_an_attribute_is_told_from_one_of_a_variable() -> None:
+    class Items:
+        def __bool__(self) -> bool:
+            return caller_has_just_read(owner, "items")
+
+    owner = SimpleNamespace(items=Items())
+    other = SimpleNamespace(items=owner.items)
+    alias = owner.items
+    assert (1 if owner.items else 0) == 1
+    assert (1 if other.items else 0) == 0
+    assert (1 if alias else 0) == 0
+
+
+@pytest.mark.parametrize(
+    ("source", "findings"),
+    [
+        ("lambda room: room['ann']", Findings()),
+        ("lambda room: room.get('ann', 0)", Findings(has_lookup=True)),
+        ("lambda room: room.pop('ann', {})", Findings(has_lookup=True, has_open_lookup=True)),
+        ("lambda room: type(room) is dict", Findings(tests_exact_type=True)),
+        ("lambda room: type(room) is Event", Findings()),
+    ],
+)
+def test_lookups_and_tests_of_the_type_are_found(source: str, findings: Findings) -> None:
+    assert findings_in(eval(source).__code__) == findings
+
+
+@pytest.mark.parametrize(
+    ("source", "names"),
+    [("lambda d: len(d) + d.get(1, 0)", {"len"}), ("lambda d: d.get(1, {})", None), ("lambda d: d.other()", None)],
+)
+def test_code_is_plain_if_it_reads_only_harmless_attributes(source: str, names: set[str] | None) -> None:
+    assert globals_if_plain(eval(source).__code__, frozenset({"get"})) == names
