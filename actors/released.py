@@ -15,7 +15,7 @@ CURRENT_NAMES = {
     "ringcast.runtime.guard:Authorize": "ringcast.runtime.links.authorization:Authorize",
     "ringcast.runtime.node:Node": "ringcast.runtime.node.node:Node",
     "ringcast.runtime.register:HasEnded": "ringcast.runtime.registry.registry:HasEnded",
-    "ringcast.runtime.supervision:TooManyRestarts": "ringcast.runtime.supervision.trees.supervisor_side:TooManyRestarts",
+    "ringcast.runtime.supervision:TooManyRestarts": "ringcast.runtime.supervision.errors:TooManyRestarts",
     **{f"ringcast.runtime.stores.port:{name}": f"ringcast.runtime.stores:{name}" for name in _STORE_CLASSES},
 }
 """Where each class that has moved is today, by its released name. `ringcast` itself has few until they are used."""

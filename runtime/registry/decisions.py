@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from ...discovery.member import Identity
-from .replicas import Send
+from .replicas import RowsLost, Send
 from .rows import Row, RowId
 
 LEAVES = "the node leaves"
@@ -97,4 +97,4 @@ class Stopping:
     row: Row
 
 
-Effect = Send | Answer | Place | Begin | Stopping
+Effect = Send | Answer | Place | Begin | Stopping | RowsLost

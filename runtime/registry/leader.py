@@ -8,6 +8,8 @@
   node-local actor ends instead, with the reason "lost".
 * A lost child waits until its supervisor is running again or has ended. Unnamed children end with their parent's
   activation, so they are stopped when the parent is lost. All are, if an inner parent is stopped without a host.
+* Nodes that fail together may be removed one by one, so that stop can miss a child. An unnamed child whose parent's
+  activation is known to be lost is therefore never placed again, and is stopped again whenever it is found running.
 * A row without a suitable host waits, and placement is retried in each new view.
 * A new leader of a partition tells each host to start its actors. The host confirms those that already run.
 * A change to an actor's notes or declaration is acknowledged once all replicas have it. Its host makes it; only while
@@ -34,6 +36,7 @@ from typing import Any
 
 from ...actors.supervision import TEMPORARY, Restart
 from ...discovery.member import Identity, View
+from .claim_ids import parent_activation_of
 from .decisions import (
     LEAVES,
     Answer,
@@ -204,6 +207,10 @@ class Leader:
         for _, row_ids in sorted(by_depth.items()):
             while row_ids:
                 row_id = row_ids.popleft()
+                if row_id in rows and rows[row_id].host not in runs and self._is_abandoned(rows[row_id]):
+                    yield from self._take_down_children(rows[row_id], now, named_too=True)
+                    yield self._end(rows[row_id], "stopped", now) if row_id in rows else []
+                    continue
                 if row_id in rows and self._must_relocate(rows[row_id]):
                     yield from self._take_down_children(rows[row_id], now, named_too=False)
                 # The row may have been removed together with an ancestor.
@@ -239,6 +246,17 @@ class Leader:
         """Return whether an actor's host has left the view, and the actor continues elsewhere."""
         is_lost = row.ended is None and row.host is not None and row.host not in self._runs
         return is_lost and row.restart is not TEMPORARY and not row.is_local
+
+    def _is_abandoned(self, row: Row) -> bool:
+        """Return whether an actor is an unnamed child that must end, because its parent's activation was lost."""
+        activation = parent_activation_of(row)
+        if activation is None or activation.host in self._runs or row.ended is not None:
+            return False
+        if activation.ends_child is not None:
+            return activation.ends_child
+        # An earlier release spawned the child. The parent's row tells its restart policy, if it still has one.
+        parent = None if row.parent_id is None else self.replicas.row(row.parent_id)
+        return parent is not None and parent.restart is not TEMPORARY and not parent.is_local
 
     def _take_down_children(self, parent: Row, now: float, *, named_too: bool) -> Steps:
         """Stop children of a lost parent, and their descendants."""
@@ -436,6 +454,8 @@ class Leader:
         self._fresh.discard(row.id)
         self._held.discard(row.id)
         effects = self._answer_claims(row) + _answer(row.id, Located(row.host), self._waiters, self._releases)
+        if self._is_abandoned(row):
+            effects.append(Stopping(row))  # an earlier order may have reached its node before the actor did
         return effects + self._release_children(row, now)
 
     def _answer_claims(self, row: Row) -> list[Effect]:

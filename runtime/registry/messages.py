@@ -7,7 +7,7 @@ sequence number that increases per sender and view, so a delayed message cannot 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, cast
 
 from .rows import Row, RowId, Version, rows_from_wire, rows_to_wire
@@ -15,10 +15,17 @@ from .rows import Row, RowId, Version, rows_from_wire, rows_to_wire
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """Lists the sender's replicas of the partitions that the receiver leads: last complete view, and digest."""
+    """Says what the sender has of the partitions that the receiver leads.
+
+    Attributes:
+        view: The number of the view.
+        replicas: For each of the sender's replicas: the last view in which it was complete, and its digest.
+        running: The partitions of which the sender runs actors. Release 0.4 and earlier neither send nor read this.
+    """
 
     view: int
     replicas: Mapping[int, tuple[int, int]]
+    running: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +74,20 @@ class Rows:
         """Split a whole partition into messages of at most `size` rows."""
         for start in range(0, len(self.rows) or 1, size):
             rows = self.rows[start : start + size]
-            yield Rows(self.view, self.seq, self.partition, rows, start, len(self.rows) - start - len(rows))
+            yield replace(self, rows=rows, before=start, after=len(self.rows) - start - len(rows))
+
+
+@dataclass(frozen=True, slots=True)
+class FetchRunning(Fetch):
+    """Requests the rows of the actors that the receiver runs, because no replica of these partitions is left.
+
+    It is sent only to a member whose `Offer` has listed them as running, so never to one of an earlier release.
+    """
+
+
+@dataclass(frozen=True, slots=True)
+class RunningRows(Rows):
+    """Answers `FetchRunning` for one partition."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,14 +126,17 @@ class Forget:
 Message = Offer | OfferAck | Safe | Digests | Fetch | Rows | InSync | Put | PutAck | Forget
 
 _KINDS: tuple[type[Message], ...] = (Offer, OfferAck, Safe, Digests, Fetch, Rows, InSync, Put, PutAck, Forget)
+_KINDS += (FetchRunning, RunningRows)
+"""The position of each class is its code on the wire."""
 
 
 def to_wire(message: Message, as_table: bool = False) -> list[Any]:
     """Encode a message as plain values; see `rows_to_wire`."""
     code = _KINDS.index(type(message))
     match message:
-        case Offer(view, replicas):
-            return [code, view, {partition: [*replica] for partition, replica in replicas.items()}]
+        case Offer(view, replicas, running):
+            offer: list[Any] = [code, view, {partition: [*replica] for partition, replica in replicas.items()}]
+            return [*offer, [*running]] if running else offer
         case OfferAck(view):
             return [code, view]
         case Digests(view, digests):
@@ -137,13 +160,14 @@ def from_wire(parts: list[Any]) -> Message:
     code, view, *rest = parts
     kind = cast("Callable[..., Message]", _KINDS[code])
     if kind is Offer:
-        return Offer(view, {partition: (replica[0], replica[1]) for partition, replica in rest[0].items()})
+        replicas = {partition: (replica[0], replica[1]) for partition, replica in rest[0].items()}
+        return Offer(view, replicas, tuple(rest[1]) if len(rest) > 1 else ())
     if kind is OfferAck:
         return OfferAck(view)
     if kind is Digests:
         return Digests(view, rest[0])
-    if kind is Rows:
-        return Rows(view, rest[0], rest[1], tuple(rows_from_wire(rest[2])), *rest[3:5])
+    if kind is Rows or kind is RunningRows:
+        return kind(view, rest[0], rest[1], tuple(rows_from_wire(rest[2])), *rest[3:5])
     if kind is Put:
         return Put(view, rest[0], tuple(rows_from_wire(rest[1])))
     if kind is PutAck or kind is Forget:

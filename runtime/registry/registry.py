@@ -45,9 +45,10 @@ from .decisions import (
 from .host_choice import HostChoice
 from .leader import Leader
 from .messages import Forget, Message, Put, PutAck, Rows, from_wire, to_wire
-from .replicas import BATCH, Send
+from .replicas import BATCH, RowsLost, Send
 from .requests import Requests
 from .rows import Row, RowId, partition_of_path
+from .running import RunningActors
 from .serving import Server
 from .starting import Starts
 
@@ -81,8 +82,10 @@ class Registry:
         self._leader = Leader(host.node_id)
         self.on_fenced: Callable[[View, Iterable[Row]], None] = lambda view, rows: None
         """Gets the last view and this node's rows just before a fence drops them."""
-        self.on_rows_lost: Callable[[frozenset[int]], None] = lambda partitions: None
-        """Gets the partitions whose holders are all gone, perhaps before new copies were made."""
+        self.on_rows_lost: Callable[[Iterable[int], bool], None] = lambda partitions, is_certain: None
+        """Gets the partitions whose holders are all gone, and whether it is certain that no new copy was made."""
+        self.running = RunningActors()
+        """The actors on this node. Whoever creates and removes their cells keeps this index up to date."""
         self._fences = 0
         self._postponed: dict[RowId, asyncio.Task[None]] = {}
         self._inbox = host.work_queue()
@@ -131,12 +134,14 @@ class Registry:
         self._stagger_connections(view, monotonic())
         if self._is_limited and len(view.members) > 1:
             self._execute(self._leader.clear())  # rows from its time as a single node are not shared
+        # A limited node drops its rows on purpose, and must not rebuild them.
+        self._leader.replicas.running = RunningActors() if self._is_limited else self.running
         lost = self._leader.replicas.note_losses(view, monotonic())
         self._execute(self._leader.install(view, monotonic()))
         for member in view.members:
             self.exclude(member.id)
         if lost and not self._is_limited:
-            self.on_rows_lost(lost)
+            self.on_rows_lost(lost, False)
 
     @property
     def _is_limited(self) -> bool:
@@ -223,6 +228,8 @@ class Registry:
                     self.hosts.place(row, is_new)
                 case Begin():
                     self._host.background(self.starts.send(effect))
+                case RowsLost(partitions):
+                    self.on_rows_lost(partitions, True)
                 case Stopping(row):
                     if row.host is not None:
                         runs = partial(self._is_running, row)

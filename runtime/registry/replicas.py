@@ -8,6 +8,9 @@ view in which it was complete. Of two replicas the later one wins, also for the 
 
 * A leader starts from a replica that was complete in the previous view, either its own or an offered one. If there is
   none, it waits for offers from all members and takes the latest. The partition is then *settled*.
+* If no member has a replica, all holders may have been lost at once. Each offer therefore also lists the partitions of
+  which its sender runs actors. The leader *rebuilds* such a partition from these actors' own copies of their rows,
+  before it settles. So it never says that a living actor does not exist.
 * The leader then syncs its followers: each one has the same digest or fetches the rows.
 * A write is *committed* once every holder in the view has it. Callers get their reply only then.
 * A former holder retains its replica until the leader reports that all current holders are in sync.
@@ -34,8 +37,23 @@ from ...discovery.agreement.spread import Domains, domains_of, far_apart
 from ...discovery.member import MACHINE, View
 from ...discovery.partitions.ring import Ring
 from ...discovery.partitions.table import PARTITIONS
-from .messages import Digests, Fetch, Forget, InSync, Message, Offer, OfferAck, Put, PutAck, Rows, Safe
+from .messages import (
+    Digests,
+    Fetch,
+    FetchRunning,
+    Forget,
+    InSync,
+    Message,
+    Offer,
+    OfferAck,
+    Put,
+    PutAck,
+    Rows,
+    RunningRows,
+    Safe,
+)
 from .rows import Row, RowId, Version, partition_of_path
+from .running import RunningActors
 
 REPLICAS = 3
 """The number of replicas of each row. A row survives the loss of any two."""
@@ -78,7 +96,14 @@ class Committed:
     version: Version
 
 
-ReplicaEffect = Send | Settled | Committed
+@dataclass(frozen=True, slots=True)
+class RowsLost:
+    """Effect: no replica of these partitions is left, and this member runs actors that belong to them."""
+
+    partitions: tuple[int, ...]
+
+
+ReplicaEffect = Send | Settled | Committed | RowsLost
 
 
 @dataclass(slots=True)
@@ -134,6 +159,13 @@ class _Lead:
     out_of_sync: set[str] = field(default_factory=set[str])
     withheld: dict[RowId, None] = field(default_factory=dict[RowId, None])
     """The rows that were written while a follower was out of sync."""
+    runners: dict[str, tuple[int, int]] = field(default_factory=dict[str, tuple[int, int]])
+    """The members that run actors of the partition, until all their rows have arrived for a rebuild.
+
+    Each has the sequence number of the `RunningRows` that is arriving in parts, and the number of its rows so far.
+    """
+    rebuilt: dict[RowId, Row] | None = None
+    """The rows that a rebuild has collected; None unless one is in progress."""
 
 
 def _holders_on(ring: Ring, domains: Mapping[str, Domains], partition: int) -> tuple[str, ...]:
@@ -171,6 +203,8 @@ class Replicas:
     def __init__(self, node_id: str) -> None:
         """Start with no rows and no view."""
         self._me = node_id
+        self.running = RunningActors()
+        """The actors on this member. The caller keeps this index up to date."""
         self.partitions: dict[int, Replica] = {}
         self._discarded: list[Replica] = []
         """Replicas that `flush` empties bit by bit, because freeing many rows takes long."""
@@ -195,6 +229,8 @@ class Replicas:
         self._holders: dict[int, tuple[str, ...]] = {}
         self._leads: dict[int, _Lead] = {}
         self._offered_by: set[str] = set()
+        self._running_by_leader: dict[str, list[int]] = {}
+        """The partitions of which this member ran actors when the view began."""
         self._unacked_offers = set(others)
         self._pending: dict[str, dict[RowId, Version]] = {node: {} for node in others}
         """The unacknowledged writes for each of the others."""
@@ -255,6 +291,8 @@ class Replicas:
             return ()
         if lead.fetching is not None:
             return (lead.fetching,)
+        if lead.rebuilt is not None:
+            return tuple(sorted(lead.runners))
         if not lead.is_settled:
             return tuple(node for node in self._pending if node not in self._offered_by)
         return tuple(node for node in self._pending if row_id in self._pending[node])
@@ -283,6 +321,9 @@ class Replicas:
         self._start_over(others)
         self._answered_at = {node: at for node, at in self._answered_at.items() if node in self._pending}
         self._repeat_at = now + REPEAT
+        for partition in self.running.partitions():
+            self._running_by_leader.setdefault(self.holders(partition)[0], []).append(partition)
+        self._add_runner(self._me, self._running_by_leader.get(self._me, ()))
         effects = [Send(node, self._offer(node)) for node in others]
         for partition in sorted(self.partitions):
             if self.leads(partition):
@@ -298,6 +339,8 @@ class Replicas:
             return []
         del self._unsent[node], self._forgotten[node]
         self._offered_by.discard(node)
+        for lead in self._leads.values():
+            lead.runners.pop(node, None)
         unsynced = [partition for partition, lead in self._leads.items() if node in lead.out_of_sync]
         for partition in unsynced:
             self._leads[partition].out_of_sync.discard(node)
@@ -315,6 +358,7 @@ class Replicas:
                 for partition, replica in sorted(self.partitions.items())
                 if self.holders(partition)[0] == node
             },
+            tuple(self._running_by_leader.get(node, ())),
         )
 
     def lead(self, partition: int) -> list[ReplicaEffect]:
@@ -334,6 +378,7 @@ class Replicas:
         has_all_offers = len(self._offered_by) == len(self._pending)
         fetches: dict[str, list[int]] = {}
         settled: list[int] = []
+        lost: list[int] = []
         for partition in partitions:
             lead = self._leads[partition]
             if lead.is_settled or lead.fetching is not None:
@@ -342,6 +387,12 @@ class Replicas:
             best = max([replica.complete_in, *(complete_in for complete_in, _ in lead.offers.values())])
             if (best < 0 or best < before) and not has_all_offers:
                 continue
+            if best < 0 and lead.runners:
+                if lead.rebuilt is None:
+                    lost.append(partition)
+                continue
+            if lead.rebuilt is not None:
+                self._finish_rebuild(partition, lead.rebuilt)
             if replica.complete_in < best:
                 node = min(node for node, (complete_in, _) in lead.offers.items() if complete_in == best)
                 if lead.offers[node][1] != replica.digest:
@@ -352,7 +403,7 @@ class Replicas:
         effects: list[ReplicaEffect] = [
             Send(node, Fetch(self._number, tuple(wanted))) for node, wanted in sorted(fetches.items())
         ]
-        return [*effects, *self._begin(settled)]
+        return [*effects, *self._begin(settled), *self._start_rebuilds(lost)]
 
     def _begin(self, partitions: list[int]) -> list[ReplicaEffect]:
         """Mark complete partitions as settled, and send their digests to the followers."""
@@ -380,6 +431,64 @@ class Replicas:
                     safe.setdefault(node, []).append(partition)
         return [Send(node, Safe(self._number, tuple(found))) for node, found in sorted(safe.items())]
 
+    # ---- rebuilding lost partitions --------------------------------------------------------------
+
+    def _add_runner(self, node: str, partitions: Iterable[int]) -> None:
+        """Record that a member runs actors of these partitions, in case they turn out to have no replica."""
+        for partition in filter(self.leads, partitions):
+            lead = self._lead(partition)
+            if not lead.is_settled and lead.rebuilt is None:
+                lead.runners[node] = 0, 0
+
+    def _start_rebuilds(self, partitions: list[int]) -> list[ReplicaEffect]:
+        """Take the rows of this member's own actors, and ask the other members that run some for theirs."""
+        if not partitions:
+            return []
+        own: list[int] = []
+        for partition in partitions:
+            lead = self._leads[partition]
+            lead.rebuilt = {row.id: row for row in self.running.rows(partition)}
+            if lead.runners.pop(self._me, None) is not None:
+                own.append(partition)
+        requests = [request for node in self._pending for request in self._fetch_running(node, partitions)]
+        return [RowsLost(tuple(own)), *requests, *self._settle(partitions)]
+
+    def _fetch_running(self, node: str, partitions: Iterable[int]) -> list[Send]:
+        """Ask a member for the rows that the rebuilds of these partitions still need from it, if there are any."""
+        leads = self._leads
+        wanted = [one for one in partitions if leads[one].rebuilt is not None and node in leads[one].runners]
+        return [Send(node, FetchRunning(self._number, tuple(wanted)))] if wanted else []
+
+    def _send_running(self, partitions: tuple[int, ...], leader: str) -> list[ReplicaEffect]:
+        """Answer `FetchRunning` with the rows of this member's actors."""
+        effects: list[ReplicaEffect] = [RowsLost(partitions)]
+        for partition in partitions:
+            self._seq += 1
+            effects.append(Send(leader, RunningRows(self._number, self._seq, partition, self.running.rows(partition))))
+        return effects
+
+    def _collect(self, message: RunningRows, sender: str) -> list[ReplicaEffect]:
+        """Add a member's rows to a rebuild, and settle the partition if no others are missing."""
+        lead = self._leads.get(message.partition)
+        if lead is None or lead.rebuilt is None or sender not in lead.runners:
+            return []
+        if message.before and lead.runners[sender] != (message.seq, message.before):
+            return []  # a part is missing, so the rows are going to be fetched again
+        lead.rebuilt.update((row.id, row) for row in message.rows)
+        if message.after:
+            lead.runners[sender] = message.seq, message.before + len(message.rows)
+            return []
+        del lead.runners[sender]
+        return self._settle([message.partition])
+
+    def _finish_rebuild(self, partition: int, rows: Mapping[RowId, Row]) -> None:
+        """Make the collected rows this member's replica. Siblings are put in the order in which they were written."""
+        self._leads[partition].rebuilt = None
+        self._discard(partition)
+        replica = self.partitions[partition] = Replica()
+        for row in sorted(rows.values(), key=lambda row: row.version):
+            replica.put(row)
+
     # ---- messages --------------------------------------------------------------------------------
 
     def receive(self, message: Message, sender: str, now: float) -> list[ReplicaEffect]:
@@ -406,6 +515,10 @@ class Replicas:
                 return []
             case Digests():
                 return self._compare(message, sender)
+            case FetchRunning(_, partitions):
+                return self._send_running(partitions, sender)
+            case RunningRows():
+                return self._collect(message, sender)
             case Fetch(_, partitions):
                 return [self._snapshot(partition, sender) for partition in partitions if partition in self.partitions]
             case Rows():
@@ -429,6 +542,7 @@ class Replicas:
 
     def _offered(self, message: Offer, sender: str) -> list[ReplicaEffect]:
         self._offered_by.add(sender)
+        self._add_runner(sender, message.running)
         led = list(filter(self.leads, message.replicas))
         for partition in led:
             self._lead(partition).offers[sender] = message.replicas[partition]
@@ -606,6 +720,7 @@ class Replicas:
             fetching = [partition for partition, lead in sorted(self._leads.items()) if lead.fetching == node]
             if fetching:
                 effects.append(Send(node, Fetch(self._number, tuple(fetching))))
+            effects += self._fetch_running(node, sorted(self._leads))
             out_of_sync = [partition for partition, lead in sorted(self._leads.items()) if node in lead.out_of_sync]
             if out_of_sync:
                 digests = {partition: self.partitions[partition].digest for partition in out_of_sync}

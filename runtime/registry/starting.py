@@ -176,6 +176,9 @@ class Starts:
                 await asyncio.sleep(0)
             if is_restart:
                 await self._throttle()
+            if view < self._host.view_number and sender not in self._host.kinds.members:
+                # The rows may have been lost with their leader, and this node has already said which actors it runs.
+                raise CallError(f"node {self._host.node_id} has another view", certainty=NOT_SENT)
             # A leaving node confirms the actors that it already has, and hands them over when it stops them.
             why = None if not self._host.is_leaving or (SPAWNED, path) in cells else LEAVES
             if why is None:

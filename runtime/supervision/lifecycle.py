@@ -14,7 +14,7 @@ from .row_writer import RowWriter
 from .spawn_state import children_of, require_spawn_state, spawn_state_of
 from .spawning.first_starts import FirstStarts
 from .spawning.spawner import Spawner
-from .survivors import SurvivorRegistration
+from .survivors import SurvivorRepair
 from .trees.child_lookups import ChildLookups
 from .trees.declaring import SECOND_TURN, ChildDeclarer
 from .trees.moved_children import MovedChildren
@@ -60,7 +60,7 @@ class ActorLifecycle:
         self.stop_exchange = StopExchange(host, system, self)
         self.revival = ActorRevival(host, system, self)
         self.tree_changes = TreeChanges(host, system, self)
-        self.survivors = SurvivorRegistration(host, system, self.registry)
+        self.survivors = SurvivorRepair(host, system, self.registry)
         self.notes = RowWriter(host, self.registry)
         self.supervisors = SupervisorSide(host, system, self, root, host.rng)
         self.spawner = self.registry.starts.starter = Spawner(host, router, system, self)

@@ -1,79 +1,126 @@
-"""Registers the spawned actors again that have outlived every replica of their rows.
+"""Repairs the supervision trees whose registry rows were lost, because all three replicas failed at once.
 
-Without a row, such an actor would not be found by its name, a second one of that name could start, and it would not
-return after the loss of its own node. The actors that were lost together with the rows are known only to their
-supervisors' code. So each supervisor of such a tree restarts, which creates its missing children.
+A *survivor* is a spawned actor that still runs after such a loss. The partition's new leader collects the survivors'
+rows before it answers any request, so their names stay taken (`registry.replicas`). But the rows of the actors that
+were lost as well are gone for good, and the leader cannot act on what it does not know. So each survivor's node does:
+
+* It stops an unnamed child whose parent was lost. A new parent spawns its own, and knows nothing of this one.
+* It restarts a supervisor. Only the supervisor's code knows the children that are missing.
+
+A leader of release 0.4 or earlier collects no rows. A survivor therefore also looks itself up whenever its row may have
+been lost, and claims its name again if it was. A spawn of that name can get there first, and the survivor then yields.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING
 
+from ...actors.ref import SPAWNED
+from ..registry.claim_ids import parent_activation_of
 from ..routing.node_calls import Again, NodeCalls
-from .spawn_state import require_spawn_state, spawn_state_of
+from ..transport import rpc
+from .spawn_state import require_spawn_state
 
 if TYPE_CHECKING:
+    from ...discovery.member import Identity
     from ..activation.cell import Cell
     from ..activation.host import Host
     from ..registry.registry import Registry
+    from ..registry.rows import Row
 
 RETRY_DELAY = 0.5
-"""Seconds until a claim is repeated, or a supervisor is looked at again that was still starting."""
+"""Seconds until a registry request is repeated, or a supervisor that was still starting is checked again."""
 
 
 class RecordsLost(Exception):
     """The failure of a supervisor whose children may have been lost without a trace."""
 
 
-class SurvivorRegistration:
-    """Gives the registry the rows of one node's actors, after it has lost their partitions."""
+class SurvivorRepair:
+    """Looks after the spawned actors of one node when the registry has lost their rows."""
 
     def __init__(self, host: Host, system: NodeCalls, registry: Registry) -> None:
         """Have the registry report each such loss."""
         self._host = host
         self._system = system
         self._registry = registry
-        self._registering: set[asyncio.Task[None]] = set()
-        registry.on_rows_lost = self._note
+        self._repairs: dict[Cell, asyncio.Task[None]] = {}
+        self._certainly_lost: set[Cell] = set()
+        """The actors under repair whose rows a leader has asked for. The others may turn out to have kept theirs."""
+        registry.on_rows_lost = self._start_repairs
 
-    def _note(self, partitions: frozenset[int]) -> None:
-        for cell in self._host.walk():
-            if (state := spawn_state_of(cell)) and state.row and state.row.partition in partitions:
-                task = self._host.background(self._restore(cell))
-                self._registering.add(task)
-                task.add_done_callback(self._registering.discard)
+    def _start_repairs(self, partitions: Iterable[int], is_certain: bool) -> None:
+        """Start a repair for each local actor in these partitions, unless one is in progress."""
+        for partition in sorted(partitions):
+            for row in self._registry.running.rows(partition):
+                cell = self._host.kinds.named(row.type_name).cells.get((SPAWNED, row.path))
+                if cell is None:
+                    continue  # a fence is removing it
+                if is_certain:
+                    self._certainly_lost.add(cell)
+                if cell not in self._repairs:
+                    self._repairs[cell] = self._host.background(self._repair(cell, row))
 
-    async def registered(self) -> None:
-        """Wait until the actors whose rows were lost have new ones."""
-        if self._registering:
-            await asyncio.wait(list(self._registering))
+    async def wait_until_registered(self) -> None:
+        """Wait until the registry has a row again for each survivor on this node."""
+        if self._repairs:
+            await asyncio.wait(list(self._repairs.values()))
 
-    async def _restore(self, cell: Cell) -> None:
-        state, me = require_spawn_state(cell), self._registry.me
+    async def _repair(self, cell: Cell, row: Row) -> None:
+        """Find out whether an actor's row was lost. If so, register the actor, and stop or restart it as needed."""
+        me = self._registry.me
+        is_here = partial(self._is_still_here, cell, me)
 
-        def is_here() -> bool:
-            return cell.is_registered and not cell.life.is_ending_permanently and self._registry.me == me
-
-        async def has_lost_row() -> bool:
+        async def lacks_row() -> bool:
             host, _ = await self._registry.find(cell.kind.name, cell.key)
             return host != me
 
-        async def claim() -> None:
-            assert state.row is not None, "only an actor with a row is restored"
-            host, _ = await self._registry.claim(replace(state.row, host=me, version=(0, 0)), is_held=False)
-            if host != me and is_here():  # its name was spawned again meanwhile, and this one yields as in a move
-                cell.retire("leaving")
+        try:
+            # The answer comes only once the leader has heard from all members. So by then, this node's view lacks
+            # the nodes that were lost together with the rows.
+            must_claim = await self._system.repeat(lacks_row, RETRY_DELAY, while_=is_here)
+            if not is_here() or not (must_claim or cell in self._certainly_lost):
+                return
+            if self._has_lost_its_parent(row):
+                self._system.post(self._host.node_id, rpc.STOP(cell.kind.name, cell.key))
+                return
+            if must_claim:
+                await self._system.repeat(partial(self._claim_again, cell, me), RETRY_DELAY, while_=is_here)
+            if cell.kind.supervises:
+                restart = partial(_restart_supervisor, cell)
+                self._host.background(self._system.repeat(restart, RETRY_DELAY, while_=is_here))
+        finally:
+            del self._repairs[cell]
+            self._certainly_lost.discard(cell)
 
-        async def restart() -> Again | None:
-            if cell.actor is None or state.is_declaring:
-                return Again()
-            cell.fail(RecordsLost(f"{cell.name} restarts, because all nodes that knew its tree were lost at once"))
-            return None
+    def _is_still_here(self, cell: Cell, me: Identity | None) -> bool:
+        """Return whether an actor is neither ending nor moving, and this node is still the incarnation `me`."""
+        return cell.is_registered and not cell.life.is_ending_permanently and self._registry.me == me
 
-        if not await self._system.repeat(has_lost_row, RETRY_DELAY, while_=is_here):
-            return
-        await self._system.repeat(claim, RETRY_DELAY, while_=is_here)
-        if cell.kind.supervises:
-            self._host.background(self._system.repeat(restart, RETRY_DELAY, while_=is_here))
+    def _has_lost_its_parent(self, row: Row) -> bool:
+        """Return whether a row is that of an unnamed child which must end, because its parent's node is gone."""
+        parent = parent_activation_of(row)
+        if parent is None or parent.ends_child is False:
+            return False
+        parent_node, _ = parent.host
+        return self._registry.identity_of(parent_node) != parent.host
+
+    async def _claim_again(self, cell: Cell, me: Identity | None) -> None:
+        """Give the registry a survivor's row. If another actor has taken its name meanwhile, end the survivor."""
+        row = require_spawn_state(cell).row
+        assert row is not None, "only an actor with a row is repaired"
+        host, _ = await self._registry.claim(replace(row, host=me, version=(0, 0)), is_held=False)
+        if host != me and self._is_still_here(cell, me):
+            cell.retire("leaving")  # as in a move, so that its messages and watchers follow the name
+
+
+async def _restart_supervisor(cell: Cell) -> Again | None:
+    """Fail a supervisor, so that its restart creates the missing children. Ask for a retry while it is starting."""
+    if cell.actor is None or require_spawn_state(cell).is_declaring:
+        return Again()
+    cell.fail(RecordsLost(f"{cell.name} restarts, because all nodes that knew its tree were lost at once"))
+    return None

@@ -4,7 +4,15 @@ import sys
 
 from tests.seed_runs import run_seeds
 
-from .story import check
+from . import mass_loss, story
+
+
+def check(seed: int) -> None:
+    """Run a seed of the tree story. Every fourth seed also loses three or more hosts at once."""
+    story.check(seed)
+    if seed % 4 == 0:
+        mass_loss.check(seed)
+
 
 if __name__ == "__main__":
     sys.exit(run_seeds(check, __doc__))

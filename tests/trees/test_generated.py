@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from . import mass_loss
 from .story import check
 
 pytestmark = [pytest.mark.slow, pytest.mark.smoke]
@@ -12,3 +13,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 @pytest.mark.parametrize("seed", [*range(10), 23, 38, 47, 146, 401])
 def test_a_tree_is_what_the_model_says_after_each_healing(seed: int) -> None:
     check(seed)
+
+
+@pytest.mark.parametrize("seed", [4])
+def test_actors_run_once_after_three_or_more_hosts_are_lost_at_once(seed: int) -> None:
+    mass_loss.check(seed)

@@ -163,7 +163,7 @@ class StopExchange:
     async def _on_stop_log(self, digest: int) -> list[Any]:
         """Return since when this node's log is complete, and its stops unless the caller has the same."""
         # The caller is about to start the actors that it finds no row for, so those that run here need theirs first.
-        await self._lifecycle.survivors.registered()
+        await self._lifecycle.survivors.wait_until_registered()
         stops = None if digest == self.log.digest else [stop.to_wire() for stop in self.log.stops()]
         return [self.log.complete_since_ms, stops]
 

@@ -53,6 +53,7 @@ from ....discovery.member import Identity
 from ...activation.cell import Cell
 from ...activation.context.activation_context import open_transaction
 from ...activation.lifecycle.life import FENCED, LifeState
+from ...registry.claim_ids import new_claim_id
 from ...registry.host_choice import placement_to_wire
 from ...registry.rows import NONE, Notes, Row, RowId
 from ...routing.node_calls import AT_ONCE, Again, NodeCalls
@@ -292,7 +293,9 @@ class Spawner:
         if is_local and not is_named:
             self._start(kind, ref._key, SpawnState(args, kwargs, restart, self._parent_ref(parent_id), is_down=is_held))
             return me[0], True
-        claim_id = f"{me[0]} {me[1]:x} {next(self._claims):x}"
+        parent_state = spawn_state_of(parent)
+        ends_with_parent = None if is_named or parent_state is None else parent_state.outlives_its_node
+        claim_id = new_claim_id(me, next(self._claims), ends_with_parent=ends_with_parent)
         if may_return:
             claim_id = str(self._lifecycle.stop_exchange.new_origin((kind.name, ref._key), claim_id))
         row_id = kind.name, ref._key[1]
@@ -572,6 +575,7 @@ class Spawner:
         """Report that a spawned actor's cell was removed, because the actor has ended or is moving."""
         spawn_state, name, key = require_spawn_state(cell), cell.kind.name, cell.key
         me = self._registry.me
+        self._registry.running.remove(spawn_state)
         self._router.routes.found(name, key)
         self._lifecycle.first_starts.removed(cell)
         if reason == "leaving" and spawn_state.is_down and (spawn_state.event, spawn_state.restart) == _FINISHED:
@@ -673,6 +677,7 @@ class Spawner:
             )
         cell = self._host.make_cell(kind, key)
         cell.spawn_state, cell.life = spawn_state, LifeState(is_spawned=True)
+        self._registry.running.add(spawn_state)
         if self._host.spawned_while_fencing is not None:
             self._host.spawned_while_fencing.append(cell)
         if spawn_state.parent is None:

@@ -35,6 +35,7 @@ from ...routing.node_calls import AT_ONCE, Again, NodeCalls
 from ...transport import rpc
 from ...transport.rpc import Request, RpcMethod
 from ..declaration import ChildOptions
+from ..errors import TooManyRestarts
 from ..rules.children import SupervisedChildren
 from ..rules.directives import Closed, Directive, Escalate, Ready, RemoveChild, Resume, StartChild, StopChild
 from ..spawn_state import children_of, require_spawn_state, spawn_state_of
@@ -67,10 +68,6 @@ _WITH_THE_NODE = frozenset({"leaving", "lost"})
 
 _HowToStart = tuple[float, ActorRef | None, int, bool]
 """The arguments of `ChildSide.revive` that follow the key."""
-
-
-class TooManyRestarts(Exception):
-    """The failure of a supervisor whose children have failed too often."""
 
 
 class SupervisorSide:
