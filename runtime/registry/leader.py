@@ -53,7 +53,7 @@ from .decisions import (
     Unplaced,
 )
 from .messages import Message
-from .replicas import BATCH, NEVER, Committed, ReplicaEffect, Replicas, Settled
+from .replicas import BATCH, NEVER, Acquired, Committed, ReplicaEffect, Replicas
 from .rows import Notes, Row, RowId, partition_of_path
 
 PLACE_AGAIN = 1.0
@@ -143,7 +143,7 @@ class Leader:
         queued, self._queued = self._queued, {}
         self._runs = frozenset(member.identity for member in view.members)
         is_next = self.replicas.view is not None and view.number == self.replicas.view.number + 1
-        before = {partition for partition in self.replicas.partitions if self.replicas.is_settled(partition)}
+        before = {partition for partition in self.replicas.partitions if self.replicas.is_acquired(partition)}
         replica_effects = self.replicas.install(view, now)
         led = {partition for partition in self._led & before if is_next and self.replicas.leads(partition)}
         if not led:
@@ -172,7 +172,7 @@ class Leader:
             match effect:
                 case Committed():
                     effects += self._on_committed(effect, now)
-                case Settled(partition):
+                case Acquired(partition):
                     effects += self._add_job(self._review(partition, now))
                 case _:
                     effects.append(effect)
@@ -194,7 +194,7 @@ class Leader:
         return effects
 
     def _review(self, partition: int, now: float) -> Steps:
-        """Check each row of a partition that has just settled, parents first. Then handle the queued requests."""
+        """Check each row of a partition that has just been acquired, parents first. Then handle the queued requests."""
         was_led = partition in self._led
         rows, runs, phases = self.replicas.partitions[partition].rows, self._runs, self._phases
         by_depth: dict[int, deque[RowId]] = {}

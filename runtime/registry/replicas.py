@@ -7,10 +7,10 @@ on the ring, because rows contain actors' arguments and limited nodes are not tr
 view in which it was complete. Of two replicas the later one wins, also for the rows that it lacks. The rules:
 
 * A leader starts from a replica that was complete in the previous view, either its own or an offered one. If there is
-  none, it waits for offers from all members and takes the latest. The partition is then *settled*.
+  none, it waits for offers from all members and takes the latest. The partition is then *acquired*.
 * If no member has a replica, all holders may have been lost at once. Each offer therefore also lists the partitions of
   which its sender runs actors. The leader *rebuilds* such a partition from these actors' own copies of their rows,
-  before it settles. So it never says that a living actor does not exist.
+  before it acquires it. So it never says that a living actor does not exist.
 * The leader then syncs its followers: each one has the same digest or fetches the rows.
 * A write is *committed* once every holder in the view has it. Callers get their reply only then.
 * A former holder retains its replica until the leader reports that all current holders are in sync.
@@ -82,7 +82,7 @@ class Send:
 
 
 @dataclass(frozen=True, slots=True)
-class Settled:
+class Acquired:
     """Effect: this member leads the partition and has a complete replica, so it can serve requests."""
 
     partition: int
@@ -103,7 +103,7 @@ class RowsLost:
     partitions: tuple[int, ...]
 
 
-ReplicaEffect = Send | Settled | Committed | RowsLost
+ReplicaEffect = Send | Acquired | Committed | RowsLost
 
 
 @dataclass(slots=True)
@@ -155,7 +155,7 @@ class _Lead:
 
     offers: dict[str, tuple[int, int]] = field(default_factory=dict[str, tuple[int, int]])
     fetching: str | None = None
-    is_settled: bool = False
+    is_acquired: bool = False
     out_of_sync: set[str] = field(default_factory=set[str])
     withheld: dict[RowId, None] = field(default_factory=dict[RowId, None])
     """The rows that were written while a follower was out of sync."""
@@ -245,7 +245,7 @@ class Replicas:
 
     @property
     def _number(self) -> int:
-        assert self.view is not None, "nothing is settled or sent without a view"
+        assert self.view is not None, "nothing is acquired or sent without a view"
         return self.view.number
 
     def holders(self, partition: int) -> tuple[str, ...]:
@@ -274,10 +274,10 @@ class Replicas:
         """Return whether this member leads a partition."""
         return self._ring is not None and self.holders(partition)[0] == self._me
 
-    def is_settled(self, partition: int) -> bool:
+    def is_acquired(self, partition: int) -> bool:
         """Return whether this member leads a partition and has a complete replica of it."""
         lead = self._leads.get(partition)
-        return lead is not None and lead.is_settled
+        return lead is not None and lead.is_acquired
 
     def row(self, row_id: RowId) -> Row | None:
         """Return the row of an actor, if this member has it."""
@@ -293,7 +293,7 @@ class Replicas:
             return (lead.fetching,)
         if lead.rebuilt is not None:
             return tuple(sorted(lead.runners))
-        if not lead.is_settled:
+        if not lead.is_acquired:
             return tuple(node for node in self._pending if node not in self._offered_by)
         return tuple(node for node in self._pending if row_id in self._pending[node])
 
@@ -330,7 +330,7 @@ class Replicas:
                 self._lead(partition)
         early, self._early = self._early, {}
         answers = [self.receive(message, node, now) for node in sorted(early) for message in early[node]]
-        return [*effects, *self._settle_all(), *(effect for some in answers for effect in some)]
+        return [*effects, *self._acquire_all(), *(effect for some in answers for effect in some)]
 
     def exclude(self, node: str) -> list[ReplicaEffect]:
         """Stop waiting, in this view, for a member whose credential is limited or no longer valid."""
@@ -344,7 +344,7 @@ class Replicas:
         unsynced = [partition for partition, lead in self._leads.items() if node in lead.out_of_sync]
         for partition in unsynced:
             self._leads[partition].out_of_sync.discard(node)
-        return [*self._tell_safe(unsynced), *self._committed(pending), *self._settle_all()]
+        return [*self._tell_safe(unsynced), *self._committed(pending), *self._acquire_all()]
 
     def _followers(self, partition: int) -> list[str]:
         """Return the other holders of a partition that this member leads."""
@@ -362,26 +362,26 @@ class Replicas:
         )
 
     def lead(self, partition: int) -> list[ReplicaEffect]:
-        """Settle a partition that this member leads, now or once the necessary offers have arrived."""
+        """Acquire a partition that this member leads, now or once the necessary offers have arrived."""
         self._lead(partition)
-        return self._settle([partition])
+        return self._acquire([partition])
 
     def _lead(self, partition: int) -> _Lead:
         return self._leads.setdefault(partition, _Lead())
 
-    def _settle_all(self) -> list[ReplicaEffect]:
-        return self._settle(sorted(partition for partition, lead in self._leads.items() if not lead.is_settled))
+    def _acquire_all(self) -> list[ReplicaEffect]:
+        return self._acquire(sorted(partition for partition, lead in self._leads.items() if not lead.is_acquired))
 
-    def _settle(self, partitions: Iterable[int]) -> list[ReplicaEffect]:
-        """Settle the partitions that are complete here, and fetch those for which a peer has a newer replica."""
+    def _acquire(self, partitions: Iterable[int]) -> list[ReplicaEffect]:
+        """Acquire the partitions that are complete here, and fetch those for which a peer has a newer replica."""
         before = self._number - 1
         has_all_offers = len(self._offered_by) == len(self._pending)
         fetches: dict[str, list[int]] = {}
-        settled: list[int] = []
+        acquired: list[int] = []
         lost: list[int] = []
         for partition in partitions:
             lead = self._leads[partition]
-            if lead.is_settled or lead.fetching is not None:
+            if lead.is_acquired or lead.fetching is not None:
                 continue
             replica = self.partitions.get(partition) or Replica()
             best = max([replica.complete_in, *(complete_in for complete_in, _ in lead.offers.values())])
@@ -399,18 +399,18 @@ class Replicas:
                     lead.fetching = node
                     fetches.setdefault(node, []).append(partition)
                     continue
-            settled.append(partition)
+            acquired.append(partition)
         effects: list[ReplicaEffect] = [
             Send(node, Fetch(self._number, tuple(wanted))) for node, wanted in sorted(fetches.items())
         ]
-        return [*effects, *self._begin(settled), *self._start_rebuilds(lost)]
+        return [*effects, *self._begin(acquired), *self._start_rebuilds(lost)]
 
     def _begin(self, partitions: list[int]) -> list[ReplicaEffect]:
-        """Mark complete partitions as settled, and send their digests to the followers."""
+        """Mark complete partitions as acquired, and send their digests to the followers."""
         digests: dict[str, dict[int, int]] = {}
         for partition in partitions:
             lead, replica = self._leads[partition], self.partitions.setdefault(partition, Replica())
-            lead.is_settled = True
+            lead.is_acquired = True
             replica.complete_in = self._number
             lead.out_of_sync = set(self._followers(partition))
             for node in lead.out_of_sync:
@@ -418,7 +418,7 @@ class Replicas:
         return [
             *(Send(node, Digests(self._number, found)) for node, found in sorted(digests.items())),
             *self._tell_safe(partitions),
-            *(Settled(partition) for partition in partitions),
+            *(Acquired(partition) for partition in partitions),
         ]
 
     def _tell_safe(self, partitions: Iterable[int]) -> list[Send]:
@@ -426,7 +426,7 @@ class Replicas:
         safe: dict[str, list[int]] = {}
         for partition in partitions:
             lead = self._leads[partition]
-            if lead.is_settled and not lead.out_of_sync:
+            if lead.is_acquired and not lead.out_of_sync:
                 for node in lead.offers.keys() - set(self.holders(partition)):
                     safe.setdefault(node, []).append(partition)
         return [Send(node, Safe(self._number, tuple(found))) for node, found in sorted(safe.items())]
@@ -437,7 +437,7 @@ class Replicas:
         """Record that a member runs actors of these partitions, in case they turn out to have no replica."""
         for partition in filter(self.leads, partitions):
             lead = self._lead(partition)
-            if not lead.is_settled and lead.rebuilt is None:
+            if not lead.is_acquired and lead.rebuilt is None:
                 lead.runners[node] = 0, 0
 
     def _start_rebuilds(self, partitions: list[int]) -> list[ReplicaEffect]:
@@ -451,7 +451,7 @@ class Replicas:
             if lead.runners.pop(self._me, None) is not None:
                 own.append(partition)
         requests = [request for node in self._pending for request in self._fetch_running(node, partitions)]
-        return [RowsLost(tuple(own)), *requests, *self._settle(partitions)]
+        return [RowsLost(tuple(own)), *requests, *self._acquire(partitions)]
 
     def _fetch_running(self, node: str, partitions: Iterable[int]) -> list[Send]:
         """Ask a member for the rows that the rebuilds of these partitions still need from it, if there are any."""
@@ -468,7 +468,7 @@ class Replicas:
         return effects
 
     def _collect(self, message: RunningRows, sender: str) -> list[ReplicaEffect]:
-        """Add a member's rows to a rebuild, and settle the partition if no others are missing."""
+        """Add a member's rows to a rebuild, and acquire the partition if no others are missing."""
         lead = self._leads.get(message.partition)
         if lead is None or lead.rebuilt is None or sender not in lead.runners:
             return []
@@ -479,7 +479,7 @@ class Replicas:
             lead.runners[sender] = message.seq, message.before + len(message.rows)
             return []
         del lead.runners[sender]
-        return self._settle([message.partition])
+        return self._acquire([message.partition])
 
     def _finish_rebuild(self, partition: int, rows: Mapping[RowId, Row]) -> None:
         """Make the collected rows this member's replica. Siblings are put in the order in which they were written."""
@@ -547,7 +547,7 @@ class Replicas:
         for partition in led:
             self._lead(partition).offers[sender] = message.replicas[partition]
         safe = [send for send in self._tell_safe(led) if send.to == sender]
-        return [Send(sender, OfferAck(message.view)), *safe, *self._settle_all()]
+        return [Send(sender, OfferAck(message.view)), *safe, *self._acquire_all()]
 
     def _snapshot(self, partition: int, node: str) -> Send:
         self._seq += 1
@@ -620,7 +620,7 @@ class Replicas:
         """Write a row as its leader. `flush` sends the row, and `Committed` follows once all replicas have it."""
         partition = row.partition
         lead = self._leads[partition]
-        assert lead.is_settled, "only the leader of a settled partition writes"
+        assert lead.is_acquired, "only the leader of a acquired partition writes"
         self.partitions[partition].put(row)
         others = self._followers(partition)
         for node in others:

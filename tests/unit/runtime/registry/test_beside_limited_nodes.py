@@ -159,7 +159,7 @@ def test_a_replica_that_turns_out_to_be_limited_is_not_waited_for() -> None:
     replicas.install(world.view, 0.0)
     assert replicas.lead(row.partition) == []
     replicas.exclude("b")
-    assert replicas.is_settled(row.partition)
+    assert replicas.is_acquired(row.partition)
     assert replicas.write(row) == [Committed(row.id, row.version)]
     assert replicas.exclude("b") == []
 

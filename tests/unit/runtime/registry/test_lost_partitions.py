@@ -74,17 +74,17 @@ def test_a_rebuild_takes_rows_in_parts_and_waits_if_one_is_missing() -> None:
     first, second, third = RunningRows(world.view.number, 1, row.partition, rows).parts(1)
     for part in (first, third):
         replicas.receive(part, host, 0.0)
-    assert not replicas.is_settled(row.partition)
+    assert not replicas.is_acquired(row.partition)
     for part in (second, third, third):
         replicas.receive(part, host, 0.0)
-    assert replicas.is_settled(row.partition)
+    assert replicas.is_acquired(row.partition)
     assert [replicas.row(one.id) for one in rows] == list(rows)
 
 
 def test_a_rebuild_does_not_wait_for_a_member_that_is_excluded() -> None:
     world, row, leader, host = rebuilding_leader()
     world.members[leader].exclude(host, 0.0)
-    assert world.members[leader].replicas.is_settled(row.partition)
+    assert world.members[leader].replicas.is_acquired(row.partition)
 
 
 def test_an_offer_without_running_actors_is_encoded_as_in_earlier_releases() -> None:

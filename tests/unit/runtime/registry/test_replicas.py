@@ -9,7 +9,7 @@ import pytest
 from ringcast.discovery.member import MACHINE, View
 from ringcast.discovery.partitions.ring import Ring
 from ringcast.runtime.registry.messages import Digests, Forget, InSync, Offer, OfferAck, Put, PutAck, Rows
-from ringcast.runtime.registry.replicas import LOSSES_KEPT, REPEAT, Replicas, Send, Settled
+from ringcast.runtime.registry.replicas import LOSSES_KEPT, REPEAT, Acquired, Replicas, Send
 from tests.unit.runtime.registry_model import World, a_row, view
 
 ROW = replace(a_row("/a"), version=(1, 1))
@@ -31,7 +31,7 @@ def a_follower() -> Replicas:
 
 
 def test_a_leader_does_not_fetch_a_newer_replica_with_the_same_digest() -> None:
-    assert Settled(PARTITION) in member(LEADER).receive(Offer(1, {PARTITION: (0, 0)}), FOLLOWER, 0.0)
+    assert Acquired(PARTITION) in member(LEADER).receive(Offer(1, {PARTITION: (0, 0)}), FOLLOWER, 0.0)
 
 
 def test_a_write_is_sent_when_the_follower_first_reports_being_in_sync() -> None:
@@ -71,7 +71,7 @@ def test_a_leader_stops_waiting_for_an_excluded_member() -> None:
     leader.replicas.lead(PARTITION)
     assert leader.replicas.awaited(ROW.id) == (FOLLOWER,)
     leader.exclude(FOLLOWER, 0.0)
-    assert leader.replicas.is_settled(PARTITION)
+    assert leader.replicas.is_acquired(PARTITION)
 
 
 def test_digests_from_a_member_that_does_not_lead_the_partition_are_ignored() -> None:
