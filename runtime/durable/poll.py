@@ -66,7 +66,7 @@ class Poll:
         self._on_poll = on_poll
         self._host, self._store, self._runs, self._retention, self._orphans = host, store, runs, retention, orphans
         self._suspect_until = 0.0
-        """Until the next poll has ended: the due time up to which rows may have been planned while the clock was wrong."""
+        """Until the next poll has ended: the due time up to which rows may have been planned by a wrong clock."""
         self._clock_mark = ClockMark(host.wall_clock, host.node_id)
         self._look_again = asyncio.Event()
         host.wall_clock.listen(self._on_clock_jump)

@@ -483,7 +483,7 @@ class Simulation:
         self.process(name).suspend()
 
     def step_date(self, seconds: float, names: Collection[str] | None = None) -> None:
-        """Add `seconds` to the wall clock of these machines; by default, of the story and all machines, also later ones."""
+        """Add `seconds` to the wall clock of these machines; by default of the story and all, also later ones."""
         if names is None:
             self._wall += seconds
         for machine in (self._story, *self.machines.values()) if names is None else map(self.machine, names):

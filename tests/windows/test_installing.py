@@ -106,5 +106,8 @@ def test_from_a_checkout(plain: Path, environment: Environment) -> None:
 def test_from_a_checkout_that_stays_editable_and_runs_its_tests(plain: Path, environment: Environment) -> None:
     environment.install("--editable", plain)
     environment.check(plain / "ringcast")
-    tests = ("tests/unit/test_exports.py", "tests/test_house.py::test_checkout_shows_the_same_names_as_the_wheel")
+    tests = (
+        "tests/unit/ringcast/test_exports.py",
+        "tests/test_house.py::test_checkout_shows_the_same_names_as_the_wheel",
+    )
     assert " passed" in environment.run("python", "-m", "pytest", *tests, cwd=plain)

@@ -13,7 +13,7 @@ from ringcast.runtime.shared.items import MemoryItems
 from ringcast.runtime.shared.queues.ledger import CHECK
 from ringcast.runtime.shared.queues.queue_ledger import QueueLedger
 from tests.unit.runtime.places import new_cluster
-from tests.unit.runtime.shared.test_ledger import ask
+from tests.unit.runtime.shared.queues.test_ledger import ask
 
 SCRIPT = """
 import asyncio, sys

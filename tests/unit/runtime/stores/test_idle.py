@@ -12,7 +12,7 @@ from ringcast import Node
 from ringcast.runtime.stores import Claim, store_at
 from ringcast.runtime.stores.versions import versions_of
 from tests.servers import Server
-from tests.simulation.test_idle_store import Thing, waiting_readers
+from tests.unit.runtime.durable.access.test_idle_store import Thing, waiting_readers
 from tests.unit.runtime.stores.conftest import empty
 
 pytestmark = pytest.mark.parametrize("kind", ["postgresql", "redis"])

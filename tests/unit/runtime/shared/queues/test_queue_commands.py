@@ -10,9 +10,9 @@ import pytest
 from ringcast import Backoff, Node
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.shared.one_node import on_one_node
-from tests.unit.runtime.shared.test_cursors import Books
-from tests.unit.runtime.shared.test_queue_failures import serve_for
-from tests.unit.runtime.shared.test_queues import taken
+from tests.unit.runtime.shared.queues.test_queue_failures import serve_for
+from tests.unit.runtime.shared.queues.test_queues import taken
+from tests.unit.runtime.shared.topics.test_cursors import Books
 
 
 async def fail_once(queue: Any) -> None:

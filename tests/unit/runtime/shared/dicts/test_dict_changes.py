@@ -12,8 +12,8 @@ import pytest
 from ringcast import Dict, Node, StoreError
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.shared.one_node import on_one_node
-from tests.unit.runtime.shared.test_queue_failures import Letter, Sms
-from tests.unit.runtime.shared.test_queues import Mail
+from tests.unit.runtime.shared.queues.test_queue_failures import Letter, Sms
+from tests.unit.runtime.shared.queues.test_queues import Mail
 from tests.unit.runtime.troubles import Trouble, TroubledStore
 
 

@@ -10,7 +10,7 @@ import pytest
 from ringcast import DurableActor, Node, RingcastError
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.shared.one_node import on_one_node
-from tests.unit.runtime.shared.test_queue_failures import serve_for
+from tests.unit.runtime.shared.queues.test_queue_failures import serve_for
 
 
 class Shop(DurableActor[list[int]], name="test.Shop"):

@@ -12,8 +12,8 @@ from ringcast import ActorName, Identity, Node, NodeConfig, NotAllowed, Seeds
 from ringcast.runtime.stores import MemoryStore
 from tests.unit.runtime.outside import Line
 from tests.unit.runtime.places import new_cluster
-from tests.unit.runtime.shared.test_client_topics import SECRET, client_of
-from tests.unit.runtime.shared.test_queues import taken
+from tests.unit.runtime.shared.queues.test_queues import taken
+from tests.unit.runtime.shared.topics.test_client_topics import SECRET, client_of
 
 
 def authorize(caller: Identity, actor: ActorName, method: str) -> bool:

@@ -16,7 +16,7 @@ from ringcast.runtime.shared.queues.ledger import Request
 from ringcast.runtime.shared.queues.queue_ledger import QueueLedger
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.shared.one_node import on_one_node
-from tests.unit.runtime.shared.test_queues import Mail, taken
+from tests.unit.runtime.shared.queues.test_queues import Mail, taken
 
 
 @dataclass

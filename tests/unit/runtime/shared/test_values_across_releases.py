@@ -11,8 +11,8 @@ import pytest
 
 from ringcast import Node, StoreError
 from tests.unit.runtime.shared.one_node import on_one_node
-from tests.unit.runtime.shared.test_queue_commands import fail_once
-from tests.unit.runtime.shared.test_queues import taken
+from tests.unit.runtime.shared.queues.test_queue_commands import fail_once
+from tests.unit.runtime.shared.queues.test_queues import taken
 
 
 @dataclass
