@@ -178,7 +178,7 @@ def next_match(pattern: str, zone: str, after: float) -> float:
 
 
 def is_far_ahead(pattern: str, zone: str, due: float, now: float) -> bool:
-    """Return whether waiting for `due` would leave out two matches or more, as when it was planned while the clock was wrong.
+    """Return whether waiting for `due` would leave out two matches or more, as after planning by a wrong clock.
 
     One is allowed for, and a minute, so that a clock which is merely behind repeats no tick.
     """
