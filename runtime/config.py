@@ -76,7 +76,8 @@ class NodeConfig:
             closed. A single reply may be larger.
         half_frame_timeout: How long a peer may be silent in the middle of a frame. Until then its connection and the
             partial frame are kept.
-        handshake_timeout: How long a new connection may take to state its purpose and authenticate.
+        handshake_timeout: How long a new connection may take to state its purpose and authenticate. Time in which
+            this node's own event loop keeps another node waiting does not count, and a dial waits for a busy member.
         handshakes_pending: Maximum concurrent handshakes. When it is reached, an old one is dropped. Half are reserved
             for members' addresses.
         handshakes_per_address: Maximum concurrent handshakes from one address of another machine.

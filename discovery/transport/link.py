@@ -5,8 +5,9 @@ TLS, which is allowed on loopback only, the link is the socket's protocol itself
 
 A link has three stages:
 
-* Handshake: `HANDSHAKE_TIMEOUT` seconds in total to connect, to complete TLS and, on an incoming link, to receive a
-  first valid frame.
+* Handshake: an outgoing link has `HANDSHAKE_TIMEOUT` seconds to connect, and as long again to complete TLS. An incoming
+  one has that long to authenticate, and then as long again for a first valid frame. Without TLS, that frame is its only
+  step. Time in which this node keeps the peer waiting does not count; see `HandshakeTimer`.
 * Established: a frame that has started must complete within `FRAME_TIMEOUT` seconds. There is no idle timeout.
 * Ended: the owner is notified once, with an `Ending`. If the peer's kernel closed an authenticated connection, that is
   evidence that the peer's process has exited. A timeout or a local close is not.
@@ -22,6 +23,7 @@ import socket
 import ssl
 import weakref
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any, Protocol, cast
 
 from ringcast.errors import HandshakeRefused
@@ -31,6 +33,7 @@ from ...security.identity import Identity
 from ...security.trust import Trust, explained
 from ...security.tunnel import Tunnel
 from .frames import Frames, framed
+from .handshake_timer import HandshakeTimer
 from .preamble import preamble
 from .sockets import connected, fail_fast, tolerate_outages
 
@@ -43,7 +46,7 @@ FIRST_FRAME_BYTES_MAX = 64 << 10
 """Maximum size of the first frame from an unauthenticated peer, that is, without TLS."""
 
 HANDSHAKE_TIMEOUT = 3.0
-"""Seconds within which a new link must be established."""
+"""Seconds for each step of a new link's handshake."""
 
 FRAME_TIMEOUT = 10.0
 """Seconds that a frame may take from its first byte to its last."""
@@ -139,12 +142,17 @@ class Link(asyncio.Protocol):
         self._ending: Ending | None = None
         self._has_ended = False
         self._timer: asyncio.TimerHandle | None = None
-        self._set_timer(HANDSHAKE_TIMEOUT)
+        self._handshake_timer = HandshakeTimer(HANDSHAKE_TIMEOUT, partial(self.cut, Ending.SILENT), self._is_awaited)
 
     @property
     def has_begun(self) -> bool:
         """Whether this node has worked on the TLS handshake."""
         return self._tunnel is not None and self._tunnel.has_begun
+
+    def _is_awaited(self) -> bool:
+        """Return whether the peer may be waiting for this node, so that a delay need not be the peer's fault."""
+        is_reading = self._raw is not None
+        return self.dialled is not None or not is_reading or self.has_begun
 
     @property
     def host(self) -> str:
@@ -187,6 +195,7 @@ class Link(asyncio.Protocol):
         except (OSError, ValueError) as error:
             self._end(error)
         else:
+            self._handshake_timer.restart()
             await self._attach()
 
     async def _attach(self) -> None:
@@ -222,6 +231,7 @@ class Link(asyncio.Protocol):
                 self.cut()  # the peer may refuse the certificate that was presented; the next attempt has the new one
                 return
             self._frames.limit = FRAME_BYTES_MAX
+            self._handshake_timer.restart()
         elif self.dialled:
             self._transport.write(preamble(MEMBERSHIP))
         if self.dialled:
@@ -320,6 +330,8 @@ class Link(asyncio.Protocol):
             self._owner.ended(self, self._ending or _ending_of(error), error)
 
     def _set_timer(self, seconds: float | None) -> None:
+        """Replace the running timer, also that of the handshake, by one that cuts the link after `seconds`."""
+        self._handshake_timer.cancel()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

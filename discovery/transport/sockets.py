@@ -24,6 +24,7 @@ __all__ = [
     "host_toward",
     "present_host",
     "private_hosts",
+    "probe_often",
     "tolerate_busy_peer",
     "tolerate_outages",
 ]
@@ -255,6 +256,11 @@ async def connected(address: str) -> socket.socket:
 def fail_fast(connection: socket.socket) -> None:
     """Configure a socket to send small frames immediately and to fail soon if the peer is unreachable."""
     _set_limits(connection, _UNACKNOWLEDGED_MS_MAX, _IDLE_SECONDS, 1)
+
+
+def probe_often(connection: socket.socket) -> None:
+    """Like `fail_fast`, and also fail soon while there is nothing to send: for a long wait for a busy peer's answer."""
+    _set_limits(connection, _UNACKNOWLEDGED_MS_MAX, _WATCH_KEEPALIVE_SECONDS, 1)
 
 
 def tolerate_busy_peer(connection: socket.socket, seconds: float = UNREAD_SECONDS) -> None:

@@ -26,7 +26,8 @@ from ringcast.logger import get_logger
 from ...actors.messages import TIMEOUT_MAX
 from ...actors.naming import main_module_name
 from ...discovery.member import Member, View
-from ...discovery.transport.sockets import fail_fast
+from ...discovery.transport.handshake_timer import TICKS, HandshakeTimer
+from ...discovery.transport.sockets import UNREAD_SECONDS, fail_fast, probe_often
 from ...security.audit import audit_refusal
 from ...security.channels import LINKS
 from ...security.identity import LIMITED_MAX, Identity
@@ -42,6 +43,7 @@ from ..transport.pending_handshakes import PendingHandshakes
 from .certificate_renewal import CertificateRenewal
 from .hello import Handshake, int_field
 from .link import Link
+from .slow_handshakes import CallInThread, SlowDial, connect_in_thread, may_run_at
 
 if TYPE_CHECKING:
     from ...security.trust import Trust
@@ -102,6 +104,11 @@ class Peers:
         self._dials: dict[str, asyncio.Task[None]] = {}
         self._attempted: set[Link] = set()
         """Links with a connection attempt in progress, excluding those that are waiting to retry."""
+        self._slow_dials: dict[str, SlowDial] = {}
+        """The unconnected members with which a handshake was too slow, by node id; see `slow_handshakes`."""
+        self.call_in_thread: CallInThread
+        """Has a function called on the membership thread. Must be set before the first view is installed."""
+        self._handshake_timers: dict[Connection, HandshakeTimer] = {}
         self._last_dial = 0
         self._lingering: dict[Link, None] = {}
         """Links to members that have left, kept open for their last messages."""
@@ -271,6 +278,7 @@ class Peers:
             del self.links[link.peer]
 
     def _drop(self, node_id: str, *, has_left: bool = False) -> None:
+        self._slow_dials.pop(node_id, None)
         attempt = self._dials.pop(node_id, None)
         if attempt is not None:
             attempt.cancel()
@@ -347,9 +355,25 @@ class Peers:
         # restarts under the same id.
         self._last_dial = max(self._last_dial, self.incarnation) + 1
         number = self._last_dial
+        slow_dial = self._slow_dials.get(link.peer)
+        seconds = self.config.handshake_timeout
+        step_seconds = seconds if slow_dial is None else max(seconds, UNREAD_SECONDS)
+        is_connected = False
+
+        def on_connected(sock: socket.socket) -> None:
+            nonlocal is_connected
+            is_connected = True
+            timer.restart(step_seconds)
+            if slow_dial is None:
+                fail_fast(sock)
+            else:
+                probe_often(sock)
 
         def introduce(connection: Connection) -> dict[str, Any]:
             self.handshake.identify(connection, link.peer)
+            timer.restart(step_seconds)
+            if slow_dial is not None:
+                slow_dial.has_sent_hello = True
             hello = self._hello(link.peer, connection.identity)
             return hello | {"dials": number, "pledge": self._renewals.create_token(connection)}
 
@@ -358,6 +382,9 @@ class Peers:
                 raise Unreachable(f"node {link.peer} is dialling this node itself")
             self.handshake.check(hello, link.peer, connection.identity)
             link.stale_dials = int_field(hello, "dials")
+            assert connection.transport is not None
+            if slow_dial is not None and (sock := connection.transport.get_extra_info("socket")) is not None:
+                fail_fast(sock)
             self._up(link, connection, hello)
 
         def closed(connection: Connection, why: str) -> None:
@@ -367,8 +394,31 @@ class Peers:
                 self._mark_expired(link.peer)
 
         tls, make = self.trust.dialling(LINKS), self._connection
-        async with asyncio.timeout(self.config.handshake_timeout):
-            await dial(member.address, LINKS, tls, make, introduce=introduce, attach=attach, closed=closed)
+        limit = asyncio.timeout(None)
+        timer = HandshakeTimer(seconds, lambda: limit.reschedule(0.0))
+        try:
+            async with limit:
+                sock = None
+                if slow_dial is not None:
+                    sock = await connect_in_thread(self.call_in_thread, member.address, seconds)
+                await dial(
+                    member.address,
+                    LINKS,
+                    tls,
+                    make,
+                    introduce=introduce,
+                    attach=attach,
+                    closed=closed,
+                    connected=on_connected,
+                    sock=sock,
+                )
+        finally:
+            timer.cancel()
+            if slow_dial is not None:
+                slow_dial.has_sent_hello = False
+            was_slow = (limit.expired() and is_connected) or timer.own_delay > seconds / TICKS
+            if was_slow and not link.is_up and self.links.get(link.peer) is link:
+                self._slow_dials.setdefault(link.peer, SlowDial())
 
     # ---- accepting -----------------------------------------------------------------------------
 
@@ -385,7 +435,7 @@ class Peers:
         raw: asyncio.Transport | None = None
         try:
             raw, _ = await asyncio.get_running_loop().connect_accepted_socket(lambda: protocol, sock)
-            await asyncio.sleep(self.config.handshake_timeout)
+            await self._wait_for_hello(connection, protocol)
         except OSError:
             sock.close()
         finally:
@@ -394,11 +444,38 @@ class Peers:
                 if raw is not None:
                     raw.abort()
 
+    async def _wait_for_hello(self, connection: Connection, protocol: asyncio.Protocol) -> None:
+        """Return when the time of an accepted connection's handshake is over."""
+        expired = asyncio.Event()
+
+        def has_begun() -> bool:
+            return isinstance(protocol, Tunnel) and protocol.has_begun
+
+        timer = HandshakeTimer(self.config.handshake_timeout, expired.set, has_begun)
+        self._handshake_timers[connection] = timer
+        try:
+            await expired.wait()
+        finally:
+            timer.cancel()
+            del self._handshake_timers[connection]
+        if connection in self._greeting:
+            self._dial_back(connection.peer_host or "")
+
+    def _dial_back(self, host: str) -> None:
+        """Dial the unconnected members at a host whose handshake has timed out: one of them may be too slow to dial."""
+        for member in self._known.values():
+            if member.id != self.node_id and not self.is_up(member.id) and may_run_at(member, host):
+                self._slow_dials.setdefault(member.id, SlowDial())
+                self.link(member.id).connect_soon()
+
     def _accepted(self, connection: Connection) -> None:
         try:
             self.handshake.identify(connection, None)
         except HandshakeRefused as error:
             self._reject(connection, error)
+            return
+        if connection.identity is not None and connection in self._handshake_timers:
+            self._handshake_timers[connection].restart()  # the peer is no stranger, so its hello gets a time of its own
 
     def _reject(self, connection: Connection, error: HandshakeRefused) -> None:
         self._greeting.discard(connection)
@@ -429,7 +506,10 @@ class Peers:
         link = self.link(peer)
         attempt = self._dials.get(peer)
         dialling = link in self._attempted and not link.is_up
-        if (dialling and self.node_id < peer) or int_field(hello, "dials") <= link.stale_dials:
+        is_busy = dialling and self.node_id < peer
+        if is_busy and peer in self._slow_dials:
+            is_busy = not self._slow_dials[peer].gives_way()
+        if is_busy or int_field(hello, "dials") <= link.stale_dials:
             connection.transport.write(framed({"refused": "busy", "busy": True}))
             connection.close()
             return
@@ -466,6 +546,7 @@ class Peers:
 
     def _up(self, link: Link, connection: Connection, hello: dict[str, Any], *, is_doubted: bool = False) -> None:
         self._expired.discard(link.peer)
+        self._slow_dials.pop(link.peer, None)
         self._renewals.record_token(connection, hello)
         self._learn_accepted_keys(connection.identity, hello)
         connection.room = int_field(hello, "in_flight")

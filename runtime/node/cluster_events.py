@@ -87,6 +87,7 @@ class ClusterEvents:
             trusts_refusal=config.trust_refused,
             config_digest=digest_of(options.split_brain),
         )
+        parts.peers.call_in_thread = self.membership.run_if_alive
         parts.groups.changed = self.membership.reshare
         parts.host.on_failure = on_failure
         parts.store.on_opened = self._announce_store

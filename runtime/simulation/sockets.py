@@ -312,6 +312,14 @@ class StreamSocket(VirtualSocket):
             raise OSError(errno.ENOTCONN, "Transport endpoint is not connected")
         return self.end.read(count)
 
+    def send(self, data: bytes) -> int:
+        """Send a few bytes, which must fit into the send buffer."""
+        self._check_open()
+        if self.end is None:
+            raise OSError(errno.ENOTCONN, "Transport endpoint is not connected")
+        self.end.write(data, self._lead())
+        return len(data)
+
     def getpeername(self) -> Address:
         """Return the other end's address."""
         if self.end is None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import ssl
 from collections.abc import Callable
 from typing import Any
@@ -26,6 +27,8 @@ async def dial(
     introduce: Callable[[Connection], dict[str, Any]],
     attach: Callable[[Connection, dict[str, Any]], None],
     closed: Callable[[Connection, str], None],
+    connected: Callable[[socket.socket], None] = fail_fast,
+    sock: socket.socket | None = None,
 ) -> None:
     """Connect to a node and exchange hellos. The caller limits the time.
 
@@ -37,6 +40,9 @@ async def dial(
         introduce: Checks the peer's certificate, and returns this side's hello.
         attach: Checks the peer's hello, and gives the connection to its link.
         closed: Called with the reason when the connection ends, also during the handshake.
+        connected: Called when the TCP connection is made, and sets the socket's time limits. `Liveness` later relaxes
+            them where a busy peer can be recognised.
+        sock: A socket to use, which is connected to `address` and has sent the preamble.
 
     Raises:
         HandshakeRefused: If TLS fails, or `introduce` or `attach` raise it.
@@ -45,6 +51,7 @@ async def dial(
     """
     loop = asyncio.get_running_loop()
     answer: asyncio.Future[None] = loop.create_future()
+    opening = preamble(channel) if sock is None else b""
 
     def refuse(connection: Connection, error: Exception) -> None:
         if not answer.done():
@@ -54,7 +61,7 @@ async def dial(
     def on_opened(connection: Connection) -> None:
         assert connection.transport is not None
         try:
-            connection.transport.write((b"" if tls else preamble(channel)) + framed(introduce(connection)))
+            connection.transport.write((b"" if tls else opening) + framed(introduce(connection)))
         except HandshakeRefused as error:
             refuse(connection, error)
 
@@ -74,12 +81,15 @@ async def dial(
         closed(connection, why)
 
     connection = make(on_opened, on_hello, on_closed)
-    protocol = connection if tls is None else Tunnel(tls, connection, prologue=preamble(channel))
+    protocol = connection if tls is None else Tunnel(tls, connection, prologue=opening)
     raw: asyncio.Transport | None = None
     try:
-        raw, _ = await loop.create_connection(lambda: protocol, *split_address(address))
-        if (sock := raw.get_extra_info("socket")) is not None:  # None under uvloop if already closed
-            fail_fast(sock)  # `Liveness` relaxes this where a busy peer can be recognised
+        if sock is None:
+            raw, _ = await loop.create_connection(lambda: protocol, *split_address(address))
+        else:
+            raw, _ = await loop.connect_accepted_socket(lambda: protocol, sock)
+        if (open_socket := raw.get_extra_info("socket")) is not None:  # None under uvloop if already closed
+            connected(open_socket)
         await answer
     finally:
         if connection.link is None and raw is not None:

@@ -323,6 +323,17 @@ async def test_a_dial_that_is_not_answered_is_given_up(monkeypatch: pytest.Monke
         assert len(a.links) == 0
 
 
+async def test_a_handshake_outlasts_its_limit_while_the_own_loop_is_slow(
+    is_encrypted: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(link_module, "HANDSHAKE_TIMEOUT", 0.6)
+    async with ends(trust_of("a", is_encrypted=is_encrypted), trust_of("b", is_encrypted=is_encrypted)) as [a, b]:
+        a.say(b)
+        time.sleep(0.7)  # noqa: ASYNC251
+        await b.until(lambda: len(b.frames) == 1)
+        assert a.strangers == b.strangers == []
+
+
 async def test_half_a_frame_is_not_waited_for(is_encrypted: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link_module, "FRAME_TIMEOUT", 0.05)
     async with ends(trust_of("a", is_encrypted=is_encrypted), trust_of("b", is_encrypted=is_encrypted)) as [a, b]:
