@@ -354,11 +354,11 @@ class _Router(Router):
 
     has_told = False
 
-    def aim(self, ref: ActorRef, message: Message) -> Route:
-        """See `Router.aim`. Raise `NodeStopped` if the client is not running."""
+    def route_for(self, ref: ActorRef, message: Message) -> Route:
+        """See `Router.route_for`. Raise `NodeStopped` if the client is not running."""
         if self.stopped is not None:
             raise NodeStopped(self.stopped, certainty=NOT_SENT, method=message.name)
-        return super().aim(ref, message)
+        return super().route_for(ref, message)
 
     def tell(
         self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -367,7 +367,7 @@ class _Router(Router):
         self.has_told = True
         route: Route | None = ref._route
         if route is None or route.version != self.this_thread.version:
-            route = self.aim(ref, message)
+            route = self.route_for(ref, message)
         return self._tell(ref, route, message, args, kwargs)
 
     async def watch(self, ref: ActorRef, notice: Callable[[str], None]) -> Callable[[], None]:

@@ -35,9 +35,9 @@ from ..codec.explain import without_data
 from ..flow.in_flight import GRANT_EVERY, LIGHT
 from ..links.authorization import is_query
 from ..links.calls import OutboundMessage
-from ..links.link import Link
+from ..links.link import PeerLink
 from ..links.route import Route
-from ..links.sealed_calls import PASSING, check_exposed, named_message, packed_caller
+from ..links.sealed_calls import CLIENT_CALL, check_exposed, named_message, packed_caller
 from ..tasks.exposed import TASK_KEY
 from ..transport import frames as wire
 from ..transport.connection import Connection
@@ -66,7 +66,7 @@ LINGER = 5.0
 """Seconds for which a dismissed client still receives replies."""
 
 
-class ClientLink(Link):
+class ClientLink(PeerLink):
     """This node's side of one client's connection."""
 
     __slots__ = (
@@ -94,7 +94,7 @@ class ClientLink(Link):
         "renewal_token",
         "seals",
         "under_way",
-    )  # see those of `Outbound`
+    )  # see those of `LinkWriter`
 
     def __init__(self, gateway: Gateway, client: Identity, *, confirms: bool = False) -> None:
         """Create the link for an authenticated client. One of an earlier release `confirms` nothing."""
@@ -450,7 +450,7 @@ class ClientLink(Link):
             if is_own:  # it runs from this node, and nothing is remembered of its name
                 route = Route(HostedClass(frame.class_name, None), frame.key, None)
             else:
-                route = self._router.routes.to(frame.class_name, frame.key, frame.node)
+                route = self._router.routes.route_to(frame.class_name, frame.key, frame.node)
                 self.gateway.route_used(route)
         except (NotAllowed, CallError) as error:
             self._refuse_call(frame, error)
@@ -496,11 +496,11 @@ class ClientLink(Link):
                 self._arriving = None
             return
         frame, buffers = self.gateway.host.codec.pack_parts(head)
-        call.outbound = outbound = OutboundMessage(PASSING, call.number, frame, buffers, call.receipt)
+        call.outbound = outbound = OutboundMessage(CLIENT_CALL, call.number, frame, buffers, call.receipt)
         self._router.routes.send(route, outbound)
 
     def start_inline(self, call: RelayedCall, cell: Cell, envelope: Envelope) -> bool:
-        """Start the turn of the call that is being read, as `Link.deliver` does for a member; return whether so."""
+        """Start the turn of the call that is being read, as `PeerLink.deliver` does for a member; return whether so."""
         pace = self.gateway.pace
         if call is not self._arriving or not (envelope.message.may_begin and pace.has_time_for_turn):
             return False
@@ -525,7 +525,7 @@ class ClientLink(Link):
         self._check_room(frame)
         self.gateway.guard.admit(self.client, frame.class_name, frame.key, frame.method)
         if frame.key == TASK_KEY or is_query(frame.key, frame.method):
-            return Message(frame.class_name, frame.method, None, False, PASSING.options, number=PASSING.number)
+            return Message(frame.class_name, frame.method, None, False, CLIENT_CALL.options, number=CLIENT_CALL.number)
         kinds = self.gateway.host.kinds
         if not kinds.is_known(frame.class_name):
             actor = imported_type(frame.class_name)
@@ -567,7 +567,7 @@ class ClientLink(Link):
 
     def _refuse_call(self, frame: CallFrame, error: RingcastError) -> None:
         if isinstance(error, NotAllowed):
-            self.gateway.guard.note_refusal(self.client, error)
+            self.gateway.guard.record_refusal(self.client, error)
             self.log.debug("a call was refused", client=self.client.name, reason=str(error))
         self.grant_one(frame.class_name, frame.key, frame.node)
         if frame.number:

@@ -29,7 +29,7 @@ from ...security.audit import audit, audit_refusal
 from ...security.channels import CLIENTS
 from ...security.identity import Identity
 from ..links.hello import check_protocol
-from ..links.revocation import refusal, withdraw
+from ..links.revocation import reauthorize, withdraw
 from ..transport import frames as wire
 from ..transport.connection import Connection
 from ..transport.frames import framed
@@ -45,11 +45,11 @@ if TYPE_CHECKING:
     from ..activation.host import Host
     from ..codec.codec import Codec
     from ..config import NodeConfig
-    from ..links.authorization import Guard
-    from ..links.calls import Call
+    from ..links.authorization import AuthorizationGuard
+    from ..links.calls import OutstandingCall
     from ..links.route import Route
-    from ..links.sealed_calls import Seals
-    from ..routing.incoming import Incoming
+    from ..links.sealed_calls import SealedCodec
+    from ..routing.incoming import IncomingMessages
     from ..routing.router import Router
     from ..tasks.exposed import ExposedTasks
     from .query_service import Queries
@@ -68,9 +68,9 @@ class Gateway:
         codec: Codec,
         router: Router,
         host: Host,
-        incoming: Incoming,
-        guard: Guard,
-        seals: Seals,
+        incoming: IncomingMessages,
+        guard: AuthorizationGuard,
+        seals: SealedCodec,
         tasks: ExposedTasks,
         queries: Queries,
     ) -> None:
@@ -259,17 +259,17 @@ class Gateway:
             del self._budgets[name]
 
     def review_calls(self) -> Iterator[bool]:
-        """Look at the pending calls of this node's clients; see `Review`."""
+        """Look at the pending calls of this node's clients; see `Reauthorizer`."""
         for link in list(self.links):
             for call in list(link.under_way):
                 if call in link.under_way:
                     self.reauthorize(link.client, call)
                 yield True
 
-    def reauthorize(self, caller: Identity, call: Call) -> None:
+    def reauthorize(self, caller: Identity, call: OutstandingCall) -> None:
         """Fail and cancel a call that this node makes for a client or an HTTP user who may no longer make it."""
         route = call.route
-        if (error := refusal(self.guard, caller, route.kind.name, route.key, call.message.name)) is not None:
+        if (error := reauthorize(self.guard, caller, route.kind.name, route.key, call.message.name)) is not None:
             if (cell := route.kind.cells.get(route.key)) is not None:
                 withdraw(cell, self.router.sink, call.number)
             call.fail(error)
@@ -278,7 +278,7 @@ class Gateway:
     def route_used(self, route: Route) -> None:
         """Mark a route as used, and evict the least recently used one above `ROUTES_MAX`."""
         if route.link is None and route.node is None:
-            return  # see `Routes.to`
+            return  # see `RouteTable.route_to`
         routes = self._routes
         routes.pop(route, None)
         routes[route] = None

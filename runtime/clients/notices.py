@@ -12,7 +12,7 @@ from typing import Any
 
 from ...actors.messages import Message
 from ..flow.dead_letters import DeadLetters
-from ..links.sealed_calls import PASSING
+from ..links.sealed_calls import CLIENT_CALL
 
 KEPT_MAX, REASON_MAX = 4096, 500
 """The most unconfirmed reports of one connection, and the characters kept of a reason. Older ones are recorded."""
@@ -61,5 +61,7 @@ class Notices:
 
     def _record_oldest(self) -> None:
         class_name, method, key, reason = self._kept.popleft()
-        message = Message(class_name, method, None, False, PASSING.options, number=PASSING.number)  # caches no name
+        message = Message(
+            class_name, method, None, False, CLIENT_CALL.options, number=CLIENT_CALL.number
+        )  # caches no name
         self._dead.record(message, key, f"{reason} (its client may not know)")

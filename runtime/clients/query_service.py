@@ -20,7 +20,7 @@ from ringcast.errors import NOT_SENT, CodecError, NotAllowed, Unreachable
 from ...discovery.member import INDEXES, WITH_CALLERS, Member
 from ..links.authorization import QUERY
 from ..links.calls import SCALARS
-from ..links.revocation import refusal
+from ..links.revocation import reauthorize
 from ..links.sealed_calls import packed_caller
 from ..transport import rpc
 
@@ -28,9 +28,9 @@ if TYPE_CHECKING:
     from ...security.identity import Identity
     from ..activation.host import Host
     from ..durable.indexes.indexing import Indexing
-    from ..links.authorization import Guard
-    from ..links.calls import Call
-    from ..links.sealed_calls import Seals
+    from ..links.authorization import AuthorizationGuard
+    from ..links.calls import OutstandingCall
+    from ..links.sealed_calls import SealedCodec
     from ..routing.node_calls import NodeCalls
     from .call_frame import CallFrame
     from .client_link import ClientLink
@@ -45,7 +45,9 @@ PAGE_WEIGHT = 1 << 20
 class Queries:
     """The queries that one node makes for its clients, and answers for those of other nodes."""
 
-    def __init__(self, host: Host, indexing: Indexing, calls: NodeCalls, guard: Guard, seals: Seals) -> None:
+    def __init__(
+        self, host: Host, indexing: Indexing, calls: NodeCalls, guard: AuthorizationGuard, seals: SealedCodec
+    ) -> None:
         """Serve the RPC methods by which other nodes pass queries on."""
         self._host, self._indexing, self._calls, self._guard, self._seals = host, indexing, calls, guard, seals
         calls.serve(rpc.QUERY_FOR, self._on_query)
@@ -53,7 +55,7 @@ class Queries:
 
     # ---- at the client's node ----------------------------------------------------------------------
 
-    def run_for_client(self, link: ClientLink, call: Call, frame: CallFrame) -> None:
+    def run_for_client(self, link: ClientLink, call: OutstandingCall, frame: CallFrame) -> None:
         """Answer a call that the guard has allowed, in its turn."""
         places = max(link.gateway.config.client_in_flight_bytes // PAGE_WEIGHT, 2)
         share, turn, arrived, has_begun = places // 2, link.budget.turn, monotonic(), False
@@ -114,7 +116,7 @@ class Queries:
         try:
             guard.check(caller, *asked)
         except NotAllowed as error:
-            guard.note_refusal(caller, error)
+            guard.record_refusal(caller, error)
             raise
         answer = partial(self._answer, caller, class_name, method, key, self._arguments(method, sealed))
         if guard.review is None:
@@ -122,7 +124,7 @@ class Queries:
         task, refusals = asyncio.create_task(answer()), list[NotAllowed]()
 
         def check() -> None:
-            if (error := refusal(guard, caller, *asked)) is not None:
+            if (error := reauthorize(guard, caller, *asked)) is not None:
                 refusals.append(error)
                 task.cancel()
 
@@ -140,7 +142,7 @@ class Queries:
                 f"{class_name}.{method}: node {self._host.node_id} has an authorize hook, and the client's node runs "
                 f"ringcast 0.3.0, which does not say who asks: upgrade that node, or connect to a host of the class"
             )
-            self._guard.note_refusal(None, error)
+            self._guard.record_refusal(None, error)
             raise error
         return await self._indexing.answer_query(class_name, method, key, args, may_all)
 
@@ -148,7 +150,7 @@ class Queries:
         try:
             found = await self._indexing.answer_query(class_name, method, key, args, caller.may(class_name, "*"))
         except NotAllowed as error:
-            self._guard.note_refusal(caller, error)
+            self._guard.record_refusal(caller, error)
             raise
         return self._seals.seal(found)
 

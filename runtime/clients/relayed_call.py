@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import CallError, CodecError, StoreError
 
-from ..links.calls import Call, Reader
+from ..links.calls import OutstandingCall, StreamConsumer
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
@@ -46,7 +46,7 @@ class Receipt(asyncio.Future[None]):
         call.client.abandon(call)  # no reply will come that takes it out of the router's calls
 
 
-class RelayedCall(Call):
+class RelayedCall(OutstandingCall):
     """A call that this node makes for a client. Its outcome is forwarded to the client."""
 
     __slots__ = ("asked", "client", "has_answer", "receipt", "size")
@@ -66,7 +66,7 @@ class RelayedCall(Call):
 
     @property
     def is_told(self) -> bool:
-        """See `Call.is_told`."""
+        """See `OutstandingCall.is_told`."""
         return not self.asked
 
     def set_result(self, result: Any) -> None:
@@ -111,10 +111,10 @@ class RelayedCall(Call):
         return self.receipt
 
     def start_inline(self, cell: Cell, envelope: Envelope) -> bool:
-        """See `Call.start_inline`."""
+        """See `OutstandingCall.start_inline`."""
         return self.client.start_inline(self, cell, envelope)
 
-    def reader(self) -> Reader:
+    def reader(self) -> StreamConsumer:
         """Return the call itself, which forwards stream items too."""
         return self
 

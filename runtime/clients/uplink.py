@@ -33,9 +33,9 @@ from ...security.channels import ALPN, CLIENTS
 from ...security.identity import NODE, Identity, identity_of
 from ..activation.turns.carry import MARK
 from ..codec.buffers import OUT_OF_BAND
-from ..links.calls import Call, OutboundMessage, cannot_travel, unencodable
+from ..links.calls import OutboundMessage, OutstandingCall, unencodable_arguments, unencodable_reply
 from ..links.hello import check_protocol
-from ..links.link import Link
+from ..links.link import PeerLink
 from ..routing.deadlines import GATEWAY
 from ..transport import frames as wire
 from ..transport.connection import Connection
@@ -63,10 +63,10 @@ FLUSH_TIMEOUT = 1.0
 """Seconds that closing the client waits for large messages to be sent."""
 
 
-class GatewayLink(Link):
+class GatewayLink(PeerLink):
     """A client's side of its connection."""
 
-    __slots__ = ("_uplink", "address", "expiry", "renewal_token", "shown", "takes_carried")  # see those of `Outbound`
+    __slots__ = ("_uplink", "address", "expiry", "renewal_token", "shown", "takes_carried")  # see those of `LinkWriter`
 
     def __init__(self, router: Router, uplink: Uplink) -> None:
         """Create a disconnected link."""
@@ -94,7 +94,7 @@ class GatewayLink(Link):
         """The timer that replaces the connection when the node's certificate must be verified again."""
 
     def down(self, connection: Connection, why: str) -> None:
-        """See `Link.down`. The timer ends too, or the event loop would keep a closed client for a day."""
+        """See `PeerLink.down`. The timer ends too, or the event loop would keep a closed client for a day."""
         if connection is self.connection and self.expiry is not None:
             self.expiry.cancel()
         super().down(connection, why)
@@ -120,12 +120,12 @@ class GatewayLink(Link):
         trace: str | None,
         once: str | None,
     ) -> tuple[bytes, list[memoryview] | None]:
-        """Return a CALL frame, which has full names and sealed arguments; see `Outbound.pack_call`."""
+        """Return a CALL frame, which has full names and sealed arguments; see `LinkWriter.pack_call`."""
         codec, ttl = self.router.host.codec, None if limit is None else int(limit * 1000.0) or 1
         try:
             sealed = codec.pack([list(args), kwargs or {}])
         except CodecError:
-            raise cannot_travel(codec, route, message, args, kwargs or {}) from None
+            raise unencodable_arguments(codec, route, message, args, kwargs or {}) from None
         carried = [trace.partition(MARK)[2]] if trace else []
         names = message.class_name, message.name
         frame = [wire.CALL, number, *names, route.key, route.node, ttl, sealed, once, *carried]
@@ -191,7 +191,7 @@ class GatewayLink(Link):
                 call = calls.get(number)
                 if call is None:
                     return
-                if type(call) is Call:
+                if type(call) is OutstandingCall:
                     self._streamed(call)
                 elif (reader := call.reader()) is not None and (item := self._opened(call, sealed)) is not None:
                     reader.feed(item[0])
@@ -211,7 +211,7 @@ class GatewayLink(Link):
             case _:
                 raise CodecError(f"unexpected frame from the node: {frame!r:.100}")
 
-    def _opened(self, call: Call, sealed: object) -> tuple[Any] | None:
+    def _opened(self, call: OutstandingCall, sealed: object) -> tuple[Any] | None:
         """Return a sealed value in a 1-tuple. If it cannot be decoded, fail the call and return None."""
         try:
             if not isinstance(sealed, bytes):
@@ -219,12 +219,12 @@ class GatewayLink(Link):
             return (self.codec.unpack(sealed),)
         except CodecError as error:
             self.router.calls.pop(call.number, None)
-            call.fail(unencodable(call.route.name, call.message.name, self.peer, error))
+            call.fail(unencodable_reply(call.route.name, call.message.name, self.peer, error))
             return None
 
 
 class Uplink:
-    """Keeps a client connected. Replaces `Peers` in the client's router, with one link for all nodes."""
+    """Keeps a client connected. Replaces `PeerConnections` in the client's router, with one link for all nodes."""
 
     def __init__(
         self,
@@ -268,7 +268,7 @@ class Uplink:
         self._rng = random.Random()
         self.log = get_logger("ringcast").bind(client=credentials.credential().identity.name)
 
-    def link(self, node_id: str) -> Link:
+    def link(self, node_id: str) -> PeerLink:
         """Return the gateway link, whatever the node."""
         return self.gateway
 
@@ -304,7 +304,7 @@ class Uplink:
                     await self._attempt_with_each_secret(address)
                 except (HandshakeRefused, ConfigError, OSError, TimeoutError, Unreachable) as error:
                     self.errors[address] = error
-                    self.gateway.trouble = self.explain()
+                    self.gateway.down_reason = self.explain()
                 else:
                     self.errors.clear()
                     self.changed.set()
@@ -423,7 +423,7 @@ class Uplink:
             self.node = None
             self._dismissed.add(link)
             self.gateway = GatewayLink(self.router, self)
-            self.gateway.trouble = why
+            self.gateway.down_reason = why
             self.router.routes.view_changed(0)  # all routes lead to the new link from now on
             self.connect()
 
@@ -441,7 +441,7 @@ class Uplink:
         self.gateway.flush()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(FLUSH_TIMEOUT):
-                while self.gateway.owes:  # noqa: ASYNC110
+                while self.gateway.has_unsent_data:  # noqa: ASYNC110
                     await asyncio.sleep(0.01)
 
     async def say_goodbye(self, pending: Sequence[int], max_wait: float) -> None:

@@ -8,8 +8,8 @@ arguments are decoded:
                  node's wherever its messages arrive
     authorize    the `Node(authorize=…)` hook, which sees every message from outside this node
 
-Every way in ends in `Guard.check`, with the real caller, at the node that has the data. A gateway checks first, so
-that a refusal is cheap. What was allowed is checked again for as long as it waits; see `revocation`.
+Every way in ends in `AuthorizationGuard.check`, with the real caller, at the node that has the data. A gateway checks
+first, so that a refusal is cheap. What was allowed is checked again for as long as it waits; see `revocation`.
 
 A link between unlimited nodes without a hook is not checked at all. Every other link gets a frame filter.
 
@@ -38,9 +38,9 @@ from ..transport.rpc import QUERY_FOR
 
 if TYPE_CHECKING:
     from ..activation.messages.envelope import ErrorSink
-    from .link import Link
-    from .revocation import Review
-    from .sealed_calls import Seals
+    from .link import PeerLink
+    from .revocation import Reauthorizer
+    from .sealed_calls import SealedCodec
 
 FrameFilter = Callable[[Iterable[list[Any]]], Iterable[list[Any]]]
 
@@ -110,7 +110,7 @@ class Authorize(Protocol):
         ...
 
 
-class Guard:
+class AuthorizationGuard:
     """Applies one node's authorization rules."""
 
     def __init__(self, node_id: str, cluster: str, authorize: Authorize | None) -> None:
@@ -121,7 +121,7 @@ class Guard:
         self._node_id = node_id
         self._cluster = cluster
         self._authorize = authorize
-        self.review: Review | None = None
+        self.review: Reauthorizer | None = None
         """Checks again whatever waits. The node sets it if there is a hook, because only that can change its mind."""
         self._log = get_logger("ringcast").bind(node=node_id)
 
@@ -130,11 +130,11 @@ class Guard:
         """Whether the node has an `authorize` hook."""
         return self._authorize is not None
 
-    def identity_of(self, link: Link) -> Identity:
+    def identity_of(self, link: PeerLink) -> Identity:
         """Return who is at the other end of a link. Without TLS, the id that the peer claims is trusted."""
         return link.identity or Identity(NODE, self._cluster, link.peer, b"")
 
-    def note_refusal(self, caller: Identity | None, error: NotAllowed) -> None:
+    def record_refusal(self, caller: Identity | None, error: NotAllowed) -> None:
         """Count a refused call, and record it in the audit log."""
         self.refused += 1
         audit_refusal("call refused", node=self._node_id, who=caller, reason=error)
@@ -179,7 +179,7 @@ class Guard:
         if self.review is not None:
             self.review.begin()
 
-    def frame_filter(self, link: Link, seals: Seals) -> FrameFilter | None:
+    def frame_filter(self, link: PeerLink, seals: SealedCodec) -> FrameFilter | None:
         """Return the frame filter for a newly connected link, or None if the link needs no checks."""
         caller = self.identity_of(link)
         if caller.allow is not None:
@@ -228,7 +228,7 @@ def short_name(class_name: str) -> str:
 class HookFilter:
     """The frame filter that passes each message from a member to the `authorize` hook."""
 
-    def __init__(self, guard: Guard, link: Link, caller: Identity, seals: Seals) -> None:
+    def __init__(self, guard: AuthorizationGuard, link: PeerLink, caller: Identity, seals: SealedCodec) -> None:
         """Filter the frames that `caller` sends over `link`."""
         self._guard = guard
         self._link = link
@@ -295,7 +295,7 @@ class HookFilter:
     def _refuse(self, frame: list[Any], caller: Identity, asker: ErrorSink, error: NotAllowed) -> None:
         """Return the message's credit to the peer, and send the error to `asker`, who waits for the reply."""
         link, code = self._link, frame[0]
-        self._guard.note_refusal(caller, error)
+        self._guard.record_refusal(caller, error)
         if code == wire.SYSTEM:
             asker.fail(frame[1], error)
         elif code == wire.FOR_CLIENT:

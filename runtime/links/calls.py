@@ -1,7 +1,7 @@
 """Pending calls and packed outgoing messages.
 
-A `Call` is an ask or a stream made by this node. Its number is unique on this node, so the reply may come from any
-peer, for example after forwarding. An `OutboundMessage` is packed, and is queued or may have to be resent.
+A `OutstandingCall` is an ask or a stream made by this node. Its number is unique on this node, so the reply may come
+from any peer, for example after forwarding. An `OutboundMessage` is packed, and is queued or may have to be resent.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from ..activation.messages.envelope import Envelope
     from ..activation.placement.hosted_classes import HostedClass
     from ..codec.codec import Codec
-    from .link import Link
+    from .link import PeerLink
     from .route import Route
 
 SCALARS = frozenset({int, str, float, bool, bytes, type(None)})
@@ -34,7 +34,7 @@ PLAIN = frozenset({int, str, float, bool, type(None), dict, tuple})
 """Types that are packed inline, as are lists (`Codec.pack_lists`). Others may be, or contain, a large buffer."""
 
 
-class Reader(Protocol):
+class StreamConsumer(Protocol):
     """The consumer of a streamed reply."""
 
     def feed(self, item: Any) -> None:
@@ -90,7 +90,7 @@ class OutboundMessage:
         return len(self.frame) >= PIECE_BYTES or bool(self.buffers)
 
 
-class Forwarded(OutboundMessage):
+class BacklogMessage(OutboundMessage):
     """A message that this node passes on to its actor's node."""
 
     __slots__ = ("key", "kind")
@@ -104,7 +104,7 @@ class Forwarded(OutboundMessage):
         return False
 
 
-class Call(asyncio.Future[Any]):
+class OutstandingCall(asyncio.Future[Any]):
     """The future that the caller of an ask awaits. Also tracks an open stream."""
 
     __slots__ = ("deadline", "is_forwarded", "link", "message", "number", "outbound", "route", "source")
@@ -114,9 +114,9 @@ class Call(asyncio.Future[Any]):
     """In monotonic seconds. Infinite for a stream, whose reader applies the timeout."""
     route: Route
     message: Message
-    link: Link | None
+    link: PeerLink | None
     """The link on which the reply is expected, or None for a local call."""
-    source: Link | None
+    source: PeerLink | None
     """The link of a stream's latest item; unset before the first. Items can outrun the news that a call has moved."""
     is_forwarded: bool
     """Set once a node has passed the call on, and unset before."""
@@ -133,7 +133,7 @@ class Call(asyncio.Future[Any]):
         """Whether the message is still queued, or is a large one whose transfer may not have ended."""
         outbound = self.outbound
         return type(outbound) is OutboundMessage and (
-            not outbound.is_sent or (outbound.is_large and self.route.held > 0)
+            not outbound.is_sent or (outbound.is_large and self.route.blockers > 0)
         )
 
     @property
@@ -176,7 +176,7 @@ class Call(asyncio.Future[Any]):
             self.set_exception(error)
             self.exception()  # avoids "exception was never retrieved" for an abandoned call
 
-    def refuse(self, wire: list[Any], link: Link | None) -> None:
+    def refuse(self, wire: list[Any], link: PeerLink | None) -> None:
         """Fail the call with an error in wire format. `link` is its source, or None for this node."""
         assert link is not None, "local errors have a wire form only in calls of clients"
         self.fail(self.blamed(error_from_wire(wire, link.codec)))
@@ -188,7 +188,7 @@ class Call(asyncio.Future[Any]):
             error.args = (f"{error.actor}.{error.method}: {error.args[0]}",)
         return error
 
-    def reader(self) -> Reader | None:
+    def reader(self) -> StreamConsumer | None:
         """Return the stream's consumer, or None if there is none."""
         return None
 
@@ -215,7 +215,7 @@ class HeldCall:
         return True
 
 
-class Answered(tuple[Any]):
+class YieldingReply(tuple[Any]):
     """An inline reply after the time for inline turns is used up. Awaiting it lets the event loop run first."""
 
     __slots__ = ()
@@ -232,12 +232,12 @@ class Answered(tuple[Any]):
         return True
 
 
-class StreamCall(Call):
+class StreamCall(OutstandingCall):
     """A call whose reply is a stream of items."""
 
     __slots__ = ("stream",)
 
-    stream: weakref.ref[Reader]
+    stream: weakref.ref[StreamConsumer]
 
     def fail(self, error: BaseException) -> None:
         """Raise `error` in the stream's consumer."""
@@ -245,12 +245,12 @@ class StreamCall(Call):
             self.route.kind.count_error(error)
             stream.fail(error)
 
-    def reader(self) -> Reader | None:
+    def reader(self) -> StreamConsumer | None:
         """Return the stream's consumer, unless it was garbage-collected."""
         return self.stream()
 
 
-def is_applications(class_name: str) -> bool:
+def is_application_class(class_name: str) -> bool:
     """Return whether a class is the application's. Only its messages are held to a size limit below `PIECE_BYTES`.
 
     The calls between nodes and those of the built-in actors are batches, which are not cut to fit such a limit.
@@ -263,13 +263,15 @@ def size_of(frame: bytes, buffers: list[memoryview] | None) -> int:
     return len(frame) + sum(buffer.nbytes for buffer in buffers) if buffers else len(frame)
 
 
-def cannot_travel(codec: Codec, route: Route, message: Message, args: Any, kwargs: dict[str, Any]) -> CodecError:
+def unencodable_arguments(
+    codec: Codec, route: Route, message: Message, args: Any, kwargs: dict[str, Any]
+) -> CodecError:
     """Return an error that names the unencodable argument, the actor and the method."""
     error = codec.explain_arguments(args, kwargs)
     return CodecError(f"{route.name}.{message.name} was not called: {error}", error.path)
 
 
-def unencodable(actor: str | None, method: str | None, node: str, error: BaseException) -> CallError:
+def unencodable_reply(actor: str | None, method: str | None, node: str, error: BaseException) -> CallError:
     """Return the error for a reply that cannot be encoded or decoded. The caller's node fills in a missing actor."""
     whom = "the handler" if actor is None else f"{actor}.{method}"
     failure = CallError(

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from ..transport.connection import Connection
 
 
-class Handshake:
+class HelloRules:
     """Builds one node's hellos and checks those of its peers. Does no I/O."""
 
     def __init__(

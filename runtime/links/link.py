@@ -1,12 +1,12 @@
-"""`Link`: this node's end of all traffic with one peer.
+"""`PeerLink`: this node's end of all traffic with one peer.
 
 A link outlives its connections; while it has none, messages are queued in their routes. This module dispatches received
-frames: replies to pending calls, requests to cells, and the uncommon cases to `Incoming`. The base class `Outbound`
-does the sending.
+frames: replies to pending calls, requests to cells, and the uncommon cases to `IncomingMessages`. The base class
+`LinkWriter` does the sending.
 
 An ask that was written to a machine which has vanished has an unknown outcome, while one that still waits in its route
 goes to the next owner. So messages can wait for the answer to a *ping*, which is a request for a receipt: asks while
-the peer has been quiet (`Routes.ping_after`), and all messages once it is suspected (`doubt`).
+the peer has been quiet (`RouteTable.ping_after`), and all messages once it is suspected (`doubt`).
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ from ..flow.slices import TASK, Job
 from ..flow.trickle import Trickle
 from ..transport import frames as wire
 from ..transport.frames import REPLY, REQUEST, TELL  # names of the module itself: looked up for each frame
-from .calls import Call, Forwarded, is_applications, unencodable
-from .outbound import NO, READ, Outbound
-from .receipts import Receipts, may_be_tell
+from .calls import BacklogMessage, OutstandingCall, is_application_class, unencodable_reply
+from .outbound import NO, READ, LinkWriter
+from .receipts import TellReceipts, may_be_tell
 from .route import Route
 from .sealed_calls import packed_caller
 
@@ -49,14 +49,14 @@ if TYPE_CHECKING:
     from .authorization import FrameFilter
     from .interfaces import Incoming, Router
 
-CANCELLED_KEPT = 10.0
+EARLY_CANCEL_TIMEOUT = 10.0
 """Seconds to remember a cancel that arrived before its call."""
 
 CANCELLED_MAX = 65_536
 """Maximum number of early cancels remembered per peer. The oldest is evicted."""
 
 
-class Link(Outbound):
+class PeerLink(LinkWriter):
     """This node's side of the traffic with one peer."""
 
     def __init__(
@@ -66,13 +66,13 @@ class Link(Outbound):
         router: Router,
         incoming: Incoming | None,
         codec: Codec,
-        connect: Callable[[Link], None],
+        connect: Callable[[PeerLink], None],
         learn: Callable[[str, bytes | None], HostedClass],
         blob: Callable[[str], bytes | None],
     ) -> None:
         """Create a link that is not connected yet."""
         super().__init__(peer, node_id, router, incoming, codec, blob)
-        self.trouble = "the node has not been dialled yet"
+        self.down_reason = "the node has not been dialled yet"
         self.has_sent_bye = False
         """Whether the peer has sent BYE on this connection."""
         self.identity: Identity | None = None
@@ -86,9 +86,9 @@ class Link(Outbound):
         self.routes: dict[Route, None] = {}
         self.open_routes: dict[Route, None] = {}
         """The routes that may have credit on the fast path, which backpressure must take away."""
-        self.backlog: list[Forwarded] = []
+        self.backlog: list[BacklogMessage] = []
         """The forwarded messages that wait for a connection, or for a silent peer."""
-        self._forwarding: dict[tuple[HostedClass, Any], deque[Forwarded]] = {}
+        self._forwarding: dict[tuple[HostedClass, Any], deque[BacklogMessage]] = {}
         """By actor: the forwarded messages that wait behind a large one, which they would overtake."""
         self.messages: dict[int, tuple[HostedClass, Message]] = {}
         self.cancelled: OrderedDict[int, float] = OrderedDict()
@@ -135,7 +135,9 @@ class Link(Outbound):
         self.use(codec)
         self.max_message, self.small_bytes = max_message, min(max_message + 1, wire.PIECE_BYTES)
         self.connection = connection
-        self.receipts = Receipts(self.loop, partial(self.send_control, [wire.RECEIPT, True])) if has_receipts else None
+        self.receipts = (
+            TellReceipts(self.loop, partial(self.send_control, [wire.RECEIPT, True])) if has_receipts else None
+        )
         self.set_identity(connection.identity)
         connection.link = self
         connection.unpacker = codec.unpacker(wire.MAX_BATCH * 2)
@@ -151,7 +153,7 @@ class Link(Outbound):
         self.is_held = self.has_sent_bye = self._writes_at_once = False
         self.account.reset()
         self.is_up = True
-        self.trouble = ""
+        self.down_reason = ""
         self.read_at = monotonic()
         if is_doubted and has_receipts:
             self._received_before = self.received
@@ -180,7 +182,7 @@ class Link(Outbound):
         self.trickle.clear()
         self.is_held = False
         self.account.reset()
-        self.trouble = why
+        self.down_reason = why
         self._report_unconfirmed(why)
         self._out.clear()
         self._behind.clear()
@@ -225,7 +227,7 @@ class Link(Outbound):
 
         def report() -> Job:
             for frame in frames:
-                if isinstance(frame, Forwarded):
+                if isinstance(frame, BacklogMessage):
                     self.incoming.undeliverable(frame, reason, MAYBE_EXECUTED)
                 else:
                     self._record_lost(frame, defined, reason)
@@ -269,7 +271,7 @@ class Link(Outbound):
         finally:
             self.is_answering = False
 
-    def forward(self, outbound: Forwarded) -> None:
+    def forward(self, outbound: BacklogMessage) -> None:
         """Pass a message on to the peer, after the earlier ones for the same actor."""
         actor = outbound.kind, outbound.key
         if not self.is_up or self.is_silent:
@@ -281,7 +283,7 @@ class Link(Outbound):
             waiting = self._forwarding[actor] = deque([outbound])
             self._send_forwarded(actor, waiting)
 
-    def _send_forwarded(self, actor: tuple[HostedClass, Any], waiting: deque[Forwarded]) -> None:
+    def _send_forwarded(self, actor: tuple[HostedClass, Any], waiting: deque[BacklogMessage]) -> None:
         while waiting and self._forwarding.get(actor) is waiting:  # false once the connection has ended
             outbound = waiting.popleft()
             if outbound.is_large:
@@ -300,7 +302,7 @@ class Link(Outbound):
         """
         return bool(self.backlog) or (kind, key) in self._forwarding
 
-    def take_backlog(self) -> list[Forwarded]:
+    def take_backlog(self) -> list[BacklogMessage]:
         """Remove and return the forwarded messages of which nothing has been sent."""
         unsent = [*itertools.chain.from_iterable(self._forwarding.values()), *self.backlog]
         self.backlog, self._forwarding = [], {}
@@ -311,7 +313,7 @@ class Link(Outbound):
         self._connect(self)
 
     @property
-    def owes(self) -> bool:
+    def has_unsent_data(self) -> bool:
         """Whether any data is still waiting to be sent."""
         return bool(self.backlog or self._forwarding or self._out or self._kept) or (
             self.connection is not None and self.connection.is_sending
@@ -377,7 +379,7 @@ class Link(Outbound):
     # ---- receiving -----------------------------------------------------------------------------
 
     def receive(self, frames: Iterable[list[Any]]) -> None:
-        """Dispatch a batch of received frames. Messages for running actors are handled here, the rest in `Incoming`."""
+        """Dispatch a batch of received frames. Messages for running actors are handled here, the rest in `IncomingMessages`."""
         calls, codec, account = self.router.calls, self.codec, self.account
         if self.connection is not None and (
             (size := self.connection.batch_bytes) > SMALL_BATCH or size > self.max_message
@@ -470,7 +472,7 @@ class Link(Outbound):
     def _refuse_answer(self, frame: list[Any], size: int) -> None:
         """Treat a reply or item above the size limit as undecodable. Its sender checks only what travels in pieces."""
         call = self.router.calls.get(frame[1]) if frame[0] in (REPLY, wire.ITEM) else None
-        if call is not None and is_applications(call.route.kind.name):
+        if call is not None and is_application_class(call.route.kind.name):
             self.codec.failure = self.too_large(size)
 
     def weigh(self) -> Weight:
@@ -544,13 +546,13 @@ class Link(Outbound):
                 if call is not None and (stream := call.reader()) is not None:
                     call.source = self
                     stream.feed(frame[2])
-                elif call is not None and type(call) is Call:
+                elif call is not None and type(call) is OutstandingCall:
                     self._streamed(call)
             case wire.END:
                 call = calls.pop(frame[1], None)
                 if call is not None and (stream := call.reader()) is not None:
                     stream.end()
-                elif call is not None and type(call) is Call:
+                elif call is not None and type(call) is OutstandingCall:
                     self._streamed(call)
             case wire.PULL:
                 self.incoming.host.pull(self, frame[1], frame[2])
@@ -574,12 +576,12 @@ class Link(Outbound):
             case wire.RECEIPT:
                 self.receipt(frame[1])
             case wire.BYE:
-                self.trouble = "the node has left the cluster"
+                self.down_reason = "the node has left the cluster"
                 self.has_sent_bye = True
             case _:
                 raise CodecError(f"a frame of unknown kind {code!r}")
 
-    def _streamed(self, call: Call) -> None:
+    def _streamed(self, call: OutstandingCall) -> None:
         """Fail an ask that was answered with a stream. This happens if the actor's class is not imported here."""
         self.router.calls.pop(call.number, None)
         call.fail(
@@ -616,7 +618,7 @@ class Link(Outbound):
                     call.fail(error)
                     self.send_cancel(call.message, call.number, call.route.key, False)
                 else:
-                    call.fail(unencodable(call.route.name, call.message.name, self.peer, error))
+                    call.fail(unencodable_reply(call.route.name, call.message.name, self.peer, error))
         elif code in (wire.REQUEST, wire.REQUEST_X):
             what = f"the arguments could not be decoded on node {self.node_id}: {error}"
             self.incoming.asker(self, frame).fail(frame[1], CodecError(what))

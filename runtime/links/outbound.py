@@ -1,8 +1,8 @@
-"""`Outbound`: the sending half of a `Link`, from the packed frame to the socket write.
+"""`LinkWriter`: the sending half of a `PeerLink`, from the packed frame to the socket write.
 
 Frames are batched in `_out` until the current read has been processed, or until the end of the event loop tick. The
 first message sent after a read is written at once. The effects of turns (their replies, asks and tells) are written
-only while the node holds its lease. An `Outbound` is also the `Sink` for the peer's calls.
+only while the node holds its lease. An `LinkWriter` is also the `Sink` for the peer's calls.
 """
 
 from __future__ import annotations
@@ -30,29 +30,37 @@ from ..flow.in_flight import Account
 from ..transport import frames as wire
 from ..transport.frames import REPLY, REQUEST  # a module global is faster to look up, and each call needs them
 from ..transport.turn_effects import Answer, Effect, Request, Told, effect_in, outline
-from .calls import PLAIN, Forwarded, OutboundMessage, cannot_travel, is_applications, size_of, unencodable
-from .receipts import Receipts, may_be_tell
+from .calls import (
+    PLAIN,
+    BacklogMessage,
+    OutboundMessage,
+    is_application_class,
+    size_of,
+    unencodable_arguments,
+    unencodable_reply,
+)
+from .receipts import TellReceipts, may_be_tell
 
 if TYPE_CHECKING:
     from ..transport.connection import Connection
     from .interfaces import Incoming, Router
-    from .link import Link
+    from .link import PeerLink
     from .route import Route
 
 FLUSH_AT = 128
 """Batch size, in frames, that triggers an early write, so the peer can start while more frames are produced."""
 
-ANSWERS_KEPT = 30.0
+UNSENT_REPLY_TIMEOUT = 30.0
 """Seconds a reply waits for a connection to the caller's node, which takes several dials if either node is busy."""
 
-HANDOVER_HELD = 1.0
+HANDOVER_DELAY_MAX = 1.0
 """Seconds for which such a reply delays handovers. Later it counts as written, like one that the network delays."""
 
 NO, READ, TICK = range(3)
 """Batching modes: off, until the current read has been processed, or until the end of the tick."""
 
 
-class Outbound:
+class LinkWriter:
     """Batches and writes the frames that this node sends to one peer."""
 
     account: Account
@@ -137,7 +145,7 @@ class Outbound:
         """The value of `account.waiting` at the start of the current read."""
         self._defined: dict[int, Message] = {}
         self.reads_columns = False
-        self.receipts: Receipts | None = None
+        self.receipts: TellReceipts | None = None
         """None without a connection, and for a peer of an earlier release."""
         self.use(codec)
 
@@ -153,8 +161,8 @@ class Outbound:
         return frame.expanded() if type(frame) is CompactFrame and not self.reads_columns else frame
 
     def connect_soon(self) -> None:
-        """Start connecting in the background. Implemented by `Link`."""
-        raise AssertionError("implemented by Link")
+        """Start connecting in the background. Implemented by `PeerLink`."""
+        raise AssertionError("implemented by PeerLink")
 
     # ---- sending -------------------------------------------------------------------------------
 
@@ -193,7 +201,7 @@ class Outbound:
                     pack = self.pack_lists
             return pack(head), None
         except CodecError:
-            raise cannot_travel(self.router.host.codec, route, message, args, kwargs or {}) from None
+            raise unencodable_arguments(self.router.host.codec, route, message, args, kwargs or {}) from None
 
     def send(self, message: Message, frame: bytes) -> None:
         """Send a packed frame, preceded by the definition of `message` on first use."""
@@ -326,7 +334,7 @@ class Outbound:
         told: set[int] = set()
         effects = [effect_in(frame) for frame in out]
         if any(isinstance(effect, Request | Told) for effect in effects):
-            self.loop.call_soon(self.router.routes.renew_credit, cast("Link", self))
+            self.loop.call_soon(self.router.routes.renew_credit, cast("PeerLink", self))
         for frame, effect in zip(out, effects, strict=True):
             match effect:
                 case Answer(number):
@@ -390,7 +398,7 @@ class Outbound:
 
     def refusal(self, outbound: OutboundMessage, class_name: str) -> CodecError | None:
         """Return an error if a message to an actor of this class is too large for the connection."""
-        return self.too_large(outbound.size) if outbound.is_large or is_applications(class_name) else None
+        return self.too_large(outbound.size) if outbound.is_large or is_application_class(class_name) else None
 
     def send_bulk(
         self,
@@ -406,7 +414,7 @@ class Outbound:
         effect: Effect | None = None
         if outbound.is_nested:
             effect = Request(outbound.number) if outbound.number else Told(outbound.frame)
-        tell = outbound if isinstance(outbound, Forwarded) and outbound.is_relayed_tell else None
+        tell = outbound if isinstance(outbound, BacklogMessage) and outbound.is_relayed_tell else None
         self._send_parts(outbound.frame, outbound.buffers or [], route, then, may_be_held, effect=effect, relayed=tell)
 
     def _send_parts(
@@ -417,7 +425,7 @@ class Outbound:
         then: Callable[[], None] | None = None,
         may_be_held: bool = False,
         effect: Effect | None = None,
-        relayed: Forwarded | None = None,
+        relayed: BacklogMessage | None = None,
     ) -> None:
         connection = self.connection
         if connection is None:
@@ -434,7 +442,7 @@ class Outbound:
             if receipts is not None:
                 receipts.add(receipts.sending.pop(number))
             if route is not None:
-                self.loop.call_soon(self.router.routes.bulk_sent, route, cast("Link", self))
+                self.loop.call_soon(self.router.routes.bulk_sent, route, cast("PeerLink", self))
             if then is not None:
                 self.loop.call_soon(then)
 
@@ -452,7 +460,7 @@ class Outbound:
     def dropped(self, effect: Effect) -> None:
         """Report that a turn's large message was dropped before its transfer started."""
         if not isinstance(effect, Answer):
-            self.loop.call_soon(self.router.routes.renew_credit, cast("Link", self))
+            self.loop.call_soon(self.router.routes.renew_credit, cast("PeerLink", self))
         match effect:
             case Answer(number):
                 self._behind.pop(number, None)
@@ -502,7 +510,7 @@ class Outbound:
                 frame, buffers = self.pack_parts([wire.REPLY, number, value])
             self._send_answer(number, frame, buffers)
         except CodecError as error:
-            self.fail(number, unencodable(None, None, self.node_id, self._explain(value, error)))
+            self.fail(number, unencodable_reply(None, None, self.node_id, self._explain(value, error)))
 
     def _explain(self, value: Any, error: CodecError) -> CodecError:
         """Return an encoding error whose path is relative to `value` instead of the enclosing frame."""
@@ -522,20 +530,20 @@ class Outbound:
                 self._gather_for_a_tick()
 
     def _keep_answer(self, number: int, frame: bytes, buffers: list[memoryview]) -> None:
-        """Hold the reply to a forwarded call for up to `ANSWERS_KEPT` seconds while connecting to the caller."""
+        """Hold the reply to a forwarded call for up to `UNSENT_REPLY_TIMEOUT` seconds while connecting to the caller."""
         member = self.incoming.host.kinds.members.get(self.peer)
         if member is None:
             self.incoming.host.break_stream(self, number)
             return
         if not self._kept:
-            self._kept_timer = self.loop.call_later(HANDOVER_HELD, self._keep_longer)
+            self._kept_timer = self.loop.call_later(HANDOVER_DELAY_MAX, self._keep_longer)
             self._hold_handovers(True)
             self.connect_soon()
         self._kept.append((member.incarnation, number, frame, buffers))
 
     def _keep_longer(self) -> None:
         self._hold_handovers(False)
-        self._kept_timer = self.loop.call_later(ANSWERS_KEPT - HANDOVER_HELD, self._drop_kept)
+        self._kept_timer = self.loop.call_later(UNSENT_REPLY_TIMEOUT - HANDOVER_DELAY_MAX, self._drop_kept)
 
     def _hold_handovers(self, holds: bool) -> None:
         self.incoming.host.ownership.links_with_unsent_replies += holds - self._holds_handovers
@@ -561,7 +569,7 @@ class Outbound:
             size = size_of(frame, buffers)
             if size >= wire.PIECE_BYTES and (error := self.too_large(size)) is not None:
                 self.incoming.host.break_stream(self, number)
-                self.fail(number, unencodable(None, None, self.node_id, error))
+                self.fail(number, unencodable_reply(None, None, self.node_id, error))
             else:
                 self._send_next(number, frame, buffers)
 

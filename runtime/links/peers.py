@@ -1,4 +1,4 @@
-"""`Peers`: a node's links, one per peer, dialled on demand.
+"""`PeerConnections`: a node's links, one per peer, dialled on demand.
 
 Two nodes share one connection. If both dial at once, the node with the lower id refuses the other's dial as `busy`.
 While that node waits to redial, it accepts the peer's connection, which may get through where its own did not. Dials
@@ -41,8 +41,8 @@ from ..transport.frames import BYE, framed
 from ..transport.peer_limits import PeerLimits
 from ..transport.pending_handshakes import PendingHandshakes
 from .certificate_renewal import CertificateRenewal
-from .hello import Handshake, int_field
-from .link import Link
+from .hello import HelloRules, int_field
+from .link import PeerLink
 from .slow_handshakes import CallInThread, SlowDial, connect_in_thread, may_run_at
 
 if TYPE_CHECKING:
@@ -71,7 +71,7 @@ async def _linger(is_done: Callable[[], bool], max_wait: float) -> None:
         await asyncio.sleep(0.005)
 
 
-class Peers:
+class PeerConnections:
     """The links of one node."""
 
     def __init__(
@@ -94,15 +94,15 @@ class Peers:
         self.allowance = PeerLimits.for_nodes(config)
         self.incarnation = 0
         self.address = ""
-        self.links: dict[str, Link] = {}
+        self.links: dict[str, PeerLink] = {}
         self._codec = codec
         self._plain_codec = plain_codec
         self._kinds = host.kinds
         self._routes = router.routes
-        self.handshake = Handshake(trust, config, lambda: self._kinds.members, self._mark_expired)
+        self.handshake = HelloRules(trust, config, lambda: self._kinds.members, self._mark_expired)
         self._refused = 0
         self._dials: dict[str, asyncio.Task[None]] = {}
-        self._attempted: set[Link] = set()
+        self._attempted: set[PeerLink] = set()
         """Links with a connection attempt in progress, excluding those that are waiting to retry."""
         self._slow_dials: dict[str, SlowDial] = {}
         """The unconnected members with which a handshake was too slow, by node id; see `slow_handshakes`."""
@@ -110,9 +110,9 @@ class Peers:
         """Has a function called on the membership thread. Must be set before the first view is installed."""
         self._handshake_timers: dict[Connection, HandshakeTimer] = {}
         self._last_dial = 0
-        self._lingering: dict[Link, None] = {}
+        self._lingering: dict[PeerLink, None] = {}
         """Links to members that have left, kept open for their last messages."""
-        self._greeting = PendingHandshakes(config, lambda: self._kinds.members)
+        self._pending_handshakes = PendingHandshakes(config, lambda: self._kinds.members)
         self._renewals = CertificateRenewal(trust, config.handshake_timeout)
         self._known: dict[str, Member] = {}
         """The members of the last view, by node id."""
@@ -128,12 +128,12 @@ class Peers:
         self._stopped = False
         self.log = get_logger("ringcast").bind(node=self.node_id)
 
-    def link(self, node_id: str) -> Link:
+    def link(self, node_id: str) -> PeerLink:
         """Return the link to a peer, connected or not."""
         link = self.links.get(node_id)
         if link is None:
             member = self._kinds.members.get(node_id)  # a limited node is not to see the code of our script
-            link = self.links[node_id] = Link(
+            link = self.links[node_id] = PeerLink(
                 node_id,
                 self.node_id,
                 self.router,
@@ -157,11 +157,11 @@ class Peers:
         link = self.links.get(node_id)
         return link is not None and link.identity is not None and link.identity.allow is not None
 
-    def is_over(self, node_id: str) -> bool:
+    def has_expired_certificate(self, node_id: str) -> bool:
         """Return whether a member's certificate has expired, so that it cannot be connected."""
         return node_id in self._expired
 
-    def is_removed(self, link: Link) -> bool:
+    def is_removed(self, link: PeerLink) -> bool:
         """Return whether a peer is an incarnation that the cluster has removed. It may not know that yet."""
         return 0 < link.incarnation <= self._removed.get(link.peer, 0)
 
@@ -225,7 +225,7 @@ class Peers:
             if self.trust.is_over(identity):
                 self._mark_expired(link.peer)
 
-    async def _renew(self, link: Link, connection: Connection) -> None:
+    async def _renew(self, link: PeerLink, connection: Connection) -> None:
         """Exchange current certificates with the peer of an open connection."""
         member = self._kinds.members.get(link.peer)
         if member is None:
@@ -253,11 +253,11 @@ class Peers:
         self._switch_certificate(link, link.connection, connection.identity, hello)
         assert connection.transport is not None
         connection.transport.write(framed(answer))
-        self._greeting.discard(connection)
+        self._pending_handshakes.discard(connection)
         connection.close()
 
     def _switch_certificate(
-        self, link: Link, connection: Connection, identity: Identity, hello: dict[str, Any]
+        self, link: PeerLink, connection: Connection, identity: Identity, hello: dict[str, Any]
     ) -> None:
         """Switch to a peer's new certificate, unless it changes the peer between limited and unlimited."""
         self._learn_accepted_keys(identity, hello)
@@ -272,7 +272,7 @@ class Peers:
         if identity is not None and not self.trust.was_issued(identity):
             self.trust.drop_retired_keys(hello.get("accepts"))
 
-    def _forget(self, link: Link) -> None:
+    def _forget(self, link: PeerLink) -> None:
         """Remove an unused link to a non-member. One certificate can claim any number of node ids."""
         if not (link.peer in self._known or link.routes or link.backlog or link.peer in self._dials):
             del self.links[link.peer]
@@ -295,7 +295,7 @@ class Peers:
         else:
             self._close_link(link)
 
-    def _close_link(self, link: Link) -> None:
+    def _close_link(self, link: PeerLink) -> None:
         self._lingering.pop(link, None)
         if (connection := link.connection) is not None:
             link.drop(connection, "the node has left the cluster or was lost")
@@ -316,18 +316,18 @@ class Peers:
 
     # ---- dialling ------------------------------------------------------------------------------
 
-    def _dial(self, link: Link) -> None:
+    def _dial(self, link: PeerLink) -> None:
         dial = self._dials.get(link.peer)
         if not self._stopped and not link.is_up and (dial is None or dial.done()):
             task = self.host.background(self._connect(link))
             self._dials[link.peer] = task
             task.add_done_callback(lambda _: self._dialled(link, task))
 
-    def _dialled(self, link: Link, task: asyncio.Task[None]) -> None:
+    def _dialled(self, link: PeerLink, task: asyncio.Task[None]) -> None:
         if self._dials.get(link.peer) is task:
             del self._dials[link.peer]
 
-    async def _connect(self, link: Link) -> None:
+    async def _connect(self, link: PeerLink) -> None:
         """Dial with backoff until either side has connected or the link is removed."""
         pauses = delays(FIRST_RETRY, LAST_RETRY, self._rng)
         while not link.is_up and self.links.get(link.peer) is link:
@@ -335,18 +335,18 @@ class Peers:
             try:
                 await self._attempt(link)
             except HandshakeRefused as error:
-                if link.trouble != str(error):  # log each reason once, not on every retry
+                if link.down_reason != str(error):  # log each reason once, not on every retry
                     self.log.warning("a peer refused the connection", peer=link.peer, reason=str(error))
-                link.trouble = str(error)
+                link.down_reason = str(error)
                 pauses = delays(LAST_RETRY, LAST_RETRY, self._rng)
             except (OSError, TimeoutError, Unreachable) as error:
-                link.trouble = str(error) or type(error).__name__
+                link.down_reason = str(error) or type(error).__name__
             finally:
                 self._attempted.discard(link)
             if not link.is_up:
                 await asyncio.sleep(next(pauses))
 
-    async def _attempt(self, link: Link) -> None:
+    async def _attempt(self, link: PeerLink) -> None:
         member = self._kinds.members.get(link.peer)
         if member is None:
             raise Unreachable(f"node {link.peer} is not a member of the current view")
@@ -431,7 +431,7 @@ class Peers:
         connection = self._connection(self._accepted, self._on_hello, self._ended)
         context = self.trust.serving(LINKS)
         protocol = connection if context is None else Tunnel(context, connection, is_server=True)
-        self._greeting.add(connection, sock, protocol)
+        self._pending_handshakes.add(connection, sock, protocol)
         raw: asyncio.Transport | None = None
         try:
             raw, _ = await asyncio.get_running_loop().connect_accepted_socket(lambda: protocol, sock)
@@ -439,7 +439,7 @@ class Peers:
         except OSError:
             sock.close()
         finally:
-            if connection in self._greeting:
+            if connection in self._pending_handshakes:
                 self._ended(connection, "the peer sent no hello in time")
                 if raw is not None:
                     raw.abort()
@@ -458,7 +458,7 @@ class Peers:
         finally:
             timer.cancel()
             del self._handshake_timers[connection]
-        if connection in self._greeting:
+        if connection in self._pending_handshakes:
             self._dial_back(connection.peer_host or "")
 
     def _dial_back(self, host: str) -> None:
@@ -478,7 +478,7 @@ class Peers:
             self._handshake_timers[connection].restart()  # the peer is no stranger, so its hello gets a time of its own
 
     def _reject(self, connection: Connection, error: HandshakeRefused) -> None:
-        self._greeting.discard(connection)
+        self._pending_handshakes.discard(connection)
         self._refused += 1
         assert connection.transport is not None
         address = connection.transport.get_extra_info("peername")
@@ -501,7 +501,7 @@ class Peers:
         except HandshakeRefused as error:
             self._reject(connection, error)
             return
-        self._greeting.discard(connection)
+        self._pending_handshakes.discard(connection)
         peer = str(hello["node"])
         link = self.link(peer)
         attempt = self._dials.get(peer)
@@ -523,11 +523,11 @@ class Peers:
         self._up(link, connection, hello, is_doubted=True)
 
     def _ended(self, connection: Connection, why: str) -> None:
-        if connection in self._greeting:
-            self._greeting.discard(connection)
+        if connection in self._pending_handshakes:
+            self._pending_handshakes.discard(connection)
             self._refused += 1  # logged at debug level only, because anyone can cause this repeatedly
             self.log.debug("a connection ended before its handshake", reason=why)
-        if isinstance(connection.link, Link):
+        if isinstance(connection.link, PeerLink):
             connection.link.down(connection, why)
 
     # ---- the handshake ---------------------------------------------------------------------------
@@ -544,7 +544,7 @@ class Peers:
             if sum(other is not None and other.key == identity.key for other in others) >= LIMITED_MAX:
                 raise HandshakeRefused(f"{LIMITED_MAX} nodes with the credential of {identity} are connected already")
 
-    def _up(self, link: Link, connection: Connection, hello: dict[str, Any], *, is_doubted: bool = False) -> None:
+    def _up(self, link: PeerLink, connection: Connection, hello: dict[str, Any], *, is_doubted: bool = False) -> None:
         self._expired.discard(link.peer)
         self._slow_dials.pop(link.peer, None)
         self._renewals.record_token(connection, hello)
@@ -575,7 +575,7 @@ class Peers:
 
         def is_done() -> bool:
             links = (link for peer, link in self.links.items() if peer in self._known)
-            is_quiet = all((link.has_sent_bye or not link.is_up) and not link.owes for link in links)
+            is_quiet = all((link.has_sent_bye or not link.is_up) and not link.has_unsent_data for link in links)
             return is_quiet and not any(link.is_up for link in self._lingering)
 
         await _linger(is_done, min(max_wait, SLOW_PEER - waited))
@@ -589,7 +589,7 @@ class Peers:
 
     async def wait_until_sent(self, max_wait: float = 0.0) -> None:
         """Wait until pending replies and forwarded messages are written."""
-        await _linger(lambda: not any(link.owes for link in self.links.values()), max_wait)
+        await _linger(lambda: not any(link.has_unsent_data for link in self.links.values()), max_wait)
 
     async def stop(self) -> None:
         """Send BYE and close all connections."""

@@ -1,4 +1,4 @@
-"""`Receipts`: remembers the tells written to a connection until the peer has confirmed that it read them.
+"""`TellReceipts`: remembers the tells written to a connection until the peer has confirmed that it read them.
 
 A tell has no reply, so a broken connection could lose it without a trace. Shortly after tells were written, the sender
 asks for a receipt, which the peer returns in order. What is unconfirmed when the connection ends may have been lost.
@@ -14,9 +14,9 @@ from contextvars import Context
 from typing import TypeAlias
 
 from ..transport.frames import CALL, LOST, TELL, TELL_X
-from .calls import Forwarded
+from .calls import BacklogMessage
 
-Tell: TypeAlias = bytes | Forwarded
+Tell: TypeAlias = bytes | BacklogMessage
 """A tell's frame, or a client's tell that this node passes on."""
 
 DELAY = 0.02
@@ -31,7 +31,7 @@ def may_be_tell(frame: bytes) -> bool:
 _CODES = frozenset({TELL, TELL_X, LOST, 0})
 
 
-class Receipts:
+class TellReceipts:
     """The unconfirmed tells of one connection."""
 
     __slots__ = ("_ask", "_asked", "_loop", "_timer", "_written", "sending")

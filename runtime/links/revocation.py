@@ -4,10 +4,10 @@
 also the only way to block one client before its credential expires. So it is called again about once a second for every
 pending call from outside the node, and the calls that it now refuses are ended.
 
-A node has one `Review`. It covers the calls that the node makes for clients and HTTP users, and those that other nodes
-have sent to its actors and indexes, because either end may be the only one with a hook. The hook is application code
-and there may be thousands of streams, so the review uses at most `SHARE` of the event loop's time, and runs less often
-if necessary.
+A node has one `Reauthorizer`. It covers the calls that the node makes for clients and HTTP users, and those that other
+nodes have sent to its actors and indexes, because either end may be the only one with a hook. The hook is application
+code and there may be thousands of streams, so the review uses at most `SHARE` of the event loop's time, and runs less
+often if necessary.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from ringcast.errors import MAYBE_EXECUTED, NotAllowed
 from ...security.identity import Identity
 from ..activation.messages.envelope import Envelope, Sink, key_of
 from ..activation.messages.idempotency import IdempotentCall
-from .link import Link
+from .link import PeerLink
 from .sealed_calls import SealedReplies
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.host import Host
-    from .authorization import Guard
+    from .authorization import AuthorizationGuard
 
 PAUSE = 1.0
 """Seconds between two rounds."""
@@ -39,7 +39,7 @@ SHARE = 0.02
 """The fraction of the event loop's time that a round may use."""
 
 
-class Review:
+class Reauthorizer:
     """Runs rounds of re-authorization while any call is pending."""
 
     def __init__(self, host: Host, *looks: Callable[[], Iterator[bool]]) -> None:
@@ -87,19 +87,21 @@ class Review:
             self._task = None
 
 
-def refusal(guard: Guard, caller: Identity, class_name: str, key: Any, method: str) -> NotAllowed | None:
+def reauthorize(
+    guard: AuthorizationGuard, caller: Identity, class_name: str, key: Any, method: str
+) -> NotAllowed | None:
     """Authorize a pending call again. Return the error that ends it, or None if it is still allowed."""
     try:
         guard.check(caller, class_name, key, method)
     except NotAllowed as error:
-        guard.note_refusal(caller, error)
+        guard.record_refusal(caller, error)
         ended = NotAllowed(f"{error}; it was under way, and has been ended")
         ended.certainty = MAYBE_EXECUTED
         return ended
     return None
 
 
-def review_peer_calls(host: Host, guard: Guard) -> Iterator[bool]:
+def review_peer_calls(host: Host, guard: AuthorizationGuard) -> Iterator[bool]:
     """Look at the calls that other nodes have sent to this node's actors, including those for clients."""
     for cell in host.walk():
         for envelope in cell.calls():
@@ -109,18 +111,18 @@ def review_peer_calls(host: Host, guard: Guard) -> Iterator[bool]:
                 if asker is None or caller is None:
                     yield False
                     continue
-                if (error := refusal(guard, caller, cell.kind.name, cell.key, message.name)) is not None:
+                if (error := reauthorize(guard, caller, cell.kind.name, cell.key, message.name)) is not None:
                     asker.fail(number, error)  # a caller that has been answered meanwhile ignores this
                     withdraw(cell, asker, number, envelope)
                 yield True
         yield False
 
 
-def _caller(guard: Guard, asker: Sink) -> Identity | None:
+def _caller(guard: AuthorizationGuard, asker: Sink) -> Identity | None:
     """Return the caller behind a sink, or None if it is this node, or someone for whom this node calls."""
     if isinstance(asker, SealedReplies):
-        return asker.caller if isinstance(asker.inner, Link) else None
-    return guard.identity_of(asker) if isinstance(asker, Link) else None
+        return asker.caller if isinstance(asker.inner, PeerLink) else None
+    return guard.identity_of(asker) if isinstance(asker, PeerLink) else None
 
 
 def withdraw(cell: Cell, asker: Sink, number: int, known: Envelope | None = None) -> None:

@@ -12,7 +12,7 @@ from .calls import OutboundMessage
 
 if TYPE_CHECKING:
     from ..activation.placement.hosted_classes import HostedClass
-    from .link import Link
+    from .link import PeerLink
 
 
 NOTHING: Final[deque[OutboundMessage]] = deque(maxlen=0)
@@ -24,16 +24,16 @@ class Route:
 
     __slots__ = (
         "ask_load",
+        "blockers",
         "credit",
         "has_nested",
-        "held",
-        "kept",
+        "hidden_credit",
         "key",
         "kind",
+        "last_used",
         "link",
         "node",
         "tell_load",
-        "used",
         "version",
         "waiting",
     )
@@ -44,17 +44,17 @@ class Route:
         self.key = key
         self.node = node
         self.version = 0
-        self.link: Link | None = None
+        self.link: PeerLink | None = None
         self.credit = 0
-        self.kept = 0
+        self.hidden_credit = 0
         """Credit hidden from the fast path since the link was down or held back, or the actor is overloaded."""
-        self.held = 0
+        self.blockers = 0
         """The number of large messages in transfer, plus 1 while a former node drains. Later messages wait for them."""
         self.waiting: deque[OutboundMessage] = NOTHING
         """Queued messages. Add to it only with `wait`."""
         self.has_nested = False
         """Whether the queue may hold messages of running turns."""
-        self.used = 0.0
+        self.last_used = 0.0
         self.ask_load: RemoteLoad | None = None
         """The load estimate for asks while the actor is overloaded, otherwise None."""
         self.tell_load: RemoteLoad | None = None
@@ -63,7 +63,7 @@ class Route:
     def send_now(self, outbound: OutboundMessage) -> bool:
         """Send a small message if there is credit and nothing is ahead of it; return whether it was sent."""
         link = self.link
-        if self.credit <= 0 or self.held or self.waiting or outbound.buffers or link is None or not link.is_up:
+        if self.credit <= 0 or self.blockers or self.waiting or outbound.buffers or link is None or not link.is_up:
             return False
         if len(outbound.frame) >= link.small_bytes:
             return False

@@ -30,13 +30,13 @@ from ...security.identity import CLIENT, HTTP_SIGNER, Identity
 from ..activation.messages.envelope import ClientSink, ErrorSink
 from ..codec.exceptions import error_from_wire, error_to_wire
 from .authorization import short_name
-from .calls import unencodable
+from .calls import unencodable_reply
 from .withheld import WithheldTracebacks
 
 if TYPE_CHECKING:
     from ..codec.codec import Codec
 
-PASSING = Message("ringcast", "call of a client", None, False, HandlerOptions())
+CLIENT_CALL = Message("ringcast", "call of a client", None, False, HandlerOptions())
 """The placeholder in an `OutboundMessage` that holds a client's call. The frame has the real class and method."""
 
 _NAMES = frozenset({str})
@@ -45,7 +45,7 @@ CALLERS_KEPT = 1024
 """Maximum number of cached client identities."""
 
 
-class Seals:
+class SealedCodec:
     """Packs and unpacks sealed values on one node."""
 
     def __init__(self, codec: Codec, node_id: str, cluster: str, *, has_tracebacks: bool) -> None:
@@ -166,9 +166,9 @@ class SealedReplies(ClientSink):
 
     __slots__ = ("__weakref__", "is_answered", "is_told", "message", "on_failure", "packed", "peer", "request")
 
-    seals: Seals
+    seals: SealedCodec
 
-    def __init__(self, inner: ErrorSink, message: Message, packed: bytes, is_told: bool, seals: Seals) -> None:
+    def __init__(self, inner: ErrorSink, message: Message, packed: bytes, is_told: bool, seals: SealedCodec) -> None:
         """Wrap the sink that leads to the gateway.
 
         Args:
@@ -176,7 +176,7 @@ class SealedReplies(ClientSink):
             message: The handler that is called.
             packed: The client's packed identity.
             is_told: Whether the message is a tell, so that only the gateway waits for its completion.
-            seals: This node's `Seals`.
+            seals: This node's `SealedCodec`.
         """
         self.inner = inner
         self.peer = inner.peer
@@ -211,7 +211,7 @@ class SealedReplies(ClientSink):
         try:
             sealed = self.seals.seal(None if self.is_told else value)
         except CodecError as error:
-            self.fail(number, unencodable(None, None, self.peer, error))
+            self.fail(number, unencodable_reply(None, None, self.peer, error))
         else:
             self.inner.reply(number, sealed)
 

@@ -31,13 +31,13 @@ from ..durable.access.node_store import NodeStore
 from ..durable.layer import DurableLayer
 from ..durable.rows.stored_refs import StoredRefs
 from ..flow.dead_letters import DeadLetters
-from ..links.authorization import Guard
-from ..links.peers import Peers
-from ..links.revocation import Review, review_peer_calls
-from ..links.sealed_calls import Seals
+from ..links.authorization import AuthorizationGuard
+from ..links.peers import PeerConnections
+from ..links.revocation import Reauthorizer, review_peer_calls
+from ..links.sealed_calls import SealedCodec
 from ..routing.forwarded_calls import ForwardedCalls
 from ..routing.gone_readers import GoneReaders
-from ..routing.incoming import Incoming
+from ..routing.incoming import IncomingMessages
 from ..routing.node_calls import NodeCalls
 from ..routing.router import Router
 from ..shared.shared import Shared
@@ -112,8 +112,8 @@ class Parts:
         self.ownership = ownership = PartitionOwnership(self.node_id, kinds, gate, lease_watch)
         host.ownership, host.move_seconds, ownership.host = ownership, profile.drain, host
         host.busy_seconds = max(host.busy_seconds, 1.5 * config.stuck_after)
-        self.incoming = incoming = Incoming(self.node_id, host, router)
-        self.peers = Peers(self.trust, config, self.codec, plain, router, host, incoming)
+        self.incoming = incoming = IncomingMessages(self.node_id, host, router)
+        self.peers = PeerConnections(self.trust, config, self.codec, plain, router, host, incoming)
         self.system = system = NodeCalls(self.node_id, router, host, config.ask_timeout)
         system.peers = self.peers
         routes = router.routes
@@ -122,7 +122,7 @@ class Parts:
         host.on_stream = GoneReaders(host, router.calls, system).watch
         incoming.peers, incoming.rpc_handlers = self.peers, system.rpc_handlers
         incoming.seals = seals = self._make_seals()
-        incoming.guard = guard = Guard(self.node_id, options.cluster, options.authorize)
+        incoming.guard = guard = AuthorizationGuard(self.node_id, options.cluster, options.authorize)
         host.lifecycle = self.lifecycle = lifecycle = ActorLifecycle(
             host, router, system, config.root, config.drain_timeout
         )
@@ -152,7 +152,7 @@ class Parts:
         queries = Queries(host, self.durable.indexing, system, guard, seals)
         self.gateway = Gateway(self.trust, config, plain, router, host, incoming, guard, seals, exposed, queries)
         if guard.has_hook:
-            guard.review = Review(host, self.gateway.review_calls, partial(review_peer_calls, host, guard))
+            guard.review = Reauthorizer(host, self.gateway.review_calls, partial(review_peer_calls, host, guard))
         self.services = services(self.tasks, self.gateway, shared)
         self.features = self._features()
         lease_watch.waits_out_gaps = self._waits_out_gaps
@@ -204,7 +204,7 @@ class Parts:
             actor_type=Actor,
         )
 
-    def _make_seals(self) -> Seals:
+    def _make_seals(self) -> SealedCodec:
         codec = Codec(
             allow_pickle=False,
             ref_type=ActorRef,
@@ -214,4 +214,4 @@ class Parts:
             bounds=client_bounds(self.config),
             has_tracebacks=self.config.client_tracebacks,
         )
-        return Seals(codec, self.node_id, self.options.cluster, has_tracebacks=self.config.client_tracebacks)
+        return SealedCodec(codec, self.node_id, self.options.cluster, has_tracebacks=self.config.client_tracebacks)

@@ -59,7 +59,7 @@ class HostChoice:
         except Unreachable:
             return None  # `_place_later` reports it
         member = kinds.members.get(owners[partition_of(key_hash(name, (SPAWNED, path)))])
-        if member is None or self._system.peers.is_over(member.id):
+        if member is None or self._system.peers.has_expired_certificate(member.id):
             return None
         return member.identity if member.id == self._host.node_id or member.has_secret else None
 
@@ -152,7 +152,7 @@ class HostChoice:
             CallError: If the member has not presented its certificate yet and does not reply.
         """
         peers, member = self._system.peers, self._host.kinds.members.get(node)
-        if peers.is_over(node):
+        if peers.has_expired_certificate(node):
             return False
         if member is None or member.has_secret or node == self._host.node_id:
             return True

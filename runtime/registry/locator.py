@@ -19,9 +19,9 @@ from ringcast.errors import NOT_SENT, ActorStopped, CallError, RingcastError, Un
 from ...actors.ref import display
 from ..activation.messages.envelope import Envelope
 from ..activation.messages.mailbox import charge, uncharge
-from ..links.link import Link
+from ..links.link import PeerLink
 from ..routing.deadlines import NO_NODE
-from ..routing.node_calls import Again, NodeCalls
+from ..routing.node_calls import NodeCalls, TryAgain
 from ..transport import rpc
 from .rows import partition_of_path
 
@@ -38,7 +38,7 @@ RETRY_DELAY = 0.005
 DRAIN_TIMEOUT = 1.0
 """Seconds that a sender waits for a former node. One that has fallen silent must not hold up a healthy actor."""
 
-HeldMessage = tuple["Link | None", Envelope, int, "str | None"]
+HeldMessage = tuple["PeerLink | None", Envelope, int, "str | None"]
 """A held message: its incoming link, envelope, hop count and idempotency key."""
 
 
@@ -55,7 +55,7 @@ class Locator:
         self._held: dict[tuple[str, Any], list[HeldMessage]] = {}
         self._looked_up: set[tuple[str, Any]] = set()
         self._has_handed_over = False
-        self._nowhere: Link | None = None
+        self._nowhere: PeerLink | None = None
         self._draining: dict[Route, bool] = {}
         """The routes that are leaving a former node, and whether they still wait for it."""
         system.serve(rpc.DRAIN_ACTOR, self._on_drain)
@@ -68,10 +68,10 @@ class Locator:
     # ---- held messages ---------------------------------------------------------------------------
 
     def seek(
-        self, link: Link | None, kind: HostedClass, key: Any, envelope: Envelope, hops: int, once: str | None
+        self, link: PeerLink | None, kind: HostedClass, key: Any, envelope: Envelope, hops: int, once: str | None
     ) -> None:
         """Hold a message until its actor is found."""
-        if self._registry.locations.is_over(kind.name, key):
+        if self._registry.locations.has_stopped(kind.name, key):
             self._routes.incoming.place(link, kind, key, envelope, hops, once)
             return
         charge(envelope)
@@ -83,10 +83,10 @@ class Locator:
             self._host.background(self._seek(kind, key, held))
 
     async def _seek(self, kind: HostedClass, key: Any, held: list[HeldMessage]) -> None:
-        async def look_up() -> str | Again | None:
+        async def look_up() -> str | TryAgain | None:
             host, _ = await self._registry.find(kind.name, key)
             if host is not None and host[0] == self._host.node_id and key not in kind.cells:
-                return Again()  # the leader does not know yet that the actor has left
+                return TryAgain()  # the leader does not know yet that the actor has left
             return None if host is None else host[0]
 
         where = None
@@ -104,7 +104,7 @@ class Locator:
     def _pass_on(self, kind: HostedClass, key: Any) -> None:
         """Send the held messages to where the actor was last seen, or else to its row's leader, which looks it up."""
         leaders = self._registry.holders(partition_of_path(key[1]))
-        self._release(kind, key, self._registry.locations.of(kind.name, key, leaders[0] if leaders else ""))
+        self._release(kind, key, self._registry.locations.node_of(kind.name, key, leaders[0] if leaders else ""))
 
     def started_here(self, kind: HostedClass, key: Any) -> None:
         """Deliver the held messages of an actor that has just got its cell, before later ones can overtake them."""
@@ -131,7 +131,7 @@ class Locator:
         host, kind = self._host, self._host.kinds.named(name)
         while (name, key) in self._held:
             await host.wait_for_view(RETRY_DELAY)
-        node = self._registry.locations.of(name, key, "")
+        node = self._registry.locations.node_of(name, key, "")
         if node is not None and node != host.node_id:
             while self._routes.peers.link(node).is_forwarding(kind, key):
                 await host.wait_for_view(RETRY_DELAY)
@@ -139,21 +139,21 @@ class Locator:
 
     # ---- routes that leave a former node ---------------------------------------------------------
 
-    def keeps(self, route: Route, link: Link) -> bool:
-        """Return whether a route stays on its former link for now, sending nothing, until `Routes.drained`."""
+    def keeps(self, route: Route, link: PeerLink) -> bool:
+        """Return whether a route stays on its former link for now, sending nothing, until `RouteTable.drained`."""
         member = self._host.kinds.members.get(link.peer)
         if not link.is_up or member is None or member.leaving:
             return False
         if route not in self._draining:
             self._draining[route] = True
-            route.held += 1
+            route.blockers += 1
             self._host.background(self._drain(route, link))
         return self._draining[route]
 
-    async def _drain(self, route: Route, link: Link) -> None:
+    async def _drain(self, route: Route, link: PeerLink) -> None:
         with contextlib.suppress(RingcastError, TimeoutError):  # a node of an earlier release refuses the call
             async with asyncio.timeout(DRAIN_TIMEOUT):
-                while route.link is link and route.held > 1:  # the call would overtake a large message
+                while route.link is link and route.blockers > 1:  # the call would overtake a large message
                     await self._host.wait_for_view(RETRY_DELAY)
                 await self._system.call(link.peer, rpc.DRAIN_ACTOR(route.kind.name, route.key))
         self._draining[route] = False
@@ -163,11 +163,11 @@ class Locator:
     # ---- routes with an unknown destination ------------------------------------------------------
 
     @property
-    def nowhere(self) -> Link:
+    def nowhere(self) -> PeerLink:
         """The placeholder link for routes whose lookup is pending. It never connects."""
         if self._nowhere is None:
             routes = self._routes
-            self._nowhere = Link(
+            self._nowhere = PeerLink(
                 NO_NODE,
                 self._host.node_id,
                 self._router,
@@ -177,7 +177,7 @@ class Locator:
                 self._host.kinds.learn,
                 self._host.kinds.blob,
             )
-            self._nowhere.trouble = (
+            self._nowhere.down_reason = (
                 "no node has it now. It is being started, or its class was imported just now, or it waits for a node "
                 "that fits: `ringcast actors` says so and which labels it wants"
             )
@@ -195,16 +195,16 @@ class Locator:
         try:
             host, _ = await self._registry.find(kind.name, key)
         except CallError as error:
-            for route in routes.lost(kind.name, key):
-                routes.end(route, error)
+            for route in routes.unresolved(kind.name, key):
+                routes.fail_queued(route, error)
             return
         finally:
             self._looked_up.discard((kind.name, key))
         if host is not None:
-            routes.found(kind.name, key)
+            routes.location_changed(kind.name, key)
             return
         what, members = display(kind.name, key), self._host.kinds.members
-        for route in routes.lost(kind.name, key):
+        for route in routes.unresolved(kind.name, key):
             gone = ActorStopped(f"{what} has ended; spawn it again", certainty=NOT_SENT, actor=what)
             lost = Unreachable(
                 f"{what} ran on node {route.node}, which has left the cluster or was lost: spawn it again",
@@ -212,4 +212,4 @@ class Locator:
                 actor=what,
                 node=route.node,
             )
-            routes.end(route, gone if route.node in members else lost)
+            routes.fail_queued(route, gone if route.node in members else lost)

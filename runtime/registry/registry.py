@@ -32,7 +32,7 @@ from ringcast.errors import (
 from ...actors.ref import SPAWNED, ActorRef, display
 from ...discovery.member import Identity, View
 from ..flow.slices import UPDATE, Job
-from ..routing.locations import Locations
+from ..routing.locations import LocationCache
 from ..transport import rpc
 from .class_fetch import ClassFetcher
 from .decisions import (
@@ -76,7 +76,7 @@ class Registry:
 
     def __init__(self, host: Host, system: NodeCalls) -> None:
         """Install the request handlers. The caller must set `starts.starter` before the node joins."""
-        self.locations = Locations(host.node_id, host.kinds)
+        self.locations = LocationCache(host.node_id, host.kinds)
         self._host = host
         self._system = system
         self._leader = Leader(host.node_id)
@@ -119,7 +119,7 @@ class Registry:
 
     def known_host(self, ref: ActorRef) -> str | None:
         """Return the member on which a spawned actor probably runs; None if that takes a lookup."""
-        return self.locations.of(ref._type_name, ref._key, ref._node or "")
+        return self.locations.node_of(ref._type_name, ref._key, ref._node or "")
 
     def holders(self, partition: int) -> tuple[str, ...]:
         """Return the ids of the members that replicate a partition, leader first; empty without a view."""
@@ -153,7 +153,7 @@ class Registry:
         If this node is limited, any member is excluded.
         """
         peers = self._system.peers
-        if self._is_limited or peers.is_limited(node) or peers.is_over(node):
+        if self._is_limited or peers.is_limited(node) or peers.has_expired_certificate(node):
             self._outbox.pop(node, None)
             self._execute(self._leader.exclude(node, monotonic()))
 

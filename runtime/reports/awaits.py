@@ -8,7 +8,7 @@ from ringcast.clock import monotonic
 from ringcast.interpreter.awaiting import futures_behind, suspended_at
 
 from ..activation.tasks.runner import resumed
-from ..links.calls import Call
+from ..links.calls import OutstandingCall
 from ..routing.node_calls import SYSTEM
 from .shapes import Activity, Awaited
 
@@ -58,14 +58,14 @@ def _running_task(cell: Cell) -> Any:
     )
 
 
-def _calls(futures: list[Any]) -> set[Call]:
+def _calls(futures: list[Any]) -> set[OutstandingCall]:
     """Follow tasks and `asyncio.gather` to the pending asks behind them."""
-    calls: set[Call] = set()
+    calls: set[OutstandingCall] = set()
     for _ in range(VISITED_MAX):
         if not futures:
             break
         future = futures.pop()
-        if isinstance(future, Call):
+        if isinstance(future, OutstandingCall):
             if not future.done() and future.route.kind.name != SYSTEM:
                 calls.add(future)
         elif future is not None:

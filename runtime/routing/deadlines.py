@@ -18,7 +18,7 @@ from ...actors.messages import Message
 from ..flow.overload import EARLY, PART
 from ..flow.refusals import mailbox_full
 from ..flow.slices import CHECK, SHORT, UPDATE, Job, consume, run_slice
-from ..links.calls import Call, OutboundMessage
+from ..links.calls import OutboundMessage, OutstandingCall
 
 NO_NODE = "nowhere"
 """The peer name of the placeholder link for actors whose node is unknown."""
@@ -44,15 +44,15 @@ SLOW_CHECKS_MAX = 1000
 """Maximum calls tested for slowness per sweep. With short timeouts, every call would be tested."""
 
 
-class Deadlines:
+class DeadlineSweeper:
     """Expires one node's pending calls and waiting tells."""
 
     def __init__(
         self,
         node_id: str,
-        calls: dict[int, Call],
-        ask_where: Callable[[Call], bool],
-        on_slow_calls: Callable[[Collection[Call], float], None],
+        calls: dict[int, OutstandingCall],
+        ask_where: Callable[[OutstandingCall], bool],
+        on_slow_calls: Callable[[Collection[OutstandingCall], float], None],
         on_slow_tell: Callable[[Route, float], None],
         ask_timeout: float,
         lease_watch: LeaseWatch,
@@ -89,7 +89,9 @@ class Deadlines:
                 max(SWEEP, (len(self._calls) + len(self._tellers)) / SCANS_PER_SECOND), self._sweep
             )
 
-    async def accepted(self, accepted: asyncio.Future[None], route: Route, message: Message, limit: float) -> None:
+    async def wait_until_accepted(
+        self, accepted: asyncio.Future[None], route: Route, message: Message, limit: float
+    ) -> None:
         """Wait until a tell is accepted.
 
         Raises:
@@ -103,7 +105,7 @@ class Deadlines:
         finally:
             del self._tellers[accepted]
 
-    def is_over(self, call: Call) -> bool:
+    def is_over(self, call: OutstandingCall) -> bool:
         """Return whether a pending call's time has run out, so that a sweep will fail it."""
         return call.deadline <= monotonic() or call.number in self._asked
 
@@ -120,8 +122,8 @@ class Deadlines:
         if self._asked:
             self._asked = self._calls.keys() & self._asked
         soon = now + (1.0 - EARLY) * self._ask_timeout
-        calls, late, checks = list(self._calls.values()), list[Call](), SLOW_CHECKS_MAX
-        slow = list[Call]()
+        calls, late, checks = list(self._calls.values()), list[OutstandingCall](), SLOW_CHECKS_MAX
+        slow = list[OutstandingCall]()
         yield len(calls) // COPIES_PER_UNIT
         while calls:
             near = [call for call in calls[:SCAN_BATCH] if call.deadline <= soon]
@@ -147,7 +149,7 @@ class Deadlines:
         elif self._calls or self._tellers:
             self.watch()
 
-    def _expire_all(self, late: list[Call]) -> Job:
+    def _expire_all(self, late: list[OutstandingCall]) -> Job:
         for call in consume(late):
             if self._calls.get(call.number) is call and call.deadline <= (now := monotonic()):
                 self._expire(call, now)
@@ -180,7 +182,7 @@ class Deadlines:
                     route.tell_load.count_teller(accepted, limit, monotonic())
             yield 1
 
-    def _is_slow(self, call: Call, now: float) -> bool:
+    def _is_slow(self, call: OutstandingCall, now: float) -> bool:
         """Return whether a remote call has used at least the fraction `EARLY` of its timeout."""
         if call.route.link is None:
             return False
@@ -189,7 +191,7 @@ class Deadlines:
         limit = limit or call.message.options.timeout or self._ask_timeout
         return call.deadline - now <= (1.0 - EARLY) * limit
 
-    def _expire(self, call: Call, now: float) -> None:
+    def _expire(self, call: OutstandingCall, now: float) -> None:
         number = call.number
         if call.is_waiting:
             del self._calls[number]
@@ -208,7 +210,7 @@ class Deadlines:
             if call.link is None:
                 self._calls.pop(number, None)
 
-    def _timed_out(self, call: Call, place: str, certainty: Certainty = MAYBE_EXECUTED) -> CallError:
+    def _timed_out(self, call: OutstandingCall, place: str, certainty: Certainty = MAYBE_EXECUTED) -> CallError:
         if self._lease_watch.is_overdue:
             return self._lease_watch.timed_out(call.route.name, call.message.name, certainty)
         return CallTimeout(
@@ -225,7 +227,7 @@ class Deadlines:
 def _waits_for_ping(route: Route) -> bool:
     """Return whether a route waits for a sign of life. A ping may also be under way while it waits for room."""
     link = route.link
-    return link is not None and (link.is_silent or (link.is_pinged and route.kept > 0 and not link.is_held))
+    return link is not None and (link.is_silent or (link.is_pinged and route.hidden_credit > 0 and not link.is_held))
 
 
 def not_taken(route: Route, message: Message, node_id: str) -> CallError:
@@ -233,11 +235,15 @@ def not_taken(route: Route, message: Message, node_id: str) -> CallError:
     link = route.link
     if link is not None and (_waits_for_ping(route) or not link.is_up):
         node = link.peer if link.peer not in (NO_NODE, GATEWAY) else None
-        why = f"node {node}, which owns the actor, is not connected ({link.trouble})"
+        why = f"node {node}, which owns the actor, is not connected ({link.down_reason})"
         if link.is_up:
             why = f"node {node}, which owns the actor, does not answer"
         elif node is None:
-            why = link.trouble if link.peer == NO_NODE else f"no node of this client is connected ({link.trouble})"
+            why = (
+                link.down_reason
+                if link.peer == NO_NODE
+                else f"no node of this client is connected ({link.down_reason})"
+            )
         return Unreachable(
             f"{route.name}.{message.name} was not sent: {why}; the message waited for its whole time "
             f"limit: `ringcast doctor` says more",

@@ -21,7 +21,7 @@ from ..activation.messages.mailbox import charge, uncharge
 if TYPE_CHECKING:
     from ..activation.host_services import HostServices
     from ..activation.placement.hosted_classes import HostedClass
-    from ..links.link import Link
+    from ..links.link import PeerLink
 
 HOLD = 0.25
 """Seconds a message waits for the newer view that its sender has."""
@@ -36,7 +36,7 @@ RESOLUTION = 0.001
 class EarlyMessage(NamedTuple):
     """A received message, with its hop count, its idempotency key and the number of its sender's view."""
 
-    link: Link | None
+    link: PeerLink | None
     kind: HostedClass
     key: Any
     envelope: Envelope

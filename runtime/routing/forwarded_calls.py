@@ -29,7 +29,7 @@ from ..transport import rpc
 if TYPE_CHECKING:
     from ..activation.host_services import HostServices
     from ..activation.messages.envelope import Envelope
-    from ..links.calls import Call
+    from ..links.calls import OutstandingCall
     from .node_calls import NodeCalls
 
 SEARCH_EVERY = 5.0
@@ -43,7 +43,11 @@ class ForwardedCalls:
     """The forwarded calls that one node holds, and those that it waits for."""
 
     def __init__(
-        self, host: HostServices, calls: dict[int, Call], system: NodeCalls, give_up: Callable[[Call], None]
+        self,
+        host: HostServices,
+        calls: dict[int, OutstandingCall],
+        system: NodeCalls,
+        give_up: Callable[[OutstandingCall], None],
     ) -> None:
         """Start with none. `calls` are the node's pending calls, by number, and `give_up` ends or repeats one."""
         self._host, self._calls, self._system, self._give_up = host, calls, system, give_up
@@ -77,7 +81,7 @@ class ForwardedCalls:
 
     # ---- the caller's side -----------------------------------------------------------------------
 
-    def watch(self, call: Call) -> None:
+    def watch(self, call: OutstandingCall) -> None:
         """Search for a call of this node that was forwarded, until it ends or its holder is connected."""
         call.is_forwarded = True
         if call.deadline - monotonic() > FAR and self._host.ended is None:

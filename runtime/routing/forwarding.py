@@ -14,17 +14,17 @@ from ringcast.errors import CodecError
 
 from ...actors.ref import display
 from ..activation.messages.envelope import Envelope
-from ..links.calls import Forwarded
-from ..links.sealed_calls import PASSING, SealedReplies
+from ..links.calls import BacklogMessage
+from ..links.sealed_calls import CLIENT_CALL, SealedReplies
 from ..transport import frames as wire
 
 if TYPE_CHECKING:
     from ..activation.host_services import HostServices
     from ..activation.placement.hosted_classes import HostedClass
-    from ..links.link import Link
+    from ..links.link import PeerLink
 
 
-class ForwardedMessage(Forwarded):
+class ForwardedMessage(BacklogMessage):
     """A message to forward, whose `frame` and `buffers` are created on first access."""
 
     __slots__ = ("_host", "_link", "envelope", "hops", "once")
@@ -32,7 +32,7 @@ class ForwardedMessage(Forwarded):
     def __init__(
         self,
         host: HostServices,
-        link: Link,
+        link: PeerLink,
         kind: HostedClass,
         key: Any,
         envelope: Envelope,
@@ -51,7 +51,7 @@ class ForwardedMessage(Forwarded):
             once: The idempotency key, if any.
         """
         # `OutboundMessage.__init__` is skipped, because it would set `frame`.
-        self.message = PASSING if isinstance(envelope.sink, SealedReplies) else envelope.message
+        self.message = CLIENT_CALL if isinstance(envelope.sink, SealedReplies) else envelope.message
         self.number = self.repeats = 0
         self.taken = None
         self.is_sent = self.is_nested = False
@@ -75,7 +75,7 @@ class ForwardedMessage(Forwarded):
 
     @property
     def is_relayed_tell(self) -> bool:
-        """See `Forwarded`."""
+        """See `BacklogMessage`."""
         return isinstance(sink := self.envelope.sink, SealedReplies) and sink.is_told
 
     def pack(self) -> bool:

@@ -19,7 +19,7 @@ from .forwarded_calls import FAR, SEARCH_EVERY
 if TYPE_CHECKING:
     from ..activation.host import Host
     from ..activation.messages.envelope import Sink
-    from ..links.calls import Call
+    from ..links.calls import OutstandingCall
     from .node_calls import NodeCalls
 
 _Stream = tuple["Sink", int]
@@ -28,7 +28,7 @@ _Stream = tuple["Sink", int]
 class GoneReaders:
     """The streams on one node whose readers have not been asked yet."""
 
-    def __init__(self, host: Host, calls: dict[int, Call], system: NodeCalls) -> None:
+    def __init__(self, host: Host, calls: dict[int, OutstandingCall], system: NodeCalls) -> None:
         """Start with none. `calls` are the node's pending calls, by number."""
         self._host, self._calls, self._system = host, calls, system
         self._unasked: defaultdict[str, list[_Stream]] = defaultdict(list)

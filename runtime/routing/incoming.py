@@ -23,8 +23,8 @@ from ..activation.messages.envelope import Envelope, ErrorSink
 from ..codec.digests import digest_of, either
 from ..codec.explain import without_data
 from ..flow.slices import BUDGET, CHECK
-from ..links.link import CANCELLED_KEPT, CANCELLED_MAX
-from ..links.sealed_calls import SealedReplies, Seals, check_exposed, named_message
+from ..links.link import CANCELLED_MAX, EARLY_CANCEL_TIMEOUT
+from ..links.sealed_calls import SealedCodec, SealedReplies, check_exposed, named_message
 from ..transport import frames as wire
 from .early_messages import EarlyMessage, EarlyMessages
 from .forwarding import ForwardedMessage
@@ -33,10 +33,10 @@ if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.host import Host
     from ..activation.placement.hosted_classes import HostedClass
-    from ..links.authorization import Guard
+    from ..links.authorization import AuthorizationGuard
     from ..links.calls import OutboundMessage
-    from ..links.link import Link
-    from ..links.peers import Peers
+    from ..links.link import PeerLink
+    from ..links.peers import PeerConnections
     from .router import Router
 
 HAS_WAITED = -1
@@ -56,8 +56,8 @@ _ASKS = frozenset({wire.REQUEST, wire.REQUEST_X})
 RpcHandler = Callable[..., Awaitable[Any]]
 
 
-class Incoming:
-    """Handles the received frames that the hot path in `Link.receive` does not."""
+class IncomingMessages:
+    """Handles the received frames that the hot path in `PeerLink.receive` does not."""
 
     def __init__(self, node_id: str, host: Host, router: Router) -> None:
         """Create the handler. `peers`, `rpc_handlers`, `seals` and `guard` must be set before use."""
@@ -66,16 +66,16 @@ class Incoming:
         self.router = router
         self._kinds = host.kinds
         self._routes = router.routes
-        self.peers: Peers
+        self.peers: PeerConnections
         self.rpc_handlers: dict[str, RpcHandler] = {}
-        self.seals: Seals
-        self.guard: Guard
+        self.seals: SealedCodec
+        self.guard: AuthorizationGuard
         self.early = EarlyMessages(host, self._place_early)
         self.forwarded = 0
 
     # ---- requests and tells ------------------------------------------------------------------------
 
-    def message(self, link: Link | None, kind: HostedClass, message: Message, frame: list[Any]) -> None:
+    def message(self, link: PeerLink | None, kind: HostedClass, message: Message, frame: list[Any]) -> None:
         """Deliver or forward an ask or a tell. `link` is None if this node reroutes the message itself."""
         code = frame[0]
         args: list[Any]
@@ -132,7 +132,7 @@ class Incoming:
             # A few unknown origins may be members of a newer view. This many must be forged.
             raise CodecError(f"a message of node {origin!r:.100}, which is not a member")
 
-    def _sink(self, link: Link | None, origin: str | None, number: int) -> ErrorSink:
+    def _sink(self, link: PeerLink | None, origin: str | None, number: int) -> ErrorSink:
         """Return the sink for a request's reply. `origin` is the caller's node if the request was forwarded."""
         if origin is None and link is not None:
             return link
@@ -143,7 +143,7 @@ class Incoming:
             call.link = None  # this node's own call came back, so the reply no longer depends on a peer
         return self.router.sink
 
-    def asker(self, link: Link, frame: list[Any]) -> ErrorSink:
+    def asker(self, link: PeerLink, frame: list[Any]) -> ErrorSink:
         """Return the sink for errors about a request that is not delivered, which may have been forwarded."""
         if frame[0] not in (wire.REQUEST_X, wire.FOR_CLIENT):
             return link
@@ -151,7 +151,7 @@ class Incoming:
         self._check(number, None, trace, origin, hops, once)
         return self._sink(link, origin, number)
 
-    def for_client(self, link: Link | None, frame: list[Any]) -> None:
+    def for_client(self, link: PeerLink | None, frame: list[Any]) -> None:
         """Deliver or forward a call that a gateway makes for a client. `link` is None on the gateway itself."""
         _, number, class_name, method, key, ttl, version, (sealed, packed, is_told, trace, origin, hops, once) = frame
         if not (type(class_name) is type(method) is str and type(sealed) is type(packed) is bytes):
@@ -205,7 +205,7 @@ class Incoming:
 
     def _place(
         self,
-        link: Link | None,
+        link: PeerLink | None,
         kind: HostedClass,
         key: Any,
         envelope: Envelope,
@@ -229,7 +229,7 @@ class Incoming:
 
     def place(
         self,
-        link: Link | None,
+        link: PeerLink | None,
         kind: HostedClass,
         key: Any,
         envelope: Envelope,
@@ -287,7 +287,7 @@ class Incoming:
         elif self.host.admit(cell, envelope, once, accepted=accepted) is None and not accepted.done():
             accepted.set_result(None)
 
-    def refuse(self, link: Link | None, key: Any, envelope: Envelope, error: RingcastError) -> None:
+    def refuse(self, link: PeerLink | None, key: Any, envelope: Envelope, error: RingcastError) -> None:
         """Send `error` to the caller, or report a tell as a dead letter."""
         message = envelope.message
         if link is not None:
@@ -324,17 +324,17 @@ class Incoming:
 
     # ---- cancels -------------------------------------------------------------------------------------
 
-    def cancel(self, link: Link, kind: HostedClass, message: Message, number: int, key: Any, expired: bool) -> None:
+    def cancel(self, link: PeerLink, kind: HostedClass, message: Message, number: int, key: Any, expired: bool) -> None:
         """Cancel a peer's call. A call that has not arrived yet is dropped on arrival."""
         if self.host.cancel(kind, key, link, number, expired):
             return
         now = monotonic()
         self.forget_old_cancels(link, now)
-        link.cancelled[number] = now + CANCELLED_KEPT
+        link.cancelled[number] = now + EARLY_CANCEL_TIMEOUT
         if len(link.cancelled) > CANCELLED_MAX:
             del link.cancelled[next(iter(link.cancelled))]
 
-    def drop_if_cancelled(self, link: Link | None, key: Any, envelope: Envelope) -> bool:
+    def drop_if_cancelled(self, link: PeerLink | None, key: Any, envelope: Envelope) -> bool:
         """Drop a call that the peer cancelled before its delivery; return whether it did."""
         if link is None or not link.cancelled:
             return False
@@ -345,14 +345,14 @@ class Incoming:
         link.grant(message, key, 1)
         return True
 
-    def _was_cancelled(self, link: Link, number: int) -> bool:
+    def _was_cancelled(self, link: PeerLink, number: int) -> bool:
         """Return whether the peer cancelled a call before its delivery, and forget that cancel."""
         now = monotonic()
         until = link.cancelled.pop(number, 0.0)
         self.forget_old_cancels(link, now)
         return until > now
 
-    def forget_old_cancels(self, link: Link, now: float) -> None:
+    def forget_old_cancels(self, link: PeerLink, now: float) -> None:
         """Drop expired records of cancels. Most belong to calls that had already been answered."""
         for _ in range(min(len(link.cancelled), BUDGET // CHECK)):  # each later read continues
             oldest, until = next(iter(link.cancelled.items()))
@@ -362,7 +362,7 @@ class Incoming:
 
     # ---- node to node --------------------------------------------------------------------------------
 
-    def system(self, link: Link, number: int, method: str, args: list[Any]) -> None:
+    def system(self, link: PeerLink, number: int, method: str, args: list[Any]) -> None:
         """Run a node-to-node call and send its reply."""
         run = self.rpc_handlers.get(method)
         if run is None:
@@ -387,7 +387,7 @@ class Incoming:
         self.host.background(answer())
 
 
-def _stamp(envelope: Envelope, link: Link | None, ttl: int | None) -> None:
+def _stamp(envelope: Envelope, link: PeerLink | None, ttl: int | None) -> None:
     """Give a message that has just arrived its weight, and the time limit of `ttl` milliseconds."""
     if link is not None:
         envelope.weight = link.weigh()

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.clock import boot_time
 from ringcast.errors import CodecError
 
-from ..links.calls import SCALARS, unencodable
+from ..links.calls import SCALARS, unencodable_reply
 
 if TYPE_CHECKING:
     from .router import Router
@@ -37,7 +37,7 @@ class LocalSink:
             try:
                 value = self._router.isolate(value)
             except CodecError as error:
-                call.fail(unencodable(call.route.name, call.message.name, self.peer, error))
+                call.fail(unencodable_reply(call.route.name, call.message.name, self.peer, error))
                 return
         call.set_result(value)
 
@@ -81,7 +81,7 @@ class LocalSink:
             if type(value) not in SCALARS:
                 value = self._router.isolate(value)
         except CodecError as error:
-            self.fail(number, unencodable(None, None, self.peer, error))
+            self.fail(number, unencodable_reply(None, None, self.peer, error))
             return
         self._held.append((deliver, number, value))
         if not self._router.lease_watch.hold(self):

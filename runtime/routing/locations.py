@@ -17,11 +17,11 @@ if TYPE_CHECKING:
 KNOWN_MAX = 100_000
 """Maximum cached locations. The oldest is evicted, and looked up again when needed."""
 
-OVER_MAX = 10_000
+STOPPED_MAX = 10_000
 """Maximum stopped local actors without a registry row to remember. Older ones are looked up in the registry."""
 
 
-class Locations:
+class LocationCache:
     """The known locations of the spawned actors that this node calls."""
 
     def __init__(self, node_id: str, kinds: HostedClasses) -> None:
@@ -31,7 +31,7 @@ class Locations:
         self._places: OrderedDict[tuple[str, Any], Identity] = OrderedDict()
         self._over: OrderedDict[tuple[str, Any], None] = OrderedDict()
 
-    def of(self, name: str, key: Any, hint: str) -> str | None:
+    def node_of(self, name: str, key: Any, hint: str) -> str | None:
         """Return the id of the member that probably runs an actor, or None if a lookup is needed."""
         kind = self._kinds.by_name.get(name)
         if (kind is not None and key in kind.cells) or (name, key) in self._over:
@@ -41,14 +41,14 @@ class Locations:
             return known[0]
         return hint if hint != self._me and hint in self._kinds.members else None
 
-    def is_over(self, name: str, key: Any) -> bool:
+    def has_stopped(self, name: str, key: Any) -> bool:
         """Return whether a local actor has stopped and its name cannot be reused."""
         return (name, key) in self._over
 
-    def end(self, name: str, key: Any) -> None:
+    def record_stop(self, name: str, key: Any) -> None:
         """Record that a local actor without a registry row or a reusable name has stopped."""
         self._over[name, key] = None
-        if len(self._over) > OVER_MAX:
+        if len(self._over) > STOPPED_MAX:
             self._over.popitem(last=False)
 
     def learn(self, name: str, key: Any, host: Identity) -> None:

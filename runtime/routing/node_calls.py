@@ -21,14 +21,14 @@ from ringcast.delays import delays
 from ringcast.errors import NOT_SENT, CallError, NodeStopped, Unreachable
 
 from ...actors.messages import HandlerOptions, Message
-from ..links.calls import Call, OutboundMessage
+from ..links.calls import OutboundMessage, OutstandingCall
 from ..transport import frames as wire
 from ..transport.rpc import Request, RpcMethod
 
 if TYPE_CHECKING:
     from ..activation.host_services import HostServices
-    from ..links.link import Link
-    from ..links.peers import Peers
+    from ..links.link import PeerLink
+    from ..links.peers import PeerConnections
     from .router import Router
 
 P = ParamSpec("P")
@@ -44,16 +44,16 @@ _MESSAGE = Message(SYSTEM, "system", None, False, HandlerOptions())
 
 
 @dataclass(frozen=True, slots=True)
-class Again:
+class TryAgain:
     """An attempt's request to be repeated: `after` so many seconds, or by default after the next of its pauses."""
 
     after: float | None = None
 
 
-AT_ONCE = Again(0.0)
+AT_ONCE = TryAgain(0.0)
 """Repeats an attempt without letting another task run in between."""
 
-Attempt = Callable[[], Awaitable[R | Again]]
+Attempt = Callable[[], Awaitable[R | TryAgain]]
 Errors = type[Exception] | tuple[type[Exception], ...]
 Wait = Callable[[float], Awaitable[None]]
 
@@ -65,7 +65,7 @@ class NodeCalls:
         """Start with no RPC methods. `peers` must be set before use."""
         self.rpc_handlers: dict[str, Callable[..., Awaitable[Any]]] = {}
         """The handlers, by the names of their RPC methods."""
-        self.peers: Peers
+        self.peers: PeerConnections
         self._node_id = node_id
         self._router = router
         self._host = host
@@ -79,8 +79,8 @@ class NodeCalls:
         if self.rpc_handlers.get(method.name) != handler:
             self.rpc_handlers[method.name] = handler
 
-    def serve_limited(self, method: RpcMethod[P, R], handler: Callable[Concatenate[Link, P], Awaitable[R]]) -> None:
-        """Answer an RPC method of `Guard.open_rpc_methods`, whose handler gets the link of the limited node first."""
+    def serve_limited(self, method: RpcMethod[P, R], handler: Callable[Concatenate[PeerLink, P], Awaitable[R]]) -> None:
+        """Answer an RPC method of `AuthorizationGuard.open_rpc_methods`, whose handler gets the link of the limited node first."""
         self.rpc_handlers[method.name] = handler
 
     def can_call(self, node: str, method: RpcMethod[P, R]) -> bool:
@@ -102,11 +102,11 @@ class NodeCalls:
             raise Unreachable(f"node {node} is not a member of the cluster", certainty=NOT_SENT, node=node)
         router = self._router
         number = router.number = router.number + 1
-        route = router.routes.to(SYSTEM, node, node)
+        route = router.routes.route_to(SYSTEM, node, node)
         link = route.link
         assert link is not None
         frame, buffers = link.pack_parts([wire.SYSTEM, number, request.method, *request.args])
-        call = router.new_call(Call, route, _MESSAGE, number, monotonic() + (seconds or self.timeout))
+        call = router.new_call(OutstandingCall, route, _MESSAGE, number, monotonic() + (seconds or self.timeout))
         call.outbound = outbound = OutboundMessage(_MESSAGE, number, frame, buffers, None)
         router.routes.send(route, outbound)
         try:
@@ -148,13 +148,13 @@ class NodeCalls:
         despite: Errors = CallError,
         wait: Wait | None = None,
     ) -> R | None:
-        """Run an attempt until it returns something other than `Again`, and return that; None if it is given up.
+        """Run an attempt until it returns something other than `TryAgain`, and return that; None if it is given up.
 
         Args:
             attempt: Makes calls to other nodes. An RPC method whose reply is lost runs twice.
             pauses: The seconds between two attempts. When an iterator ends, the attempt is given up.
             while_: Is asked just before each attempt, which is given up if it returns False.
-            despite: The errors that count as ``Again()``. Any other is raised.
+            despite: The errors that count as ``TryAgain()``. Any other is raised.
             wait: Makes a pause. By default a new view ends it early, and it raises `NodeStopped` once this node has.
         """
         left = pauses if isinstance(pauses, Iterator) else itertools.repeat(pauses)
@@ -162,8 +162,8 @@ class NodeCalls:
             try:
                 outcome = await attempt()
             except despite:
-                outcome = Again()
-            if not isinstance(outcome, Again):
+                outcome = TryAgain()
+            if not isinstance(outcome, TryAgain):
                 return outcome
             pause = next(left, None) if outcome.after is None else outcome.after
             if pause is None:

@@ -7,7 +7,7 @@ from typing import Any, cast
 import msgpack
 
 from ...actors.messages import TIMEOUT_MAX
-from ..links.calls import Call, OutboundMessage
+from ..links.calls import OutboundMessage, OutstandingCall
 from ..transport.frames import CALL, FOR_CLIENT, REQUEST, REQUEST_X, TELL, TELL_X
 from ..transport.turn_effects import outline
 
@@ -21,7 +21,7 @@ _HEAD_BYTES = 1 << 16
 """The bytes at a frame's start that are searched for a field. Only a long key can push the field beyond them."""
 
 
-def may_run_again(call: Call) -> bool:
+def may_run_again(call: OutstandingCall) -> bool:
     """Return whether a call is safe to resend: read-only, or durable with an idempotency key."""
     message, sent = call.message, call.outbound
     if sent is None or message.streams or call.is_told:
@@ -37,7 +37,7 @@ def may_run_again(call: Call) -> bool:
     return idempotency_key is not None
 
 
-def queue_again(call: Call, *, is_ahead: bool) -> None:
+def queue_again(call: OutstandingCall, *, is_ahead: bool) -> None:
     """Put a call that was sent back into its route's queue, at the front or at the end."""
     sent, route = call.outbound, call.route
     if isinstance(sent, OutboundMessage):

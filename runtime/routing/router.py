@@ -43,21 +43,21 @@ from ..flow.in_flight import InFlight
 from ..links.calls import (
     PLAIN,
     SCALARS,
-    Answered,
-    Call,
     HeldCall,
     OutboundMessage,
+    OutstandingCall,
     StreamCall,
-    cannot_travel,
-    unencodable,
+    YieldingReply,
+    unencodable_arguments,
+    unencodable_reply,
 )
 from ..links.outbound import FLUSH_AT
 from ..links.route import Route
 from ..transport import frames as wire
 from ..transport.frames import TELL  # a module global is faster to look up on the hot path
-from .deadlines import Deadlines, no_time
+from .deadlines import DeadlineSweeper, no_time
 from .local_replies import LocalSink
-from .routes import Routes
+from .routes import RouteTable
 from .streams import StreamReader
 
 if TYPE_CHECKING:
@@ -67,9 +67,9 @@ if TYPE_CHECKING:
     from ..activation.interfaces import TransactionPort
     from ..activation.placement.lease import LeaseWatch
     from ..activation.turns.carry import CarriedVariables
-    from ..links.link import Link
+    from ..links.link import PeerLink
 
-C = TypeVar("C", bound=Call)
+C = TypeVar("C", bound=OutstandingCall)
 
 LAST_BEFORE_FLUSH = FLUSH_AT - 1
 """The batch size at which one more frame triggers a write."""
@@ -103,9 +103,9 @@ class Router:
         self.tracer = host.tracer
         # Start at a random number, so that a late reply to an earlier run of this node matches no call.
         self.number = self._first_number = int.from_bytes(os.urandom(4)) >> 2
-        self.calls: dict[int, Call] = {}
-        routes = Routes(host, self.calls, lease_watch, lambda call: self.deadlines.is_over(call))
-        self.routes: Routes = routes
+        self.calls: dict[int, OutstandingCall] = {}
+        routes = RouteTable(host, self.calls, lease_watch, lambda call: self.deadlines.is_over(call))
+        self.routes: RouteTable = routes
         routes.version += earlier  # which outdates the routes that refs have cached
         self.this_thread = routes.this_thread
         self.in_flight = InFlight(self._in_flight_bytes)
@@ -113,7 +113,7 @@ class Router:
         self.holding: dict[object, weakref.WeakSet[StreamReader]] = {}
         """The open streams that occupy an actor, by the task or turn that reads them and the actor."""
         self.stopped: str | None = f"node {node_id} has not started; use `async with node:`"
-        self.deadlines: Deadlines = Deadlines(
+        self.deadlines: DeadlineSweeper = DeadlineSweeper(
             node_id, self.calls, self._ask_where, routes.slow, routes.crowded, self.ask_timeout, lease_watch
         )
 
@@ -130,13 +130,13 @@ class Router:
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
         stream: StreamReader | None = None,
-    ) -> Call | tuple[Any]:
+    ) -> OutstandingCall | tuple[Any]:
         """Send an ask at once, or open a stream; see `Caller.ask`."""
         if (turn := running_turn()) is not None and (shared := turn.cell.shared) is not None and shared.holds_back():
-            return cast("Call", HeldCall(shared, partial(getattr(ref, message.name), *args, **kwargs)))
+            return cast("OutstandingCall", HeldCall(shared, partial(getattr(ref, message.name), *args, **kwargs)))
         route: Route | None = ref._route
         if route is None or route.version != self.this_thread.version:
-            route = self.aim(ref, message)
+            route = self.route_for(ref, message)
         now = monotonic()
         limit = message.options.timeout or self.ask_timeout
         once = trace = span = None
@@ -175,7 +175,7 @@ class Router:
             else:
                 frame, buffers = link.pack_call(route, message, number, limit, args, kwargs, chain, trace, once)
                 call = self.new_call(
-                    Call if stream is None else StreamCall, route, message, number, now + limit, stream
+                    OutstandingCall if stream is None else StreamCall, route, message, number, now + limit, stream
                 )
                 self._ask_remote(call, link, frame, buffers, once, limit, turn is not None, now)
         except BaseException as error:
@@ -190,7 +190,7 @@ class Router:
 
     def _ask_local(
         self, route: Route, envelope: Envelope, once: str | None, stream: StreamReader | None, now: float
-    ) -> Call | tuple[Any]:
+    ) -> OutstandingCall | tuple[Any]:
         """Run a call inline if its actor is idle, and so in no call chain. Otherwise queue it."""
         message, args, kwargs = envelope.message, envelope.args, envelope.kwargs
         for arg in (*args, *kwargs.values()) if kwargs else args:
@@ -207,9 +207,11 @@ class Router:
         if value is not NOT_NOW and value is not SUSPENDED and boot_time() < self.gate.until:
             if type(value) not in SCALARS:
                 value = self._answer(route, message, value)
-            return (value,) if has_time else Answered((value,))
+            return (value,) if has_time else YieldingReply((value,))
         number = envelope.number
-        call = self.new_call(Call if stream is None else StreamCall, route, message, number, envelope.deadline, stream)
+        call = self.new_call(
+            OutstandingCall if stream is None else StreamCall, route, message, number, envelope.deadline, stream
+        )
         if value is NOT_NOW:
             envelope.item_limit = None if stream is None else stream.limit
             host.admit(cell, envelope, once)
@@ -223,8 +225,8 @@ class Router:
 
     def _ask_remote(
         self,
-        call: Call,
-        link: Link,
+        call: OutstandingCall,
+        link: PeerLink,
         frame: bytes,
         buffers: list[memoryview] | None,
         once: str | None,
@@ -235,7 +237,7 @@ class Router:
         """Send a packed call at once if it is small, its route has credit and its peer was heard. Or queue it."""
         route = call.route
         is_open = route.credit > 0 and now - link.read_at < self.routes.ping_after
-        if is_open and not (route.held or buffers or is_nested or once) and len(frame) < link.small_bytes:
+        if is_open and not (route.blockers or buffers or is_nested or once) and len(frame) < link.small_bytes:
             route.credit -= 1
             call.outbound = frame
             link.send(call.message, frame)
@@ -268,7 +270,7 @@ class Router:
         try:
             return self.isolate(value)
         except CodecError as error:
-            raise unencodable(route.name, message.name, self.node_id, error) from error
+            raise unencodable_reply(route.name, message.name, self.node_id, error) from error
 
     def tell(
         self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -276,7 +278,7 @@ class Router:
         """Send a tell; see `Caller.tell`. The common case is written out, for speed."""
         route: Route | None = ref._route
         if route is None or route.version != self.this_thread.version:
-            route = self.aim(ref, message)
+            route = self.route_for(ref, message)
         if kwargs or ref._options is not None or running_turn() is not None or self.carry is not None:
             return self._tell(ref, route, message, args, kwargs)
         if self.tracer is not None and self.tracer.context():
@@ -289,7 +291,11 @@ class Router:
             if cell is None and (cell := self._activated(route, message)) is None:
                 return None
             accepted = self.local.admit(cell, Envelope(message, args))
-            return None if accepted is None else self.deadlines.accepted(accepted, route, message, self.ask_timeout)
+            return (
+                None
+                if accepted is None
+                else self.deadlines.wait_until_accepted(accepted, route, message, self.ask_timeout)
+            )
         pack = link.pack
         if len(args) == 1 and type(arg := args[0]) in PLAIN:  # the most common case: avoids a loop and a list resize
             told = [TELL, message.number, route.key, self.routes.view_number, arg]
@@ -303,16 +309,16 @@ class Router:
         try:
             frame = pack(told)
         except CodecError:
-            raise cannot_travel(self.host.codec, route, message, args, kwargs) from None
-        if route.credit > 0 and not route.held and len(frame) < link.small_bytes:
+            raise unencodable_arguments(self.host.codec, route, message, args, kwargs) from None
+        if route.credit > 0 and not route.blockers and len(frame) < link.small_bytes:
             route.credit -= 1
             out = link._out
             if link._gathers and len(out) < LAST_BEFORE_FLUSH and message.number in link._defined:
-                out.append(frame)  # `Outbound.send` for an open batch, written out
+                out.append(frame)  # `LinkWriter.send` for an open batch, written out
             else:
                 link.send(message, frame)
             connection = link.connection
-            return link.drained() if connection is not None and connection.is_paused else None  # `Link.is_full`
+            return link.drained() if connection is not None and connection.is_paused else None  # `PeerLink.is_full`
         outbound = OutboundMessage(message, 0, frame, None, self.loop.create_future())
         return self._sent(route, outbound, self.ask_timeout)
 
@@ -374,7 +380,7 @@ class Router:
             if cell is None and (cell := self._activated(route, message)) is None:
                 return None
             accepted = self.local.admit(cell, envelope)
-            return None if accepted is None else self.deadlines.accepted(accepted, route, message, limit)
+            return None if accepted is None else self.deadlines.wait_until_accepted(accepted, route, message, limit)
         frame, buffers = link.pack_call(route, message, 0, own, args, kwargs, (), envelope.trace, None)
         outbound = OutboundMessage(message, 0, frame, buffers, None)
         if route.tell_load is None and route.send_now(outbound):
@@ -402,7 +408,7 @@ class Router:
                 refused(error)
 
         try:
-            waiting = self._tell(ref, self.aim(ref, message), message, args, kwargs, turn)
+            waiting = self._tell(ref, self.route_for(ref, message), message, args, kwargs, turn)
         except RingcastError as error:
             refused(error)
             return
@@ -417,7 +423,7 @@ class Router:
             self.routes.admit_teller(route, outbound, limit)
         self.routes.send(route, outbound)
         if not taken.done():
-            return self.deadlines.accepted(taken, route, outbound.message, limit)
+            return self.deadlines.wait_until_accepted(taken, route, outbound.message, limit)
         taken.result()  # raises if the tell was refused
         return None
 
@@ -429,9 +435,9 @@ class Router:
         self, stream: StreamReader, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> int:
         """Send a stream request and return its call number."""
-        self.aim(ref, message)  # also refuses a reader on another event loop
+        self.route_for(ref, message)  # also refuses a reader on another event loop
         call = self.ask(ref, message, args, kwargs, stream)
-        assert isinstance(call, Call), "a stream never runs inline"
+        assert isinstance(call, OutstandingCall), "a stream never runs inline"
         if not message.is_side:
             holder = self._holder(), stream.held
             stream.holder = holder
@@ -474,7 +480,7 @@ class Router:
         call = self.calls.get(number)
         if call is None:
             return
-        source: Link | None = getattr(call, "source", call.link)
+        source: PeerLink | None = getattr(call, "source", call.link)
         if source is None:
             self.local.pull(self.sink, number, count)
         else:
@@ -518,7 +524,7 @@ class Router:
             self.loop.call_soon_threadsafe(self._release, holder)
             self.loop.call_soon_threadsafe(self.abandon, number)
 
-    def _cancel(self, call: Call, number: int, *, expired: bool) -> bool:
+    def _cancel(self, call: OutstandingCall, number: int, *, expired: bool) -> bool:
         """Cancel a call at its owner, which reports where an `expired` one was.
 
         Return False if a local call is not found.
@@ -530,10 +536,10 @@ class Router:
             call.link.send_cancel(call.message, number, route.key, expired)
         return True
 
-    def _ask_where(self, call: Call) -> bool:
+    def _ask_where(self, call: OutstandingCall) -> bool:
         return self._cancel(call, call.number, expired=True)
 
-    def aim(self, ref: ActorRef, message: Message) -> Route:
+    def route_for(self, ref: ActorRef, message: Message) -> Route:
         """Return a ref's route, resolved to the actor's current owner.
 
         Raises:
@@ -559,7 +565,7 @@ class Router:
         if running_loop() is not self.loop:
             self.require_loop(f"{display(ref._type_name, ref._key)}.{message.name}")
         try:
-            return self.routes.to(ref._type_name, ref._key, ref._node)
+            return self.routes.route_to(ref._type_name, ref._key, ref._node)
         except CallError as error:
             error.method = message.name
             self.host.kinds.named(ref._type_name).count_error(error)
@@ -597,7 +603,7 @@ class Router:
         try:
             return self.isolate(args), self.isolate(kwargs) if kwargs else kwargs
         except CodecError:
-            raise cannot_travel(self.host.codec, route, message, args, kwargs) from None
+            raise unencodable_arguments(self.host.codec, route, message, args, kwargs) from None
 
     def _activated(self, route: Route, message: Message) -> Cell | None:
         """Activate the target of a tell. If the actor has stopped, record a dead letter and return None."""

@@ -1,4 +1,4 @@
-"""`Routes`: resolves actors to links, and queues messages until they can be sent.
+"""`RouteTable`: resolves actors to links, and queues messages until they can be sent.
 
 A `Route` holds the link to an actor's owner (found by the ring, or by location for a spawned actor) and the remaining
 credit. A ref caches its route. A new view invalidates all routes at once by a version number, and each is resolved
@@ -28,7 +28,7 @@ from ..activation.messages.idempotency import IdempotentCall
 from ..flow.refusals import early
 from ..flow.remote_load import TELLS, RemoteLoad
 from ..flow.slices import BUDGET, CHECK, TASK, TASKS_PER_SLICE, Job, consume
-from ..links.calls import Call, OutboundMessage
+from ..links.calls import OutboundMessage, OutstandingCall
 from ..links.route import NOTHING, Route
 from ..transport import frames as wire
 from ..transport.turn_effects import outline
@@ -41,10 +41,10 @@ if TYPE_CHECKING:
     from ..activation.host_services import HostServices
     from ..activation.placement.hosted_classes import HostedClass
     from ..activation.placement.lease import LeaseWatch
-    from ..links.link import Link
+    from ..links.link import PeerLink
     from .forwarded_calls import ForwardedCalls
-    from .incoming import Incoming
-    from .locations import Locations
+    from .incoming import IncomingMessages
+    from .locations import LocationCache
 
 IDLE = 30.0
 """Seconds after which an unused route is dropped."""
@@ -54,9 +54,9 @@ REROUTE_TIMEOUT = 1.0
 
 
 class Linked(Protocol):
-    """A provider of links: a node's `Peers`, or a client's uplink."""
+    """A provider of links: a node's `PeerConnections`, or a client's uplink."""
 
-    def link(self, node_id: str) -> Link:
+    def link(self, node_id: str) -> PeerLink:
         """Return the link to a node."""
         ...
 
@@ -65,7 +65,7 @@ class Locator(Protocol):
     """Asks the registry where spawned actors run."""
 
     @property
-    def nowhere(self) -> Link:
+    def nowhere(self) -> PeerLink:
         """The placeholder link for actors that are being looked up. It is never connected."""
         ...
 
@@ -74,17 +74,17 @@ class Locator(Protocol):
         ...
 
     def seek(
-        self, link: Link | None, kind: HostedClass, key: Any, envelope: Envelope, hops: int, once: str | None
+        self, link: PeerLink | None, kind: HostedClass, key: Any, envelope: Envelope, hops: int, once: str | None
     ) -> None:
         """Hold a message until its actor is found."""
         ...
 
-    def keeps(self, route: Route, link: Link) -> bool:
-        """Return whether a route stays on its former link for now, sending nothing, until `Routes.drained`."""
+    def keeps(self, route: Route, link: PeerLink) -> bool:
+        """Return whether a route stays on its former link for now, sending nothing, until `RouteTable.drained`."""
         ...
 
 
-def _is_counted(call: Call) -> bool:
+def _is_counted(call: OutstandingCall) -> bool:
     """Return whether a call counts towards an actor's load: it is no stream, and does not run beside others."""
     return call.deadline < math.inf and not call.message.is_side
 
@@ -104,7 +104,7 @@ def _detach(route: Route) -> None:
 
 
 class ThreadVersion(threading.local):
-    """`Routes.version` as last seen by `Router.aim` on the current thread.
+    """`RouteTable.version` as last seen by `Router.route_for` on the current thread.
 
     Only the node's thread gets that far, so the comparison that detects a stale route also detects a foreign thread.
     """
@@ -113,11 +113,15 @@ class ThreadVersion(threading.local):
     version = NONE
 
 
-class Routes:
+class RouteTable:
     """One node's routes and their queued messages."""
 
     def __init__(
-        self, host: HostServices, calls: dict[int, Call], lease_watch: LeaseWatch, is_over: Callable[[Call], bool]
+        self,
+        host: HostServices,
+        calls: dict[int, OutstandingCall],
+        lease_watch: LeaseWatch,
+        is_over: Callable[[OutstandingCall], bool],
     ) -> None:
         """Create an empty table. The attributes that are only declared here must be set before the first call.
 
@@ -130,17 +134,17 @@ class Routes:
         self.loop: asyncio.AbstractEventLoop
         self.host = host
         self.peers: Linked
-        self.incoming: Incoming
+        self.incoming: IncomingMessages
         self.forwarded_calls: ForwardedCalls
         self.sink: Sink
-        self.locations: Locations
+        self.locations: LocationCache
         self.locator: Locator
         self.version = 1
         """Incremented with each view. A route with another version is stale."""
         self.this_thread = ThreadVersion()
         self.view_number = 0
         self.ping_after = math.inf
-        """Seconds without a word from a peer after which an ask first waits for the answer to a ping; see `Link`."""
+        """Seconds without a word from a peer after which an ask first waits for the answer to a ping; see `PeerLink`."""
         self._node_id = host.node_id
         self._is_over = is_over
         self._lease_watch = lease_watch
@@ -161,7 +165,7 @@ class Routes:
 
     # ---- resolving ---------------------------------------------------------------------------
 
-    def to(self, type_name: str, key: Any, node: str | None) -> Route:
+    def route_to(self, type_name: str, key: Any, node: str | None) -> Route:
         """Return the route to an actor's current owner. `node` is the location hint of a spawned actor.
 
         A new route to a local keyed actor is not stored: it has no credit and no queue that callers must share.
@@ -198,7 +202,7 @@ class Routes:
             return
         owner = self._target_node(route)
         if owner is None:
-            link: Link | None = self.locator.nowhere
+            link: PeerLink | None = self.locator.nowhere
             if route.node is not None:
                 self.locator.look_up(route)
         else:
@@ -209,11 +213,11 @@ class Routes:
                 link = former
         if link is not None:
             route.key = self.host.kinds.wire_key(route.key)
-        route.used = monotonic()
+        route.last_used = monotonic()
         if link is not route.link or route.version == 0:
             _detach(route)
             route.link = link
-            route.credit = route.kept = route.held = 0
+            route.credit = route.hidden_credit = route.blockers = 0
             route.ask_load = route.tell_load = None
             if link is not None:
                 link.routes[route] = None
@@ -237,27 +241,27 @@ class Routes:
             return owner or kinds.owner(route.kind, route.key, None)
         if not self.has_registry or not is_spawned(route.key):  # on a client, or for a node-to-node call
             return self.host.kinds.owner(route.kind, route.key, route.node)
-        return self.locations.of(route.kind.name, route.key, route.node)
+        return self.locations.node_of(route.kind.name, route.key, route.node)
 
-    def found(self, type_name: str, key: Any) -> None:
+    def location_changed(self, type_name: str, key: Any) -> None:
         """Invalidate the routes to a spawned actor whose location was found or may have changed."""
         for route in self._spawned.get((type_name, key), ()):
             route.version = -1
             if route.waiting:
                 self._resolve_or_fail(route)
 
-    def drained(self, route: Route, former: Link) -> None:
+    def drained(self, route: Route, former: PeerLink) -> None:
         """Let a route leave the link on which `Locator.keeps` has kept it."""
         if route.link is former:
-            route.held, route.version = max(route.held - 1, 0), -1
+            route.blockers, route.version = max(route.blockers - 1, 0), -1
             self._resolve_or_fail(route)
 
-    def lost(self, type_name: str, key: Any) -> list[Route]:
+    def unresolved(self, type_name: str, key: Any) -> list[Route]:
         """Return the unresolved routes to a spawned actor."""
         nowhere = self.locator.nowhere
         return [route for route in self._spawned.get((type_name, key), ()) if route.link is nowhere]
 
-    def end(self, route: Route, error: CallError) -> None:
+    def fail_queued(self, route: Route, error: CallError) -> None:
         """Fail the messages queued for a spawned actor. Tells to a stopped actor become dead letters."""
         waiting, route.waiting = route.waiting, NOTHING
         route.version = -1
@@ -280,7 +284,7 @@ class Routes:
         for route in self._queued():
             self._resolve_or_fail(route)
 
-    def _queued(self, link: Link | None = None) -> list[Route]:
+    def _queued(self, link: PeerLink | None = None) -> list[Route]:
         """Return the routes that have queued messages: all, or those of one link."""
         self._queueing = {route: None for route in self._queueing if route.waiting}
         return [route for route in self._queueing if link is None or route.link is link]
@@ -337,7 +341,7 @@ class Routes:
 
     def forget(self, route: Route) -> bool:
         """Drop a route unless it is still sending, and return whether it was dropped. Refs then resolve again."""
-        if route.waiting or route.held:
+        if route.waiting or route.blockers:
             return False
         self._queueing.pop(route, None)
         name = (route.kind.name, route.key, route.node)
@@ -368,7 +372,7 @@ class Routes:
                 seen.add(number)
                 in_use.add(call.route)
             for route in batch:
-                if now - route.used >= IDLE and route not in in_use:
+                if now - route.last_used >= IDLE and route not in in_use:
                     self.forget(route)
             yield CHECK * len(batch)
 
@@ -400,25 +404,25 @@ class Routes:
                 link.connect_soon()
             return
         if link is not None and route.kind.name == SYSTEM:  # node calls enter no mailbox, and nobody grants for them
-            while waiting and not (route.held or link.is_congested):
+            while waiting and not (route.blockers or link.is_congested):
                 self._send_one(route, waiting.popleft())
             return
         if link is not None and (link.is_silent or self._waits_for_ping(route, link)):
             return
-        if route.kept:
+        if route.hidden_credit:
             assert link is not None
             if link.is_held:
                 self._flush_nested(route, latest)
                 self._lend(route, link)
             else:  # the link is free again, or the actor is overloaded and the queued messages have passed admission
-                route.credit, route.kept = route.kept, 0
+                route.credit, route.hidden_credit = route.hidden_credit, 0
                 link.open_routes[route] = None
                 self._send_waiting(route, link)
-                self._credit(route, route.credit + route.kept)
+                self._credit(route, route.credit + route.hidden_credit)
             return
         self._send_waiting(route, link)
 
-    def _waits_for_ping(self, route: Route, link: Link) -> bool:
+    def _waits_for_ping(self, route: Route, link: PeerLink) -> bool:
         """Ping a quiet peer if the route's next message is an ask, and return whether the route must wait.
 
         A tell only waits behind an ask, because its sender does not expect to wait for a peer whose loop is blocked.
@@ -431,16 +435,16 @@ class Routes:
         may_hold_ask = link.is_pinged and len(waiting) > 1  # behind tells whose own ask was given up
         if not (waiting and (waiting[0].number or may_hold_ask) and link.ping()):
             return False
-        route.credit, route.kept = 0, route.credit + route.kept  # no later message may overtake it
+        route.credit, route.hidden_credit = 0, route.credit + route.hidden_credit  # no later message may overtake it
         return True
 
-    def _send_waiting(self, route: Route, link: Link | None) -> None:
+    def _send_waiting(self, route: Route, link: PeerLink | None) -> None:
         """Send queued messages until the credit runs out or a large message blocks the route."""
         waiting = route.waiting
         calls = self._calls
         ask_load = route.ask_load
         refused = 0
-        while waiting and (link is None or (route.credit > 0 and not route.held)):
+        while waiting and (link is None or (route.credit > 0 and not route.blockers)):
             outbound = waiting.popleft()
             call = calls.get(outbound.number)
             if (
@@ -456,18 +460,18 @@ class Routes:
 
     def _flush_nested(self, route: Route, latest: OutboundMessage | None) -> None:
         """Send the queued messages of running turns, which are exempt from link backpressure."""
-        if latest is not None and latest.is_nested and not route.has_nested and not route.held:
+        if latest is not None and latest.is_nested and not route.has_nested and not route.blockers:
             self._send_on_credit(route, route.waiting.pop())  # the only one: no search of a long queue
-        while route.has_nested and route.kept > 0 and not route.held:
+        while route.has_nested and route.hidden_credit > 0 and not route.blockers:
             if route.waiting and route.waiting[0].is_nested:
                 self._send_on_credit(route, route.waiting.popleft())
             else:
                 route.put_nested_first()
 
-    def _lend(self, route: Route, link: Link) -> None:
+    def _lend(self, route: Route, link: PeerLink) -> None:
         """Send the trickle of messages that an actor may receive under link backpressure. Large messages wait."""
         waiting = route.waiting
-        while waiting and route.kept > 0 and not route.held:
+        while waiting and route.hidden_credit > 0 and not route.blockers:
             outbound = waiting[0]
             size = outbound.size
             if self._is_awaited(outbound) and (outbound.is_large or not link.trickle.admits(route, size)):
@@ -485,8 +489,8 @@ class Routes:
         """Send a dequeued message; return whether it used credit. Sending can start a hold, which hides the credit."""
         if not self._send_one(route, outbound):
             return False
-        if route.kept:
-            route.kept -= 1
+        if route.hidden_credit:
+            route.hidden_credit -= 1
         else:
             route.credit -= 1
         return True
@@ -518,13 +522,13 @@ class Routes:
             return False
         self._mark_sent(outbound, link)
         if outbound.is_large:
-            route.held += 1
+            route.blockers += 1
             link.send_bulk(outbound, route, may_be_held=not outbound.is_nested and route.kind.name != SYSTEM)
         else:
             link.send(outbound.message, outbound.frame)
         return True
 
-    def _mark_sent(self, outbound: OutboundMessage, link: Link | None) -> None:
+    def _mark_sent(self, outbound: OutboundMessage, link: PeerLink | None) -> None:
         outbound.is_sent = True
         if (call := self._calls.get(outbound.number)) is not None:
             call.link = link
@@ -541,26 +545,26 @@ class Routes:
         if link is None:
             return
         if route.ask_load is not None or link.is_held or link.is_silent or not link.is_up:
-            route.credit, route.kept = 0, credit
+            route.credit, route.hidden_credit = 0, credit
         else:
-            route.credit, route.kept = credit, 0
+            route.credit, route.hidden_credit = credit, 0
             link.open_routes[route] = None
 
-    def hold(self, link: Link) -> None:
+    def hold(self, link: PeerLink) -> None:
         """Queue new messages to a peer, because its mailboxes or the connection's send buffer are full.
 
         Messages from running turns (see `flow.in_flight`) and a trickle of others (see `flow.trickle`) are still sent.
         """
         for route in link.open_routes:
-            route.credit, route.kept = 0, route.credit + route.kept
+            route.credit, route.hidden_credit = 0, route.credit + route.hidden_credit
         link.open_routes.clear()
 
-    def release(self, link: Link) -> None:
+    def release(self, link: PeerLink) -> None:
         """Send what a link now takes of its queued messages: it is connected, or its backpressure has eased."""
         for route in self._queued(link):
             self._flush(route)
 
-    def renew_credit(self, link: Link) -> None:
+    def renew_credit(self, link: PeerLink) -> None:
         """Give a link's routes whole windows, because it has dropped messages that the peer will never grant."""
         for route in link.routes:
             self._credit(route, wire.WINDOW)
@@ -568,14 +572,14 @@ class Routes:
 
     # ---- overloaded actors ---------------------------------------------------------------------
 
-    def slow(self, slow: Collection[Call], now: float) -> None:
+    def slow(self, slow: Collection[OutstandingCall], now: float) -> None:
         """Start the load estimates of the actors that have slow or expired calls."""
         new: set[Route] = set()
         for call in slow:
             route = call.route
             if route.ask_load is None and route.link is not None and _is_counted(call):
                 route.ask_load = RemoteLoad(route.name, call.deadline)
-                self._credit(route, route.credit + route.kept)  # forces new messages through `send`
+                self._credit(route, route.credit + route.hidden_credit)  # forces new messages through `send`
                 new.add(route)
         if new:
             for call in self._calls.values():
@@ -613,7 +617,7 @@ class Routes:
         now = monotonic()
         if ask_load.is_over(now):
             route.ask_load = None
-            self._credit(route, route.credit + route.kept)
+            self._credit(route, route.credit + route.hidden_credit)
             return True
         if call is None or not _is_counted(call):
             return True
@@ -622,7 +626,9 @@ class Routes:
         ask_load.count(call, call.message.name, call.deadline, now)
         return True
 
-    def _in_time(self, route: Route, ask_load: RemoteLoad, outbound: OutboundMessage, call: Call, behind: int) -> bool:
+    def _in_time(
+        self, route: Route, ask_load: RemoteLoad, outbound: OutboundMessage, call: OutstandingCall, behind: int
+    ) -> bool:
         """Return whether a call can meet its deadline, and fail it if not.
 
         `behind` counted calls are not ahead of it.
@@ -639,38 +645,38 @@ class Routes:
         self._refuse(outbound, early(not_in_time(route, call.message, ahead, wait, left, self._node_id), left))
         return False
 
-    def bulk_sent(self, route: Route, link: Link) -> None:
+    def bulk_sent(self, route: Route, link: PeerLink) -> None:
         """Send the messages that were queued behind a large message."""
-        if route.link is link and route.held:
-            route.held -= 1
+        if route.link is link and route.blockers:
+            route.blockers -= 1
             self._flush(route)
 
-    def granted(self, kind_name: str, key: Any, node: str | None, link: Link, count: int) -> None:
+    def granted(self, kind_name: str, key: Any, node: str | None, link: PeerLink, count: int) -> None:
         """Add credit for `count` messages to an actor's route. `node` is the node of a spawned actor."""
         if node is not None and self.has_registry:
             routes = [route for route in self._spawned.get((kind_name, key), ()) if route.link is link]
-            route = min(routes, key=lambda route: route.credit + route.kept, default=None)
+            route = min(routes, key=lambda route: route.credit + route.hidden_credit, default=None)
         else:
             route = self._routes.get((kind_name, key, node))
         if route is not None and route.link is link:
             if link.is_held:
                 link.trickle.repay(route, count)
-            self._credit(route, min(route.credit + route.kept + count, wire.WINDOW))
+            self._credit(route, min(route.credit + route.hidden_credit + count, wire.WINDOW))
             if route.waiting:
                 self._flush(route)
 
     # ---- connection changes --------------------------------------------------------------------
 
-    def link_down(self, link: Link, why: str) -> None:
+    def link_down(self, link: PeerLink, why: str) -> None:
         """Resend or fail the calls that were pending on a closed connection.
 
         Many asks fail in slices. Resends and streams cannot wait: later messages or items would overtake them.
         """
         for route in link.routes:
-            route.credit, route.kept, route.held = 0, wire.WINDOW, 0
+            route.credit, route.hidden_credit, route.blockers = 0, wire.WINDOW, 0
         link.open_routes.clear()
-        again: list[Call] = []
-        later: list[Call] = []
+        again: list[OutstandingCall] = []
+        later: list[OutstandingCall] = []
         failed = 0
         may_be_rerouted = link.is_silent and link.peer not in self.host.kinds.members
         for call in list(self._calls.values()):
@@ -682,7 +688,7 @@ class Routes:
                 self._target_gone(call.number, call, link.peer)
             elif link.is_unheard and getattr(call, "is_forwarded", False):
                 continue  # the peer keeps its reply for the next connection
-            elif failed >= TASKS_PER_SLICE and type(call) is Call:
+            elif failed >= TASKS_PER_SLICE and type(call) is OutstandingCall:
                 later.append(call)
             else:
                 failed += 1
@@ -693,14 +699,14 @@ class Routes:
         if self._queued(link):
             link.connect_soon()
 
-    def _lose_each(self, calls: list[Call], link: Link, why: str) -> Job:
+    def _lose_each(self, calls: list[OutstandingCall], link: PeerLink, why: str) -> Job:
         """Fail the asks of a closed connection, except those that have ended or were rerouted meanwhile."""
         for call in consume(calls):
             if self._calls.get(call.number) is call and call.link is link and not call.is_waiting:
                 self._lose(call.number, call, link.peer, why)
             yield TASK
 
-    def _lose(self, number: int, call: Call, node: str, why: str) -> None:
+    def _lose(self, number: int, call: OutstandingCall, node: str, why: str) -> None:
         """Fail a call that may or may not have run."""
         del self._calls[number]
         call.fail(
@@ -714,13 +720,13 @@ class Routes:
             )
         )
 
-    def peer_gone(self, link: Link) -> None:
+    def peer_gone(self, link: PeerLink) -> None:
         """Resend or fail the calls that were forwarded to a removed member that was not connected."""
         for number, call in list(self._calls.items()):
             if call.link is link and not call.is_waiting:
                 self._target_gone(number, call, link.peer)
 
-    def _target_gone(self, number: int, call: Call, node: str) -> None:
+    def _target_gone(self, number: int, call: OutstandingCall, node: str) -> None:
         """Resend a call that was forwarded to a removed node if that is safe.
 
         Otherwise fail it after `REROUTE_TIMEOUT` seconds, unless the forwarding node has rerouted it.
@@ -736,7 +742,7 @@ class Routes:
 
         self.loop.call_later(REROUTE_TIMEOUT, lose)
 
-    def _resend(self, calls: list[Call], *, is_ahead: bool) -> None:
+    def _resend(self, calls: list[OutstandingCall], *, is_ahead: bool) -> None:
         """Resend calls, to the same owner once it reconnects or to the next owner; ahead of queued messages or not.
 
         A call whose time has run out is left to expire.
@@ -805,10 +811,10 @@ class Routes:
                 member = self.host.kinds.members[node]
                 route = call.route
                 self.locations.learn(route.kind.name, route.key, member.identity)
-                self.found(route.kind.name, route.key)
+                self.location_changed(route.kind.name, route.key)
                 self._resolve_or_fail(route)  # now, so that the former node has drained before the next message
 
-    def lost_in_move(self, call: Call) -> None:
+    def lost_in_move(self, call: OutstandingCall) -> None:
         """Resend a forwarded call that no member holds if that is safe, and otherwise fail it."""
         if may_run_again(call):
             self._resend([call], is_ahead=False)

@@ -21,7 +21,7 @@ from ringcast.errors import NOT_SENT, CallError, NodeStopped, RingcastError
 from ...actors.actor import Actor, actor_type
 from ..activation.context.activation_context import cell_of
 from ..flow.wakeup import Signal
-from ..routing.node_calls import Again
+from ..routing.node_calls import TryAgain
 from ..transport import rpc
 from .catalog import built_in_class
 from .roll_call import MemberState, Rules
@@ -132,13 +132,13 @@ class Owner(Actor, Generic[R], name="ringcast:Owner", idle_after=None):
             self._act()
 
     async def _call(self, node: str, request: rpc.Request[list[Any] | None]) -> list[Any]:
-        async def attempt() -> list[Any] | Again:
+        async def attempt() -> list[Any] | TryAgain:
             with contextlib.suppress(RingcastError):
                 if (reply := await self._shared.call(node, type(self._service), request)) is not None:
                     return reply
             if all(member.id != node for member in self._shared.members):  # the node turned out to be limited
                 self._follow_view()
-            return Again()
+            return TryAgain()
 
         return await self._shared.system.repeat(attempt, RETRY, wait=asyncio.sleep)
 

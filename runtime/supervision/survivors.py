@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 
 from ...actors.ref import SPAWNED
 from ..registry.claim_ids import parent_activation_of
-from ..routing.node_calls import Again, NodeCalls
+from ..routing.node_calls import NodeCalls, TryAgain
 from ..transport import rpc
 from .spawn_state import require_spawn_state
 
@@ -118,9 +118,9 @@ class SurvivorRepair:
             cell.retire("leaving")  # as in a move, so that its messages and watchers follow the name
 
 
-async def _restart_supervisor(cell: Cell) -> Again | None:
+async def _restart_supervisor(cell: Cell) -> TryAgain | None:
     """Fail a supervisor, so that its restart creates the missing children. Ask for a retry while it is starting."""
     if cell.actor is None or require_spawn_state(cell).is_declaring:
-        return Again()
+        return TryAgain()
     cell.fail(RecordsLost(f"{cell.name} restarts, because all nodes that knew its tree were lost at once"))
     return None

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.delays import delays
 from ringcast.errors import CallError, NotAllowed
 
-from ..routing.node_calls import Again, NodeCalls
+from ..routing.node_calls import NodeCalls, TryAgain
 from ..transport import rpc
 
 if TYPE_CHECKING:
@@ -119,15 +119,15 @@ class Channels:
             self._host.log.error("a message about tasks could not be handled", peer=node, kind=kind, exc_info=error)
 
     async def _send_all(self, node: str, channel: Channel) -> None:
-        async def send_piece() -> bool | Again:
+        async def send_piece() -> bool | TryAgain:
             piece = bytes(memoryview(channel.outbox)[: channel.piece_bytes])
             request = rpc.DELIVER_PIECE(self._host.node_id, channel.session, channel.sent, piece)
             try:
                 if await self._calls.call(node, request) is not True:
-                    return Again()
+                    return TryAgain()
             except Exception as error:
                 is_refused = type(error) in (CallError, NotAllowed)  # by an older release, or a limited node
-                return False if is_refused and not channel.sent else Again()
+                return False if is_refused and not channel.sent else TryAgain()
             del channel.outbox[: len(piece)]
             channel.sent += len(piece)
             channel.advanced.set()

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import NOT_SENT, CodecError, MailboxFull, NotAllowed
 
-from ..links.link import Link
-from ..links.revocation import PAUSE, refusal
+from ..links.link import PeerLink
+from ..links.revocation import PAUSE, reauthorize
 from ..transport import rpc
 from .api import Tasks
 from .dispatcher import Dispatcher
@@ -23,9 +23,9 @@ from .options import declaration_of, declared
 if TYPE_CHECKING:
     from ...security.identity import Identity
     from ..config import NodeConfig
-    from ..links.authorization import Guard
-    from ..links.calls import Call
-    from ..links.sealed_calls import Seals
+    from ..links.authorization import AuthorizationGuard
+    from ..links.calls import OutstandingCall
+    from ..links.sealed_calls import SealedCodec
     from ..routing.node_calls import NodeCalls
 
 TASK_KEY = "ringcast:task"
@@ -51,18 +51,23 @@ class ExposedTasks:
     """The exposed tasks of one node."""
 
     def __init__(
-        self, dispatcher: Callable[[], Dispatcher], calls: NodeCalls, guard: Guard, seals: Seals, config: NodeConfig
+        self,
+        dispatcher: Callable[[], Dispatcher],
+        calls: NodeCalls,
+        guard: AuthorizationGuard,
+        seals: SealedCodec,
+        config: NodeConfig,
     ) -> None:
         """Register the RPC methods for limited nodes. `dispatcher` must refuse if this node is limited itself."""
         self._tasks = Tasks(dispatcher, {"keep": False})
         self._guard, self._seals, self._config = guard, seals, config
-        self._pending: dict[Link, dict[int, asyncio.Task[Any]]] = {}
+        self._pending: dict[PeerLink, dict[int, asyncio.Task[Any]]] = {}
         self._bytes = 0
         calls.serve_limited(rpc.RUN_TASK, self._run)
         calls.serve_limited(rpc.CANCEL_TASK, self._cancel)
         guard.open_rpc_methods.update((rpc.RUN_TASK.name, rpc.CANCEL_TASK.name))
 
-    def run_for_client(self, call: Call, caller: Identity, name: str, sealed: bytes) -> None:
+    def run_for_client(self, call: OutstandingCall, caller: Identity, name: str, sealed: bytes) -> None:
         """Run a task for a call that the guard has allowed. The task is cancelled if the call ends first."""
 
         def on_done(task: asyncio.Task[Any]) -> None:
@@ -75,7 +80,7 @@ class ExposedTasks:
             task = self._submit(name, sealed)
         except Exception as error:
             if isinstance(error, NotAllowed):
-                self._guard.note_refusal(caller, error)
+                self._guard.record_refusal(caller, error)
             call.fail(error)
         else:
             task.add_done_callback(on_done)
@@ -90,19 +95,19 @@ class ExposedTasks:
 
     async def _run(self, link: object, number: object, name: object, sealed: object) -> bytes | None:
         """Run a task for a limited node, whose link the guard has inserted. Return None if it is not exposed here."""
-        if not (isinstance(link, Link) and type(number) is int and type(name) is str and type(sealed) is bytes):
+        if not (isinstance(link, PeerLink) and type(number) is int and type(name) is str and type(sealed) is bytes):
             raise CodecError("malformed request to run a task")
         caller, connection, config = link.identity, link.connection, self._config
         if caller is None:
             return None
         if exposed(name) is None:
-            self._guard.note_refusal(caller, not_exposed(name, f"node {link.node_id}"))
+            self._guard.record_refusal(caller, not_exposed(name, f"node {link.node_id}"))
             return None
         module, _, function = name.partition(":")
         try:
             self._guard.check(caller, module, TASK_KEY, function)
         except NotAllowed as refused:
-            self._guard.note_refusal(caller, refused)
+            self._guard.record_refusal(caller, refused)
             raise
         pending = self._pending.get(link, {})
         if number in pending or len(pending) >= config.client_calls or self._bytes > config.in_flight_bytes:
@@ -112,7 +117,7 @@ class ExposedTasks:
         self._bytes += len(sealed)
         try:
             while link.connection is connection and not (await asyncio.wait([task], timeout=PAUSE))[0]:
-                if (error := refusal(self._guard, caller, module, TASK_KEY, function)) is not None:
+                if (error := reauthorize(self._guard, caller, module, TASK_KEY, function)) is not None:
                     raise error
             return self._seals.seal(task.result()) if task.done() and not task.cancelled() else None
         finally:
@@ -122,6 +127,6 @@ class ExposedTasks:
             if not pending:
                 del self._pending[link]
 
-    async def _cancel(self, link: Link, number: int) -> None:
+    async def _cancel(self, link: PeerLink, number: int) -> None:
         if (task := self._pending.get(link, {}).get(number)) is not None:
             task.cancel()

@@ -25,7 +25,7 @@ from ringcast.runtime.clients import call_frame
 from ringcast.runtime.codec.bounds import Bounds
 from ringcast.runtime.codec.codec import MEMBERS, Codec
 from ringcast.runtime.codec.decoded_size import weigh
-from ringcast.runtime.links.sealed_calls import Seals
+from ringcast.runtime.links.sealed_calls import SealedCodec
 from ringcast.runtime.node import control
 from ringcast.runtime.transport.connection import Connection
 from ringcast.runtime.transport.frames import HEAD, PIECE_BIT, PIECE_HEAD, hello_of
@@ -195,8 +195,8 @@ def client_arguments(data: bytes) -> None:
 
 
 @functools.cache
-def _seals() -> Seals:
-    return Seals(_codec(True), "me", CLUSTER, has_tracebacks=False)
+def _seals() -> SealedCodec:
+    return SealedCodec(_codec(True), "me", CLUSTER, has_tracebacks=False)
 
 
 # ---- a node without sockets ------------------------------------------------------------------------------
@@ -233,7 +233,7 @@ class Bench:
         connection.connection_made(Wire())
         link.up(connection, node._parts.codec, 1 << 20)
         connection.data_received(defined())
-        assert link.is_up, link.trouble
+        assert link.is_up, link.down_reason
         for start in range(0, len(data), 1000):
             if link.is_up:
                 connection.data_received(data[start : start + 1000])

@@ -308,7 +308,7 @@ async def dial_for_an_actor(secret: Secret, victim: Node, other: Node) -> Attemp
         link.connect_soon()
         async with asyncio.timeout(WAIT_LIMIT):  # the call's error can name the reason only after a dial has failed
             await impostor.dialled.wait()
-            while link.trouble == _REDIAL:  # noqa: ASYNC110
+            while link.down_reason == _REDIAL:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
         refused, words = False, "the call was answered"
         try:

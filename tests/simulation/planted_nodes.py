@@ -25,11 +25,11 @@ from ringcast.runtime.activation import cell as cells
 from ringcast.runtime.activation.cell import Cell
 from ringcast.runtime.activation.placement import ownership
 from ringcast.runtime.activation.placement.ownership import PartitionOwnership
-from ringcast.runtime.links.link import Link
+from ringcast.runtime.links.link import PeerLink
 from ringcast.runtime.registry.messages import Digests, InSync
 from ringcast.runtime.registry.replicas import Replica, ReplicaEffect, Replicas, Send
 from ringcast.runtime.routing import local_replies
-from ringcast.runtime.routing.incoming import Incoming
+from ringcast.runtime.routing.incoming import IncomingMessages
 from ringcast.runtime.simulation.disk import VirtualFolder
 
 Patch = pytest.MonkeyPatch
@@ -43,22 +43,22 @@ def no_lease_check(patch: Patch) -> None:
 
 def gate_before_batching(patch: Patch) -> None:
     """The gate is checked when a turn ends, but not when its effects are written."""
-    reply: Any = Link.reply
+    reply: Any = PeerLink.reply
 
-    def reply_if_open(self: Link, number: int, value: Any) -> None:
+    def reply_if_open(self: PeerLink, number: int, value: Any) -> None:
         if self.gate.is_open:
             reply(self, number, value)
         else:
             self.fail(number, self.lease_watch.suppressed())
 
-    def flush(self: Link) -> None:
+    def flush(self: PeerLink) -> None:
         out, self._out = self._out, []
         controls, self._controls = self._controls, 0
         if out and self.connection is not None:
             self.connection.write(out, len(out) > controls)
 
-    patch.setattr(Link, "reply", reply_if_open)
-    patch.setattr(Link, "flush", flush)
+    patch.setattr(PeerLink, "reply", reply_if_open)
+    patch.setattr(PeerLink, "flush", flush)
 
 
 def no_drain_barrier(patch: Patch) -> None:
@@ -90,14 +90,14 @@ def unlocked_partition(patch: Patch) -> None:
 
 def stale_forward(patch: Patch) -> None:
     """A message is forwarded under a view that is older than its sender's."""
-    place: Any = Incoming._place
+    place: Any = IncomingMessages._place
 
     def place_at_once(
-        self: Incoming, link: Any, kind: Any, key: Any, envelope: Any, version: int, hops: int, once: Any
+        self: IncomingMessages, link: Any, kind: Any, key: Any, envelope: Any, version: int, hops: int, once: Any
     ) -> None:
         place(self, link, kind, key, envelope, 0, hops, once)
 
-    patch.setattr(Incoming, "_place", place_at_once)
+    patch.setattr(IncomingMessages, "_place", place_at_once)
 
 
 def forgotten_fsync(patch: Patch) -> None:

@@ -26,7 +26,7 @@ from ringcast import (
     tell,
     using,
 )
-from ringcast.runtime.links.peers import Peers
+from ringcast.runtime.links.peers import PeerConnections
 from ringcast.testing import Cluster, Quality, cluster, run, simulated
 
 KEYS = range(12)
@@ -238,16 +238,16 @@ async def test_a_full_mailbox_is_reported_as_such_while_a_ping_is_under_way() ->
 async def test_no_call_is_written_to_a_connection_that_its_dialler_has_given_up(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    on_hello, hellos = Peers._on_hello, list[object]()
+    on_hello, hellos = PeerConnections._on_hello, list[object]()
 
-    def read_late(peers: Peers, connection: Any, hello: Any) -> None:
+    def read_late(peers: PeerConnections, connection: Any, hello: Any) -> None:
         hellos.append(asyncio.get_running_loop().call_later(0.5, on_hello, peers, connection, hello))
 
     async with cluster(2, **STORE) as c:
         dialler, slow = sorted((0, 1), key=lambda number: c.node(number).id)
         await c.reset(0, 1)
         await asyncio.sleep(0.01)
-        monkeypatch.setattr(Peers, "_on_hello", read_late)
+        monkeypatch.setattr(PeerConnections, "_on_hello", read_late)
         lost = asyncio.ensure_future(c.node(dialler).ref(Note, keys_of(c, slow)[0]).all())
         await c.until(lambda: bool(hellos), 1, "a hello arrives")
         note = c.node(slow).ref(Note, keys_of(c, dialler)[0])

@@ -10,8 +10,8 @@ from unittest import mock
 
 from ringcast import Actor, Node
 from ringcast.actors.actor import actor_type
-from ringcast.runtime.links.calls import Call, OutboundMessage
-from ringcast.runtime.links.link import Link
+from ringcast.runtime.links.calls import OutboundMessage, OutstandingCall
+from ringcast.runtime.links.link import PeerLink
 from ringcast.runtime.routing import routes
 from ringcast.runtime.stores import MemoryStore
 from ringcast.runtime.stores.sql_views import JSON_ITEM
@@ -37,9 +37,9 @@ def _first_argument(sent: OutboundMessage | bytes) -> Any:
 
 @contextlib.contextmanager
 def probes() -> Generator[None]:
-    queue_again, refuse, read_rows = vars(routes)["queue_again"], Link.refuse, MemoryStore.read_rows
+    queue_again, refuse, read_rows = vars(routes)["queue_again"], PeerLink.refuse, MemoryStore.read_rows
 
-    def note_repetition(call: Call, *, is_ahead: bool) -> None:
+    def note_repetition(call: OutstandingCall, *, is_ahead: bool) -> None:
         if call.message.name in _REPEATED and (sent := call.outbound) is not None:
             party = record.cluster.here()
             recorded = record.calls.get(_first_argument(sent))
@@ -47,7 +47,7 @@ def probes() -> Generator[None]:
                 recorded.repetitions.append((party.node.id if isinstance(party, ClusterNode) else "", call.number))
         queue_again(call, is_ahead=is_ahead)
 
-    def note_refusal(link: Link, number: int, error: list[Any]) -> None:
+    def note_refusal(link: PeerLink, number: int, error: list[Any]) -> None:
         record.refusals.setdefault((link.peer, number), record.now)
         refuse(link, number, error)
 
@@ -57,7 +57,7 @@ def probes() -> Generator[None]:
 
     with (
         mock.patch.object(routes, "queue_again", note_repetition),
-        mock.patch.object(Link, "refuse", note_refusal),
+        mock.patch.object(PeerLink, "refuse", note_refusal),
         mock.patch.object(MemoryStore, "read_rows", note_reads),
     ):
         yield

@@ -205,7 +205,7 @@ class _Exchange:
         await self._reauthorize(who, actor)
 
     async def _reauthorize(self, who: Any, actor: ActorName) -> None:
-        """Ask the gateway's hook about a call that is under way. The nodes' own hooks have their `Review`."""
+        """Ask the gateway's hook about a call that is under way. The nodes' own hooks have their `Reauthorizer`."""
         assert self._invocation is not None
         if not self._app.access.asks_again:
             return

@@ -11,7 +11,7 @@ from typing import Any
 from ....actors.messages import TIMEOUT_MAX
 from ....actors.verbs import tell, using
 from ...clients.client import Client
-from ...links.calls import Call
+from ...links.calls import OutstandingCall
 from ...routing.router import Router
 from ...routing.streams import StreamReader
 from .disconnects import abandon_once_sent
@@ -57,7 +57,7 @@ class ClientBackend:
         method, args, kwargs = self._method(invocation), invocation.args, invocation.kwargs
         return await (tell(method, *args, **kwargs) if invocation.is_told else method(*args, **kwargs))
 
-    def begin(self, invocation: Invocation) -> tuple[Router, Call]:
+    def begin(self, invocation: Invocation) -> tuple[Router, OutstandingCall]:
         """See `Backend.begin`. A node withdraws the asks of a client that has gone, unless they have a key."""
         ref: Any = self._client.ref(invocation.cls, invocation.key)
         ref = using(ref, timeout=invocation.timeout, idempotency_key=invocation.idempotency_key or uuid.uuid4().hex)

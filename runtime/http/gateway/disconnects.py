@@ -9,7 +9,7 @@ from typing import Any
 from starlette.requests import ClientDisconnect
 from starlette.types import Receive
 
-from ...links.calls import Call
+from ...links.calls import OutstandingCall
 from ...routing.router import Router
 
 GRACE = 1.0
@@ -40,7 +40,7 @@ async def until_disconnected(call: Awaitable[Any], receive: Receive) -> Any:
         raise
 
 
-def abandon_once_sent(router: Router, call: Call) -> None:
+def abandon_once_sent(router: Router, call: OutstandingCall) -> None:
     """Stop waiting for the reply to a call. One that has not left this process yet is sent first, or times out."""
     if call.done():
         if not call.cancelled():

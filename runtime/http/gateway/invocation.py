@@ -11,7 +11,7 @@ from typing import Any, Protocol
 
 from ....actors.messages import TIMEOUT_MAX, Message
 from ....actors.run_operations import split_operation
-from ...links.calls import Call
+from ...links.calls import OutstandingCall
 from ...routing.router import Router
 from ...routing.streams import StreamReader
 from .endpoints import Endpoint
@@ -102,7 +102,7 @@ class Backend(Protocol):
     async def call(self, invocation: Invocation) -> Any:
         """Return the reply to an ask, or None once a tell has been accepted."""
 
-    def begin(self, invocation: Invocation) -> tuple[Router, Call]:
+    def begin(self, invocation: Invocation) -> tuple[Router, OutstandingCall]:
         """Send an ask that stays in its mailbox if this process ends. Return the pending call, with its router."""
         ...
 

@@ -23,8 +23,8 @@ from ....security.identity import CLIENT, HTTP_SIGNER, Identity
 from ...clients.gateway import Gateway
 from ...codec.decoded_size import PART, weigh_slowly
 from ...config import NodeConfig
-from ...links.calls import SCALARS, Call, OutboundMessage
-from ...links.sealed_calls import PASSING, packed_caller
+from ...links.calls import SCALARS, OutboundMessage, OutstandingCall
+from ...links.sealed_calls import CLIENT_CALL, packed_caller
 from ...routing.router import Router
 from ...routing.streams import StreamReader
 from ...transport.frames import FOR_CLIENT
@@ -70,7 +70,7 @@ class NodeBackend:
         call, limit = self._send(parts, invocation, parts.host.kinds.ref(invocation.cls, invocation.key), None)
         try:
             if invocation.is_told and not call.receipt.done():
-                await parts.router.deadlines.accepted(call.receipt, call.route, call.message, limit)
+                await parts.router.deadlines.wait_until_accepted(call.receipt, call.route, call.message, limit)
             if invocation.asks_workflow:
                 return await asyncio.shield(call)
             if not invocation.is_told or not call.receipt.is_accepted:
@@ -86,7 +86,7 @@ class NodeBackend:
         call.add_done_callback(partial(_record_loss, parts))
         return None
 
-    def begin(self, invocation: Invocation) -> tuple[Router, Call]:
+    def begin(self, invocation: Invocation) -> tuple[Router, OutstandingCall]:
         """See `Backend.begin`."""
         parts = self._parts()
         call, _ = self._send(parts, invocation, parts.host.kinds.ref(invocation.cls, invocation.key), None)
@@ -111,7 +111,7 @@ class NodeBackend:
         parts.guard.check(caller, message.class_name, invocation.key, message.name)
         if self._calls >= parts.config.client_calls or self._bytes >= parts.config.in_flight_bytes:
             raise MailboxFull("the HTTP gateway has too many calls in progress", certainty=NOT_SENT)
-        route = router.aim(ref, message)
+        route = router.route_for(ref, message)
         parts.route_used(route)
         sealed = _sealed(parts, invocation)
         limit = invocation.timeout or message.options.timeout or router.ask_timeout
@@ -136,7 +136,7 @@ class NodeBackend:
             parts.incoming.for_client(None, head)
         else:
             number, taken = (0, call.receipt) if is_told else (call.number, None)  # routes confirm unnumbered messages
-            call.outbound = outbound = OutboundMessage(PASSING, number, *parts.codec.pack_parts(head), taken)
+            call.outbound = outbound = OutboundMessage(CLIENT_CALL, number, *parts.codec.pack_parts(head), taken)
             outbound.limit = limit
             router.routes.send(route, outbound)
         router.deadlines.watch()

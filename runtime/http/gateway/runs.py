@@ -35,7 +35,7 @@ from ....actors.run_handle import ID_MAX, RunEvent, RunHandle
 from ....actors.run_operations import operation_name
 from ...durable.turn.stored_errors import is_final, why_unstored
 from ...durable.workflows.history.keys import FOR_HTTP_USER
-from ...links.calls import Call
+from ...links.calls import OutstandingCall
 from ...routing.router import Router
 from .invocation import Backend, Invocation
 from .json_types import JsonType
@@ -92,7 +92,7 @@ def _may_be_told(error: BaseException | None) -> bool:
     return isinstance(error, Unreachable) and "has no message" in str(error)
 
 
-def _after_late_start(backend: Backend, tell: Invocation, router: Router, call: Call) -> None:
+def _after_late_start(backend: Backend, tell: Invocation, router: Router, call: OutstandingCall) -> None:
     """Tell the message of a start that has failed after its 202, or record it as a dead letter."""
 
     def record(error: BaseException) -> None:

@@ -9,11 +9,11 @@ from ringcast.errors import CodecError
 
 from ...codec.codec import Codec
 from ...codec.exceptions import error_from_wire
-from ...links.calls import Call, Reader, unencodable
+from ...links.calls import OutstandingCall, StreamConsumer, unencodable_reply
 from ...routing.router import Router
 
 
-class UserCall(Call):
+class UserCall(OutstandingCall):
     """An ask, tell or stream. It completes when the handler ends, also for a tell or a stream."""
 
     __slots__ = ("_codec", "_is_told", "_router", "receipt", "stream")
@@ -25,12 +25,12 @@ class UserCall(Call):
         self._router, self._codec, self._is_told = router, codec, is_told
         self.receipt = _Receipt(loop=router.loop)
         self.receipt.router, self.receipt.number = router, self.number
-        self.stream: Reader | None = None
+        self.stream: StreamConsumer | None = None
         self.outbound = None
 
     @property
     def is_told(self) -> bool:
-        """See `Call.is_told`."""
+        """See `OutstandingCall.is_told`."""
         return self._is_told
 
     @property
@@ -57,7 +57,7 @@ class UserCall(Call):
         if self.stream is not None:
             self.stream.fail(error)
 
-    def reader(self) -> Reader | None:
+    def reader(self) -> StreamConsumer | None:
         """Return the call itself, which unseals the items, if it is a stream."""
         return None if self.stream is None else self
 
@@ -81,7 +81,7 @@ class UserCall(Call):
             self.receipt.set_result(None)
 
     def _undecodable(self, error: CodecError) -> None:
-        self.fail(unencodable(self.route.name, self.message.name, self._router.node_id, error))
+        self.fail(unencodable_reply(self.route.name, self.message.name, self._router.node_id, error))
 
 
 class _Receipt(asyncio.Future[None]):

@@ -221,7 +221,7 @@ class PoolCaller:
         """See `Caller.ask`."""
         router = self._shared.router
         if kwargs or not SCALARS.issuperset(map(type, args)):  # the call may wait, while the caller changes them
-            args, kwargs = router.isolate_arguments(args, kwargs, router.aim(self._supervisor, message), message)
+            args, kwargs = router.isolate_arguments(args, kwargs, router.route_for(self._supervisor, message), message)
         number = next(self._numbers)
         task = self._asks[number] = asyncio.create_task(self._ask(ref, message, args, kwargs))
         task.add_done_callback(lambda _: self._asks.pop(number))

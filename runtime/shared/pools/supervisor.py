@@ -83,7 +83,9 @@ class PoolSupervisor(Actor, name=POOL, supervision=OneForOne(max_restarts=10_000
         shared, kinds = self._shared, self._shared.host.kinds
         hosts = {member.id for member in shared.members}.intersection(kinds.hosts(kinds.named(class_name)))
         locations = shared.router.routes.locations
-        counts = Counter(locations.of(class_name, actor._key, actor._node or "") for actor in self._actors.values())
+        counts = Counter(
+            locations.node_of(class_name, actor._key, actor._node or "") for actor in self._actors.values()
+        )
         fewest = min((counts[node] for node in hosts), default=0)
         nodes = sorted(node for node in hosts if counts[node] == fewest)
         loads = await asyncio.gather(*(shared.system.call(node, rpc.LOAD()) for node in nodes), return_exceptions=True)

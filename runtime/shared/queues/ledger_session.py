@@ -29,7 +29,7 @@ from ringcast.errors import (
 from ....actors.turn import running_turn
 from ...activation.placement.ownership import check_not_fenced
 from ...flow.wakeup import Signal
-from ...routing.node_calls import Again
+from ...routing.node_calls import TryAgain
 from ...stores.interfaces import complete_future
 from ...transport import rpc
 from ..catalog import built_in_class
@@ -245,7 +245,7 @@ class Session:
             except (Unreachable, StaleActivation):
                 if monotonic() > end or self.host.is_leaving:
                     raise
-            return Again()
+            return TryAgain()
 
         return await self.service.shared.system.repeat(attempt, RETRY, despite=())
 

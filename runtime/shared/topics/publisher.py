@@ -16,7 +16,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import CodecError, RingcastError
 
 from ...flow.wakeup import Line, Signal
-from ...routing.node_calls import Again, NodeCalls
+from ...routing.node_calls import NodeCalls, TryAgain
 from ...transport import rpc
 from ..owner import RETRY
 
@@ -79,7 +79,7 @@ class Outlet:
     async def _deliver(self, first: int, batch: list[bytes]) -> bool:
         publisher = self._publisher
 
-        async def attempt() -> bool | Again:
+        async def attempt() -> bool | TryAgain:
             nonlocal first, batch
             place = publisher.name, publisher.stream, publisher.rejoined_at, first
             request = rpc.DELIVER_BATCH(*place, list(map(len, batch)), b"".join(batch))
@@ -90,7 +90,7 @@ class Outlet:
                     what = "messages of a topic could not be sent"
                     publisher.host.log.warning(what, topic=publisher.name, peer=self._node, error=str(error))
                     first, batch = first + len(batch), []
-                return Again()
+                return TryAgain()
 
         return await publisher.system.repeat(attempt, RETRY, despite=RingcastError, wait=asyncio.sleep)
 

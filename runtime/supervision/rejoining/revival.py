@@ -31,7 +31,7 @@ from ....discovery.cluster_row import is_decided_by_store
 from ....discovery.member import View, founded_at
 from ...flow.slices import TASKS_PER_SLICE
 from ...registry.rows import Row, RowId, row_from_wire
-from ...routing.node_calls import Again, NodeCalls
+from ...routing.node_calls import NodeCalls, TryAgain
 from ...transport import rpc
 from ..declaration import ChildOptions
 from ..spawn_state import spawn_state_of
@@ -318,7 +318,7 @@ class ActorRevival:
         """Start an actor unless its name is taken. Return the row of the one that runs, or None if it was stopped."""
         name = display(*row.actor)
 
-        async def attempt() -> Row | Again | None:
+        async def attempt() -> Row | TryAgain | None:
             me = self._registry.me
             if me is None or self._host.is_leaving or self._is_stopped(row):
                 return None
@@ -328,7 +328,7 @@ class ActorRevival:
                     host, is_new = await self._registry.claim(claim, is_held=False)
             except CallError as error:
                 self._host.log.warning("a spawned actor waits to start in the new lineage", actor=name, why=str(error))
-                return Again()
+                return TryAgain()
             if is_new:
                 self._host.log.info("a spawned actor starts again in the new lineage", actor=name)
                 return claim
@@ -339,7 +339,7 @@ class ActorRevival:
             # The name may be held by another actor that was stopped, and ends as soon as its node hears of that.
             may_be_stopped = origin_in(row.claim) is not None and self._lifecycle.stop_exchange.log.knows(row.actor)
             is_asked = host is None or self._lifecycle.offers(host[0], rpc.ROW_OF)
-            return found or (Again() if may_be_stopped and is_asked else claim)
+            return found or (TryAgain() if may_be_stopped and is_asked else claim)
 
         found = await self._system.repeat(attempt, delays(FIRST_RETRY, LAST_RETRY))
         if found is not None and row.id in self._spawned and origin_in(found.claim) is not None:

@@ -22,7 +22,7 @@ from ....actors.ref import SPAWNED
 from ....actors.supervision import TEMPORARY
 from ....discovery.member import Identity
 from ...registry.rows import Row, RowId, row_from_wire
-from ...routing.node_calls import Again, NodeCalls
+from ...routing.node_calls import NodeCalls, TryAgain
 from ...transport import rpc
 from ..declaration import ChildOptions
 from ..spawn_state import carried_for, children_of, removed_children, settled_marks, settled_name, spawn_state_of
@@ -107,11 +107,11 @@ class TreeChanges:
         name, path = parent
         request = rpc.RESTORE_CHILDREN(name, path, removed, settled, [row.to_wire() for row in added])
 
-        async def attempt() -> Again | None:
+        async def attempt() -> TryAgain | None:
             host, _ = await self._lifecycle.registry.find(name, (SPAWNED, path))
             if host is None or not self._lifecycle.offers(host[0], rpc.RESTORE_CHILDREN):
                 return None
-            return None if await self._system.call(host[0], request) else Again()
+            return None if await self._system.call(host[0], request) else TryAgain()
 
         await self._system.repeat(attempt, delays(FIRST_RETRY, LAST_RETRY))
 

@@ -56,7 +56,7 @@ from ...activation.lifecycle.life import FENCED, LifeState
 from ...registry.claim_ids import new_claim_id
 from ...registry.host_choice import placement_to_wire
 from ...registry.rows import NONE, Notes, Row, RowId
-from ...routing.node_calls import AT_ONCE, Again, NodeCalls
+from ...routing.node_calls import AT_ONCE, NodeCalls, TryAgain
 from ...transport import rpc
 from ..declaration import NO_OPTIONS, ChildDeclaration, ChildOptions
 from ..rejoining.stop_log import origin_in
@@ -314,13 +314,13 @@ class Spawner:
         if is_local:
             self._local_arguments[row.claim] = args, kwargs
 
-        async def claim() -> tuple[str | None, bool] | Again:
+        async def claim() -> tuple[str | None, bool] | TryAgain:
             if self._is_last():
                 raise self._no_host(kind.name, ref._key)
             where, is_new = await self._registry.claim(row, is_held=is_held)
             if where is None or is_new or await self.is_up(ref, where[0]) is not None:
                 return None if where is None else where[0], is_new
-            return Again()  # the leader does not know yet that the actor has ended
+            return TryAgain()  # the leader does not know yet that the actor has ended
 
         try:
             where, is_new = await self._system.repeat(claim, RETRY_DELAY, despite=())
@@ -436,7 +436,7 @@ class Spawner:
         where = self._registry.known_host(target)
         last: str | None = None
 
-        async def attempt() -> Again | None:
+        async def attempt() -> TryAgain | None:
             nonlocal where, last
             if where is None or where == last:
                 host, _ = await self._registry.find(name, key, or_end=True)
@@ -452,12 +452,12 @@ class Spawner:
                 return AT_ONCE if await self._system.call(where, order) is None else None
             except CallError as error:
                 if is_insistent or where not in self._host.kinds.members:
-                    return Again()
+                    return TryAgain()
                 if isinstance(error, CallTimeout) and await self._answers(where):
-                    return Again()  # a tree takes its time, but each of its steps has a limit
+                    return TryAgain()  # a tree takes its time, but each of its steps has a limit
                 if is_again or not isinstance(error, Unreachable):
                     raise
-                return Again(LEAVE_DELAY)
+                return TryAgain(LEAVE_DELAY)
 
         await self._system.repeat(attempt, RETRY_DELAY, despite=())
 
@@ -576,7 +576,7 @@ class Spawner:
         spawn_state, name, key = require_spawn_state(cell), cell.kind.name, cell.key
         me = self._registry.me
         self._registry.running.remove(spawn_state)
-        self._router.routes.found(name, key)
+        self._router.routes.location_changed(name, key)
         self._lifecycle.first_starts.removed(cell)
         if reason == "leaving" and spawn_state.is_down and (spawn_state.event, spawn_state.restart) == _FINISHED:
             reason = "ended"  # before its supervisor could say so
@@ -588,7 +588,7 @@ class Spawner:
             self._lifecycle.watched.moved(name, key)
             return
         if spawn_state.row is None:
-            self._registry.locations.end(name, key)
+            self._registry.locations.record_stop(name, key)
         is_deliberate = reason not in (FENCED, "leaving") and not spawn_state.is_stopped_by_parent
         if is_deliberate and (origin := self._lifecycle.stop_exchange.origin_of(cell)) is not None:
             self._lifecycle.stop_exchange.record((name, key), origin)

@@ -20,7 +20,7 @@ from ringcast.errors import CallError
 
 from ....actors.ref import ActorRef, child_name, is_spawned
 from ....actors.supervision import OneForAll, RestForOne
-from ...routing.node_calls import Again, NodeCalls
+from ...routing.node_calls import NodeCalls, TryAgain
 from ...transport import rpc
 from ..rules.children import restarts_on_loss
 from ..spawn_state import children_of, require_spawn_state, spawn_state_of
@@ -106,7 +106,7 @@ class MovedChildren:
     async def _report(self, cell: Cell, wait: _Wait) -> None:
         parent, afresh = cast("ActorRef", require_spawn_state(cell).parent), False
 
-        async def attempt() -> str | Again:
+        async def attempt() -> str | TryAgain:
             nonlocal afresh
             try:
                 where = await self._lifecycle.spawner.locate_relative(parent, afresh=afresh)
@@ -118,7 +118,7 @@ class MovedChildren:
             request = rpc.RETURNED(parent._type_name, parent._key, cell.me, self._host.view_number)
             answer = await self._system.call(where, request)
             afresh = answer is None
-            return Again() if answer is None or answer == BUSY else answer
+            return TryAgain() if answer is None or answer == BUSY else answer
 
         def is_due() -> bool:
             return cell in self._waits and cell.is_registered and not wait.is_taken

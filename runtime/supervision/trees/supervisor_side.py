@@ -31,7 +31,7 @@ from ....actors.supervisor import Supervisor
 from ...activation.lifecycle.life import RESTARTABLE_REASONS
 from ...flow.slices import CHECK, TASK, TASKS_PER_SLICE, UPDATE, Job, consume, run_to_end
 from ...registry.replicas import BATCH
-from ...routing.node_calls import AT_ONCE, Again, NodeCalls
+from ...routing.node_calls import AT_ONCE, NodeCalls, TryAgain
 from ...transport import rpc
 from ...transport.rpc import Request, RpcMethod
 from ..declaration import ChildOptions
@@ -455,7 +455,7 @@ class SupervisorSide:
         """Send a request to an actor's current node until it replies; None if the actor ended or `is_obsolete()`."""
         where = ""
 
-        async def attempt() -> R | Again | None:
+        async def attempt() -> R | TryAgain | None:
             nonlocal where
             last = where
             try:
@@ -637,7 +637,7 @@ class SupervisorSide:
             for ref in cast("Iterable[ActorRef]", children if is_due else ()):
                 name, key = ref._type_name, ref._key
                 # A lost child's ref may still name a member. So the ref counts only if nothing else is known.
-                where = locations.of(name, key, "" if locations.was_learned(name, key) else ref._node or "")
+                where = locations.node_of(name, key, "" if locations.was_learned(name, key) else ref._node or "")
                 if children is not None and children is children_of(cell):
                     if where is None:
                         self.away(cell, ref)
@@ -676,14 +676,14 @@ class SupervisorSide:
         """Remove an absent child if the registry says that it has ended. A restarted child reports by itself."""
         unfinished = self._lifecycle.spawner.unfinished
 
-        async def look_up() -> tuple[Identity | None, str | None] | Again:
+        async def look_up() -> tuple[Identity | None, str | None] | TryAgain:
             if child in unfinished:  # the registry would say that it has no such actor, and then create it
-                return Again()
+                return TryAgain()
             found: tuple[Identity | None, str | None] = None, None
             with contextlib.suppress(CallError):
                 found = await self._registry.find(child._type_name, child._key)
             if found[0] is not None and self._registry.identity_of(found[0][0]) != found[0]:
-                return Again(LEADER_DELAY)  # the leader has another view, and may not know of the loss yet
+                return TryAgain(LEADER_DELAY)  # the leader has another view, and may not know of the loss yet
             return AT_ONCE if child in unfinished else found
 
         host, reason = await self._system.repeat(look_up, RETRY_DELAY)

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from ...activation.lifecycle.life import FENCED, STOPPED_REASONS
-from ...routing.node_calls import Again, NodeCalls
+from ...routing.node_calls import NodeCalls, TryAgain
 from ...transport import rpc
 from ..rejoining.stop_log import STOPS_MAX, StartOrigin, Target, origin_in
 
@@ -168,7 +168,7 @@ class AlwaysOnActors:
         host, kind, key = self._host, self._host.kinds.named(actor[0]), actor[1]
         self._duties[actor] = duty = _Duty(duty.view, duty.origin)
 
-        async def attempt() -> Again | None:
+        async def attempt() -> TryAgain | None:
             owner, cell = host.kinds.owner_or_none(kind, key), kind.cells.get(key)
             if cell is None and owner == host.node_id and not host.is_leaving:
                 cell = host.activate(kind, key)
@@ -182,9 +182,9 @@ class AlwaysOnActors:
                 return None
             if owner is None or owner == host.node_id:
                 me = host.kinds.members.get(host.node_id)
-                return None if me is not None and me.leaving else Again()  # the backups wait for a host
+                return None if me is not None and me.leaving else TryAgain()  # the backups wait for a host
             if not await self._system.call(owner, rpc.REWATCH(actor, KEPT, duty.hint, None, duty.since, None)):
-                return Again()
+                return TryAgain()
             if self._duties.get(actor) is duty and key not in kind.cells:
                 self._drop(actor)
             return None

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any
 from ....discovery.member import Identity, View
 from ....discovery.partitions.ring import key_hash, partition_of
 from ...flow.slices import CHECK, TASK, Job, consume
-from ...routing.node_calls import Again, NodeCalls
+from ...routing.node_calls import NodeCalls, TryAgain
 from ...transport import rpc
 from ..rejoining.stop_log import Target
 
@@ -191,11 +191,11 @@ class WatchBackups:
         host = None if record.host is None else [*record.host]
         request = rpc.REWATCH(*record.id, record.hint, host, record.since, reason)
 
-        async def attempt() -> Again | None:
+        async def attempt() -> TryAgain | None:
             owner = kinds.owner_or_none(kinds.named(record.watcher[0]), record.watcher[1])
             if owner is not None and not await self._registry.hosts.is_unrestricted(owner):
                 owner = self._host.node_id
-            return None if owner is not None and await self._system.call(owner, request) else Again()
+            return None if owner is not None and await self._system.call(owner, request) else TryAgain()
 
         await self._system.repeat(
             attempt, RETRY_DELAY, while_=lambda: reason is not None or self._kept.get(record.id) == record

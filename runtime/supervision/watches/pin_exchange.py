@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Any
 from ....actors.keys import plain_key
 from ....discovery.member import Identity
 from ....discovery.partitions.pins import Update
-from ...routing.node_calls import AT_ONCE, Again
+from ...routing.node_calls import AT_ONCE, TryAgain
 from ...transport import rpc
 
 if TYPE_CHECKING:
     from ...activation.host import Host
     from ...routing.node_calls import NodeCalls
-    from ...routing.routes import Routes
+    from ...routing.routes import RouteTable
     from .watcher_side import WatcherSide
 
 RETRY_DELAY = 0.02
@@ -26,7 +26,7 @@ REVIEW_DELAY = 0.1
 class PinExchange:
     """Sends one node's pins to the other members, and receives theirs."""
 
-    def __init__(self, host: Host, routes: Routes, system: NodeCalls, watchers: WatcherSide) -> None:
+    def __init__(self, host: Host, routes: RouteTable, system: NodeCalls, watchers: WatcherSide) -> None:
         """Install the request handler."""
         self._host, self._routes, self._system, self._watchers = host, routes, system, watchers
         self._pins = host.kinds.pins
@@ -53,13 +53,13 @@ class PinExchange:
             self._watchers.view_changed(view)
 
     async def _send(self, member: Identity) -> None:
-        async def send_next() -> Again | None:
+        async def send_next() -> TryAgain | None:
             if (update := self._pins.update_for(member)) is None or (me := self._pins.me) is None:
                 return None
             changes = [[name, plain_key(key), is_pinned] for (name, key), is_pinned in update.changes]
             request = rpc.PINS(me, member, update.number, changes)
             if not await self._system.call_while(lambda: True, member[0], request):
-                return Again()
+                return TryAgain()
             self._host.lingering.follow(self._pins.acknowledged(member, update))
             return AT_ONCE
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.delays import delays
 from ringcast.errors import CallError, CallTimeout, Unreachable
 
-from ...routing.node_calls import AT_ONCE, FIRST_RETRY, LAST_RETRY, Again
+from ...routing.node_calls import AT_ONCE, FIRST_RETRY, LAST_RETRY, TryAgain
 from ...transport import rpc
 from ..rejoining.stop_log import STOPS_MAX, Target
 
@@ -94,7 +94,7 @@ class RecentStops:
         async def ask(node: str) -> None:
             left = list(targets)
 
-            async def ask_next() -> Again:
+            async def ask_next() -> TryAgain:
                 batch = left[-BATCH:]
                 answers = await self._system.call(node, rpc.MISSED_STOPS(run and [*run], since, batch))
                 reasons.update((target, why) for target, why in zip(batch, answers, strict=True) if why)

@@ -39,7 +39,7 @@ from ...activation.lifecycle.life import FENCED
 from ...activation.messages.envelope import Envelope
 from ...flow.slices import CHECK, TASK, Job, consume, run_to_end
 from ...registry.registry import HasEnded
-from ...routing.node_calls import AT_ONCE, Again, NodeCalls
+from ...routing.node_calls import AT_ONCE, NodeCalls, TryAgain
 from ...transport import rpc
 from ..rejoining.stop_log import Target, origin_in
 from ..spawn_state import require_spawn_state, spawn_state_of
@@ -227,10 +227,10 @@ class WatcherSide:
         name, key, hint = *watch.target, watch.ref._node
         last, stale_pauses = "", itertools.islice(delays(STALE_DELAY, STALE_DELAY_MAX), STALE_MAX)
 
-        async def attempt() -> Again | None:
+        async def attempt() -> TryAgain | None:
             nonlocal last
             if not self._registry.has_view:  # fenced: the target's node would drop the watch with this incarnation
-                return Again()
+                return TryAgain()
             try:
                 where = await self._lifecycle.spawner.locate(watch.ref, afresh=bool(last))
             except HasEnded:
@@ -432,12 +432,12 @@ class WatcherSide:
         keyed = [watch for watch in self._by_watcher.get(watcher, {}).values() if watch.ref._node is None]
         passed_on: list[list[Any]] = []
 
-        async def pass_on() -> Again | None:
+        async def pass_on() -> TryAgain | None:
             nonlocal passed_on
             if (ends := [[watch.target, watch.reason] for watch in keyed]) == passed_on:
                 return None
             if not await self._system.call(await spawner.locate(ref, afresh=True), rpc.RESUMED(watcher, ends)):
-                return Again()
+                return TryAgain()
             passed_on = ends
             return AT_ONCE
 
@@ -582,12 +582,12 @@ class WatcherSide:
         watcher = watch.watcher
         assert watcher is not None, "only the watches of actors move"
 
-        async def attempt() -> Again:
+        async def attempt() -> TryAgain:
             host = None if watch.host is None else [*watch.host]  # the target may move while this is repeated
             owner, reason = self._owner(watcher), watch.reason
             request = rpc.REWATCH(watcher, watch.target, watch.ref._node, host, watch.since, reason)
             if owner is None:
-                return Again()
+                return TryAgain()
             may_take_it = reason is not None or await self._registry.hosts.is_unrestricted(owner)
             if may_take_it and await self._system.call(owner, request):
                 if watch.reason == reason and not self._is_owned(watch):  # it may have been handed back
@@ -595,7 +595,7 @@ class WatcherSide:
                 return AT_ONCE
             if reason is None and (me := asyncio.current_task()) is not None:
                 self._handing.discard(me)  # do not delay leaving: the backups have the watch
-            return Again()
+            return TryAgain()
 
         await self._system.repeat(
             attempt, RETRY_DELAY, while_=lambda: self._is_current(watch) and not self._is_owned(watch)

@@ -9,8 +9,8 @@ import pytest
 
 from ringcast.discovery.agreement.agreement import Agreement
 from ringcast.discovery.profile import LOCAL
-from ringcast.runtime.links.link import Link
-from ringcast.runtime.links.peers import Peers
+from ringcast.runtime.links.link import PeerLink
+from ringcast.runtime.links.peers import PeerConnections
 from ringcast.runtime.registry.registry import DIALS_EVERY, JOIN_WAIT
 from ringcast.testing import Cluster, Quality, cluster, simulated
 
@@ -70,15 +70,15 @@ async def test_a_newcomer_dials_the_members_one_after_the_other_and_none_of_them
     dials: list[tuple[float, str, str]] = []
     async with cluster(4) as c:
         c.sim.network.quality = Quality(delay=0.002)
-        attempt = Peers._attempt
+        attempt = PeerConnections._attempt
 
-        async def noted(self: Peers, link: Link) -> None:
+        async def noted(self: PeerConnections, link: PeerLink) -> None:
             dials.append((asyncio.get_running_loop().time(), self.node_id, link.peer))
             await attempt(self, link)
 
         with pytest.MonkeyPatch.context() as patch:
             await asyncio.sleep(2)
-            patch.setattr(Peers, "_attempt", noted)
+            patch.setattr(PeerConnections, "_attempt", noted)
             await c.kill(3)
             await c.until(lambda: len(c.node(0).members) == 3, 10, "its end")
             await c.start(3)
@@ -96,9 +96,9 @@ async def test_a_newcomer_dials_the_members_one_after_the_other_and_none_of_them
 @simulated
 async def test_a_member_that_cannot_be_dialled_by_a_newcomer_dials_it() -> None:
     async with cluster(2) as c:
-        attempt, first = Peers._attempt, c.node(0).id
+        attempt, first = PeerConnections._attempt, c.node(0).id
 
-        async def fails(self: Peers, link: Link) -> None:
+        async def fails(self: PeerConnections, link: PeerLink) -> None:
             if self.node_id != first:
                 raise OSError("no way")
             await attempt(self, link)
@@ -106,7 +106,7 @@ async def test_a_member_that_cannot_be_dialled_by_a_newcomer_dials_it() -> None:
         await c.kill(1)
         await c.until(lambda: len(c.node(0).members) == 1, 10, "its end")
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(Peers, "_attempt", fails)
+            patch.setattr(PeerConnections, "_attempt", fails)
             await c.start(1)
             took = await c.until(lambda: c.node(0).node._parts.peers.is_up(c.node(1).id), 5, "a connection")
         assert took < 2 * JOIN_WAIT

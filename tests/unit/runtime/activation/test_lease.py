@@ -19,7 +19,7 @@ from ringcast import (
     submit,
     tell,
 )
-from ringcast.runtime.links.link import Link
+from ringcast.runtime.links.link import PeerLink
 from ringcast.runtime.simulation.simulation import DRIFT_MAX
 from tests.unit.runtime.leases import no_lease
 from tests.unit.runtime.places import Place, eventually, gates, raised
@@ -208,7 +208,7 @@ async def test_a_call_cycle_is_refused(here: Place) -> None:
 async def test_a_large_answer_that_has_begun_to_leave_ends_the_connection(there: Place) -> None:
     guest = there.node.ref(Guest, "g")
     assert await guest.note(0) == 1
-    link: Link = there.owner._parts.peers.links[there.node.id]
+    link: PeerLink = there.owner._parts.peers.links[there.node.id]
     connection = link.connection
     assert connection is not None
     running = submit(guest.wait, "gate", b"x" * 50_000_000)

@@ -20,7 +20,7 @@ from ringcast.discovery.msgpack_check import EXPANSION
 from ringcast.runtime.codec.buffers import OUT_OF_BAND
 from ringcast.runtime.codec.columns import HELLO_KEY, SHORTEST, CompactFrame, put_together_columns
 from ringcast.runtime.codec.extensions import Code
-from ringcast.runtime.links.hello import Handshake
+from ringcast.runtime.links.hello import HelloRules
 from tests.unit.runtime.codec.test_bounds import CLIENTS, ext, make_codec, peak_memory
 from tests.unit.runtime.codec.test_reuse import value as any_value
 from tests.unit.runtime.places import REMOTE, a_place
@@ -180,7 +180,7 @@ class Mirror(Actor):
 
 @pytest.mark.parametrize("count", [SHORTEST, 5000], ids=["small", "large"])
 async def test_a_packed_call_is_rewritten_for_an_older_peer(count: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    records, hello = [Plain(number) for number in range(count)], Handshake.hello
+    records, hello = [Plain(number) for number in range(count)], HelloRules.hello
 
     def older_hello(*args: Any) -> dict[str, Any]:
         return {key: value for key, value in hello(*args).items() if key != HELLO_KEY}
@@ -194,7 +194,7 @@ async def test_a_packed_call_is_rewritten_for_an_older_peer(count: int, monkeypa
         assert link.connection is not None
         link.down(link.connection, "the peer is downgraded")
         assert isinstance(link.pack_parts([records])[0], CompactFrame)
-        monkeypatch.setattr(Handshake, "hello", older_hello)
+        monkeypatch.setattr(HelloRules, "hello", older_hello)
         monkeypatch.delattr(DECODE)
         assert await submit(mirror.echo, records) == records
         assert await mirror.echo(records) == records

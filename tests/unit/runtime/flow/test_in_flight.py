@@ -11,7 +11,7 @@ from ringcast import NOT_SENT, Actor, CallTimeout, MailboxFull, Node, NodeConfig
 from ringcast.runtime.flow import in_flight
 from ringcast.runtime.flow.in_flight import LIGHT, Account, InFlight
 from ringcast.runtime.flow.trickle import FEW
-from ringcast.runtime.links.link import Link
+from ringcast.runtime.links.link import PeerLink
 from ringcast.runtime.transport.frames import WINDOW
 from tests.unit.runtime.places import REMOTE, Place, a_place, eventually, gates, new_cluster, raised
 from tests.unit.runtime.simulated_places import in_virtual_time
@@ -50,7 +50,7 @@ def account_of(place: Place) -> Account:
     return link_of(place.owner, place.node).account
 
 
-def link_of(node: Node, peer: Node) -> Link:
+def link_of(node: Node, peer: Node) -> PeerLink:
     return node._parts.peers.link(peer.id)
 
 
@@ -379,10 +379,10 @@ async def test_a_large_message_counts_until_its_turn_is_over() -> None:
 async def test_a_peer_that_ignores_a_hold_gets_errors_and_its_replies(monkeypatch: pytest.MonkeyPatch) -> None:
     async with a_place(REMOTE, link_in_flight_bytes=LIMIT) as place:
 
-        def ignore(link: Link, holder: str, held: bool) -> None:
+        def ignore(link: PeerLink, holder: str, held: bool) -> None:
             """Ignore every request to hold back."""
 
-        monkeypatch.setattr(Link, "hold_back", ignore)
+        monkeypatch.setattr(PeerLink, "hold_back", ignore)
         slows = [place.node.ref(Slow, n) for n in range(12)]
         running = [submit(slow.take, f"gate {n}", b"") for n, slow in enumerate(slows)]
         for n in range(12):

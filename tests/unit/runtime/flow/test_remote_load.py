@@ -16,7 +16,7 @@ from ringcast.runtime.codec.exceptions import error_to_wire
 from ringcast.runtime.flow import remote_load
 from ringcast.runtime.flow.overload import CALM, EARLY, ENOUGH, FEW, PART
 from ringcast.runtime.flow.remote_load import LULL, SIMILAR, RemoteLoad
-from ringcast.runtime.links.calls import Call
+from ringcast.runtime.links.calls import OutstandingCall
 from ringcast.runtime.links.route import Route
 from ringcast.runtime.transport.frames import WINDOW
 from tests.unit.runtime.places import LOCAL, REMOTE, Place, a_place, eventually, gates, raised
@@ -58,7 +58,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     return clock
 
 
-async def answer(calls: list[Call], number: int, error: Exception | None = None) -> None:
+async def answer(calls: list[OutstandingCall], number: int, error: Exception | None = None) -> None:
     for call in calls[:number]:
         if error is None:
             call.set_result(None)
@@ -71,8 +71,10 @@ async def answer(calls: list[Call], number: int, error: Exception | None = None)
 ACTOR = "Busy['b']"
 
 
-def under_way(clock: Clock, load: RemoteLoad, number: int, limit: float = 1.0, name: str = "work") -> list[Call]:
-    calls = [Call() for _ in range(number)]
+def under_way(
+    clock: Clock, load: RemoteLoad, number: int, limit: float = 1.0, name: str = "work"
+) -> list[OutstandingCall]:
+    calls = [OutstandingCall() for _ in range(number)]
     for call in calls:
         load.count(call, name, clock.now + limit, clock.now)
     return calls
@@ -82,7 +84,7 @@ def full(actor: str = ACTOR) -> MailboxFull:
     return MailboxFull("full", certainty=NOT_SENT, actor=actor)
 
 
-async def behind(clock: Clock, replies: int = 49, refused: int = ENOUGH) -> tuple[RemoteLoad, list[Call]]:
+async def behind(clock: Clock, replies: int = 49, refused: int = ENOUGH) -> tuple[RemoteLoad, list[OutstandingCall]]:
     """Return an estimate after half a second of replies and then the owner's refusals, and 100 pending calls."""
     load = RemoteLoad(ACTOR, clock.now)
     calls = under_way(clock, load, replies + refused + 100)
@@ -272,22 +274,22 @@ async def test_credit_is_set_aside_under_strain_and_given_back_after_it(monkeypa
         calls = await strained(place, busy)
         route = route_of(busy)
         assert route.credit == 0
-        aside = route.kept
+        aside = route.hidden_credit
         assert 0 < aside < WINDOW
         link = route.link
         assert link is not None
         link.hold_back("this test", True)
         held = submit(busy.note, "held back")
         await asyncio.sleep(0)
-        assert (route.credit, route.kept, len(route.waiting)) == (0, aside, 1)
+        assert (route.credit, route.hidden_credit, len(route.waiting)) == (0, aside, 1)
         link.hold_back("this test", False)
-        assert (route.credit, route.kept, len(route.waiting)) == (0, aside - 1, 0)
+        assert (route.credit, route.hidden_credit, len(route.waiting)) == (0, aside - 1, 0)
         gates.let_go("gate")
         await asyncio.gather(*calls, held)
         monkeypatch.setattr(RemoteLoad, "is_over", over)
         assert await busy.note("well again") == "well again"
         assert route.ask_load is None
-        assert route.kept == 0
+        assert route.hidden_credit == 0
         assert route.credit > 0
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from ringcast import NOT_SENT, Actor, HandshakeRefused, Node, NodeConfig, Seeds, Unreachable, submit, using
 from ringcast.discovery.transport.preamble import preamble
-from ringcast.runtime.links.peers import Peers
+from ringcast.runtime.links.peers import PeerConnections
 from ringcast.runtime.transport.frames import REQUEST, TELL
 from ringcast.security.channels import LINKS
 from tests.unit.runtime.dials import dial, dial_as, rest_of, trust_like
@@ -119,14 +119,14 @@ async def test_a_hello_that_does_not_fit_is_refused_with_both_sides_values(
 
 
 async def test_a_peer_of_another_protocol_version_is_named_to_the_caller(monkeypatch: pytest.MonkeyPatch) -> None:
-    hello = Peers._hello  # pyright: ignore[reportPrivateUsage]
+    hello = PeerConnections._hello  # pyright: ignore[reportPrivateUsage]
 
     async with a_place(REMOTE) as place:
 
-        def newer(self: Peers, *to: Any) -> dict[str, Any]:
+        def newer(self: PeerConnections, *to: Any) -> dict[str, Any]:
             return {**hello(self, *to), **({"protocol": [8, 9]} if self.node_id == place.owner.id else {})}
 
-        monkeypatch.setattr(Peers, "_hello", newer)
+        monkeypatch.setattr(PeerConnections, "_hello", newer)
         error = await raised(using(place.node.ref(Echo, "e"), timeout=0.5).say(1))
         assert isinstance(error, Unreachable)
         assert error.certainty is NOT_SENT

@@ -11,7 +11,7 @@ import pytest
 
 from ringcast import Actor, Unreachable, submit, tell
 from ringcast.runtime.links import receipts
-from ringcast.runtime.links.link import Link
+from ringcast.runtime.links.link import PeerLink
 from ringcast.runtime.transport import frames as wire
 from tests.unit.runtime.places import Place, eventually, gates, raised
 
@@ -47,22 +47,22 @@ def _no_real_time(monkeypatch: pytest.MonkeyPatch) -> None:  # pyright: ignore[r
     monkeypatch.setattr(receipts, "DELAY", 600.0)
 
 
-def message_number(link: Link, name: str) -> int:
+def message_number(link: PeerLink, name: str) -> int:
     """Return the peer's number for a message that it has defined."""
     return next(number for number, (_, message) in link.messages.items() if message.name == name)
 
 
-def link_to(place: Place) -> Link:
+def link_to(place: Place) -> PeerLink:
     """Return the caller's link to the owner."""
     return place.node._parts.peers.link(place.owner.id)
 
 
-def link_from(place: Place) -> Link:
+def link_from(place: Place) -> PeerLink:
     """Return the owner's link to the caller."""
     return place.owner._parts.peers.link(place.node.id)
 
 
-def writes_of(link: Link) -> list[int]:
+def writes_of(link: PeerLink) -> list[int]:
     """Record the number of frames in each later write."""
     connection = link.connection
     assert connection is not None
@@ -80,7 +80,7 @@ def quiet(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     """Ignore an error that the test caused on purpose."""
 
 
-def hear(link: Link, *frames: list[Any]) -> None:
+def hear(link: PeerLink, *frames: list[Any]) -> None:
     """Deliver frames as one batch."""
     assert link.connection is not None
     data = b"".join(map(link.pack, frames))

@@ -13,7 +13,7 @@ from cryptography import x509
 
 from ringcast import Actor, Certificates, Node, NodeConfig, NotAllowed, Seeds, Unreachable
 from ringcast.runtime.links import certificate_renewal
-from ringcast.runtime.links.link import Link
+from ringcast.runtime.links.link import PeerLink
 from ringcast.runtime.node import run as run_module
 from ringcast.security.authority import Authority, OwnKey
 from ringcast.security.channels import LINKS
@@ -101,11 +101,11 @@ async def guest_of(folder: Path, issued: Issue) -> AsyncIterator[Place]:
             yield Place(caller, owner)
 
 
-def link_from(place: Place) -> Link:
+def link_from(place: Place) -> PeerLink:
     return place.owner._parts.peers.link(place.node.id)
 
 
-async def rests_on(link: Link, until: float) -> None:
+async def rests_on(link: PeerLink, until: float) -> None:
     """Wait until the peer has shown a certificate that is valid at that time."""
     await eventually(lambda: link.identity is not None and link.identity.until > until)
 
@@ -131,7 +131,7 @@ async def test_a_running_call_ends_when_its_callers_certificate_expires(tmp_path
         await gates.entered("a")
         pass_time(place.owner, TTL + LEEWAY + 1)
         assert isinstance(await raised(call), Unreachable)
-        assert "has expired" in link_from(place).trouble
+        assert "has expired" in link_from(place).down_reason
         assert await place.owner.ref(Report, 2).say() == "said", "who has the secret goes on"
 
 

@@ -239,7 +239,7 @@ async def test_a_connection_ends_when_the_credential_expires(tmp_path: Path) -> 
         assert (await edge.call("say", key_of(edge.node), 1))[2] == 1
         await rest_of(edge.reader)
         assert not edge.is_connected
-        assert "has expired" in edge.node._parts.peers.link(edge.trust.node_id).trouble
+        assert "has expired" in edge.node._parts.peers.link(edge.trust.node_id).down_reason
 
 
 async def test_a_non_member_is_disconnected_when_its_key_is_dropped(tmp_path: Path) -> None:
@@ -252,7 +252,7 @@ async def test_a_non_member_is_disconnected_when_its_key_is_dropped(tmp_path: Pa
         assert node._parts.peers.link("ghost").is_up
         write_private(file, Secret((new,)).render())
         await rest_of(reader)
-        assert "was dropped" in node._parts.peers.link("ghost").trouble
+        assert "was dropped" in node._parts.peers.link("ghost").down_reason
         say_hello(late, node, late_writer)
         assert b"was dropped" in await rest_of(late_reader)
         for used in (writer, late_writer):

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from ringcast import Actor, Certificates, CodecError, ConfigError, Node, NodeConfig, Seeds, Unreachable, using
 from ringcast.discovery.member import View
-from ringcast.runtime.links.link import Link
+from ringcast.runtime.links.link import PeerLink
 from ringcast.security.channels import LINKS
 from ringcast.security.credential import issue
 from ringcast.security.identity import NODE, Identity
@@ -39,7 +39,7 @@ class Echo(Actor):
         return type(what).__name__
 
 
-def link(node: Node, peer: Node) -> Link:
+def link(node: Node, peer: Node) -> PeerLink:
     return node._parts.peers.link(peer.id)
 
 

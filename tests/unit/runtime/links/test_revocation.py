@@ -27,7 +27,7 @@ from ringcast import (
     using,
 )
 from ringcast.runtime.links import revocation
-from ringcast.runtime.links.hello import Handshake
+from ringcast.runtime.links.hello import HelloRules
 from ringcast.security.credential import issue
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.outside import outside
@@ -207,8 +207,8 @@ def test_a_forwarded_tell_is_judged_by_its_sender(tls: bool, moves: int, options
 
 @simulated(tls=True)
 async def test_a_tell_is_forwarded_to_an_earlier_release_without_its_sender(monkeypatch: pytest.MonkeyPatch) -> None:
-    hello, hook = Handshake.hello, Hook()
-    monkeypatch.setattr(Handshake, "hello", lambda *args: hello(*args) | {"tellers": None})
+    hello, hook = HelloRules.hello, Hook()
+    monkeypatch.setattr(HelloRules, "hello", lambda *args: hello(*args) | {"tellers": None})
     async with cluster(1) as c:
         sender, forwarder = await c.add(hosts=[]), c.nodes[0].id
         await tell(sender.ref(Desk, "one").nap, 8)
@@ -242,7 +242,7 @@ async def test_a_call_that_arrives_during_a_round_gets_another(here: Place) -> N
             review.begin()
         yield False
 
-    review = revocation.Review(here.node._host, look)
+    review = revocation.Reauthorizer(here.node._host, look)
     review.begin()
     await eventually(lambda: review._task is None)
     assert len(rounds) == 2
@@ -260,7 +260,7 @@ async def test_a_round_takes_a_small_share_of_the_loop(tmp_path: Path) -> None:
             yield len(looked) < 4
 
     async with outside(tmp_path, remote=False) as out:
-        going = revocation.Review(out.gateway._host, look)
+        going = revocation.Reauthorizer(out.gateway._host, look)
         going.begin()
         going.begin()
         await eventually(lambda: len(looked) == 4)

@@ -14,7 +14,7 @@ from ringcast import Actor, Node, Seeds, props, submit, tell
 from ringcast.discovery.member import View
 from ringcast.runtime.activation.messages.envelope import Envelope
 from ringcast.runtime.activation.placement.hosted_classes import HostedClass
-from ringcast.runtime.links.link import Link
+from ringcast.runtime.links.link import PeerLink
 from ringcast.runtime.node.cluster_events import ClusterEvents
 from ringcast.runtime.routing import early_messages
 from ringcast.runtime.transport import frames as wire
@@ -37,7 +37,7 @@ class Lag:
     views: list[tuple[ClusterEvents, View]]
 
     @property
-    def link(self) -> Link:
+    def link(self) -> PeerLink:
         return self.owner._parts.peers.link(self.sender.id)
 
     @property

@@ -104,7 +104,7 @@ async def lose_what_is_forwarded(move: Move) -> None:
 async def test_tells_end_whose_answers_found_no_connection(
     is_http: bool, fails: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(outbound, "ANSWERS_KEPT", outbound.HANDOVER_HELD)
+    monkeypatch.setattr(outbound, "UNSENT_REPLY_TIMEOUT", outbound.HANDOVER_DELAY_MAX)
     async with moving(0, is_http=is_http, fails=fails) as move:
         for node in move.others:
             await move.c.reset(0, node)

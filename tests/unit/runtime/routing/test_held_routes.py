@@ -51,4 +51,4 @@ async def test_a_new_connection_gives_an_idle_route_its_whole_window(place: Plac
     await place.node.ref(Page, "other").notes()
     await tell(page.repeat, "sent")
     (route,) = [route for route in link.routes if route.key == "idle"]
-    assert (route.credit, route.kept) == (wire.WINDOW - 1, 0)
+    assert (route.credit, route.hidden_credit) == (wire.WINDOW - 1, 0)

@@ -24,7 +24,7 @@ from ringcast import (
 )
 from ringcast.runtime.activation.turns.streams import WINDOW
 from ringcast.runtime.links import outbound
-from ringcast.runtime.links.link import Link
+from ringcast.runtime.links.link import PeerLink
 from ringcast.runtime.stores import MemoryStore
 from ringcast.runtime.transport import frames as wire
 from ringcast.runtime.transport import rpc
@@ -69,7 +69,7 @@ class Clerk(Actor):
             link.give_up()
 
 
-links: list[Link] = []
+links: list[PeerLink] = []
 
 
 @dataclass
@@ -78,11 +78,11 @@ class Pair:
     peer: Node
 
     @property
-    def link(self) -> Link:
+    def link(self) -> PeerLink:
         return self.caller._parts.peers.links[self.peer.id]
 
     @property
-    def back(self) -> Link:
+    def back(self) -> PeerLink:
         return self.peer._parts.peers.links[self.caller.id]
 
     async def on(self, owner: Node, cls: type[A]) -> A:
@@ -195,10 +195,10 @@ async def test_a_hold_that_begins_in_the_middle_of_sending_stops_the_rest(pair: 
     tells = asyncio.gather(*(tell(clerk.take, "x" * 60_000) for _ in range(400)))
     await asyncio.sleep(0)
     (route,) = [route for route in link.routes if route.kind.name.endswith("Clerk")]
-    unneeded = route.kept - len(route.waiting)
+    unneeded = route.hidden_credit - len(route.waiting)
     link.hold_back("the test", False)
     assert link.is_held
-    assert (route.credit, route.kept - len(route.waiting)) == (0, unneeded)
+    assert (route.credit, route.hidden_credit - len(route.waiting)) == (0, unneeded)
     await tells
 
 
@@ -218,7 +218,7 @@ async def a_stream_without_a_connection(pair: Pair, patch: pytest.MonkeyPatch) -
     async def read(clerk: Clerk) -> list[str]:
         return [item[0] async for item in clerk.items()]
 
-    patch.setattr(outbound, "ANSWERS_KEPT", 60.0)
+    patch.setattr(outbound, "UNSENT_REPLY_TIMEOUT", 60.0)
     reading = asyncio.create_task(read(await pair.on(pair.peer, Clerk)))
     await gates.entered("gate")
     (call,) = [call for call in pair.caller._router.calls.values() if call.message.streams]

@@ -15,7 +15,7 @@ from ringcast.actors.actor import actor_type
 from ringcast.actors.messages import Message
 from ringcast.runtime.activation.messages.envelope import Envelope
 from ringcast.runtime.activation.placement.hosted_classes import HostedClass
-from ringcast.runtime.links.calls import Call
+from ringcast.runtime.links.calls import OutstandingCall
 from ringcast.runtime.routing import early_messages, routes
 from ringcast.runtime.routing.forwarding import ForwardedMessage
 from ringcast.runtime.transport import frames as wire
@@ -116,7 +116,7 @@ async def test_a_reply_waits_for_the_first_connection_to_the_caller(size: int) -
         link = one._parts.peers.link(two.id)
         if link.connection is not None:
             link.down(link.connection, "it is to come anew")
-        asked = Call(loop=asyncio.get_running_loop())
+        asked = OutstandingCall(loop=asyncio.get_running_loop())
         asked.number, asked.message, asked.link, asked.outbound, asked.deadline = 999, message, None, b"", math.inf
         two._router.calls[999] = asked
         meta: list[Any] = [["x" * size], {}, [], None, two.id, 1, None]

@@ -11,7 +11,7 @@ import pytest
 
 from ringcast import CallError, CodecError, NodeStopped
 from ringcast.errors import NOT_SENT
-from ringcast.runtime.routing.node_calls import AT_ONCE, Again
+from ringcast.runtime.routing.node_calls import AT_ONCE, TryAgain
 from ringcast.runtime.transport import rpc
 from ringcast.testing import cluster, simulated
 
@@ -36,7 +36,7 @@ def scripted(*outcomes: object) -> tuple[Callable[[], Awaitable[Any]], list[floa
 @simulated
 async def test_an_attempt_is_repeated_after_the_pause_that_it_asks_for() -> None:
     async with cluster(1) as c:
-        attempt, times = scripted(SILENCE, AT_ONCE, Again(5), Again(), False)
+        attempt, times = scripted(SILENCE, AT_ONCE, TryAgain(5), TryAgain(), False)
         assert await c.node(0).node._parts.system.repeat(attempt, iter([1.0, 2.0])) is False
         assert times == [0, 1, 1, 6, 8]
 
@@ -45,7 +45,7 @@ async def test_an_attempt_is_repeated_after_the_pause_that_it_asks_for() -> None
 async def test_an_attempt_is_given_up_when_its_pauses_or_its_condition_end() -> None:
     async with cluster(1) as c:
         system = c.node(0).node._parts.system
-        attempt, times = scripted(*[Again()] * 9)
+        attempt, times = scripted(*[TryAgain()] * 9)
         assert (await system.repeat(attempt, iter([1.0])), len(times)) == (None, 2)
         assert (await system.repeat(attempt, 1.0, while_=lambda: len(times) < 5), len(times)) == (None, 5)
         with pytest.raises(CodecError):
@@ -60,7 +60,7 @@ async def test_a_view_ends_the_usual_pause_and_a_stopped_node_the_loop() -> None
         system = c.node(0).node._parts.system
 
         async def repeat(_: object, **options: Any) -> Any:
-            return await system.repeat(scripted(Again(), "done")[0], 600.0, **options)
+            return await system.repeat(scripted(TryAgain(), "done")[0], 600.0, **options)
 
         usual = asyncio.create_task(c.node(0).run(repeat))
         sleeping = asyncio.create_task(c.node(0).run(partial(repeat, wait=asyncio.sleep)))

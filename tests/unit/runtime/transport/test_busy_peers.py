@@ -57,4 +57,4 @@ async def test_a_peer_whose_machine_is_gone_is_not_waited_for(here: Place, monke
         vanish(peer)
         peer.say([wire.REQUEST, 2, 1, "k", 5000, 1, "still there"])
         await eventually(lambda: not peer.link.is_up, 10)
-        assert "has not answered" in peer.link.trouble
+        assert "has not answered" in peer.link.down_reason

@@ -17,7 +17,7 @@ import pytest
 from ringcast import Actor, Node, NodeConfig
 from ringcast.discovery.msgpack_check import SHORT, SMALL
 from ringcast.runtime.codec.extensions import Code
-from ringcast.runtime.links.link import Link
+from ringcast.runtime.links.link import PeerLink
 from ringcast.runtime.transport import connection as connections
 from ringcast.runtime.transport import frames as wire
 from ringcast.runtime.transport import liveness
@@ -71,7 +71,7 @@ class Rogue:
     writer: asyncio.StreamWriter
 
     @property
-    def link(self) -> Link:
+    def link(self) -> PeerLink:
         return self.node._parts.peers.link(PEER)
 
     def say(self, *frames: object) -> None:
@@ -101,7 +101,7 @@ class Rogue:
         async with asyncio.timeout(8):
             await rest_of(self.reader)
             await eventually(lambda: not self.link.is_up)
-            return self.link.trouble
+            return self.link.down_reason
 
 
 @asynccontextmanager
@@ -372,7 +372,7 @@ async def test_a_peer_that_does_not_read_is_cut_off(size: int) -> None:
             if not peer.link.is_up:
                 break
         await eventually(lambda: not peer.link.is_up)
-        assert "does not read its replies" in peer.link.trouble
+        assert "does not read its replies" in peer.link.down_reason
         await alive(place.node)
 
 

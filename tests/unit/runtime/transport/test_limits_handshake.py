@@ -47,7 +47,7 @@ async def hung_up(reader: asyncio.StreamReader) -> None:
 def shaking(node: Node, channel: bytes) -> int:
     """Return the number of pending handshakes."""
     counts: dict[bytes, Callable[[], int]] = {
-        LINKS: lambda: len(list(node._parts.peers._greeting)),
+        LINKS: lambda: len(list(node._parts.peers._pending_handshakes)),
         CLIENTS: lambda: len(list(node._parts.gateway._handshakes)),
         CONTROL: lambda: len(node._run.control._handshakes),
     }
