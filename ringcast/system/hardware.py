@@ -1,10 +1,11 @@
-"""The cores and the memory that this process may use."""
+"""The cores and the memory that this process may use, and how often it reaches its CPU limit."""
 
 from __future__ import annotations
 
 import hashlib
 import math
 import os
+import re
 import socket
 import sys
 from pathlib import Path
@@ -20,7 +21,7 @@ if sys.platform == "win32":
         _fields_ = (("length", DWORD), ("load", DWORD), ("physical", ctypes.c_uint64), ("others", ctypes.c_uint64 * 6))
 
 
-__all__ = ["Hardware", "hardware"]
+__all__ = ["CpuQuota", "Hardware", "cpu_quota", "hardware"]
 
 
 class Hardware(NamedTuple):
@@ -31,18 +32,67 @@ class Hardware(NamedTuple):
     memory: int
 
 
+class CpuQuota(NamedTuple):
+    """The CPU limit of a cgroup. Once its processes have used their share of a period, all wait for the next period.
+
+    Attributes:
+        cores: The limit, which can be a fraction of a core.
+        period: The length of a period in seconds.
+        group: The cgroup's folder.
+    """
+
+    cores: float
+    period: float
+    group: Path
+
+    def throttled_seconds(self) -> float | None:
+        """Return the total length of the periods in which the limit was reached, or None if it cannot be read.
+
+        The kernel also counts the time of waiting, but it sums that over the cores, so it can exceed the real time.
+        """
+        # Three system calls and no more: after each, this thread has to queue for the GIL behind all busy threads.
+        try:
+            descriptor = os.open(self.group / "cpu.stat", os.O_RDONLY)
+            try:
+                text = os.read(descriptor, 4096)
+            finally:
+                os.close(descriptor)
+        except OSError:
+            return None
+        found = re.search(rb"^nr_throttled (\d+)$", text, re.MULTILINE)
+        return None if found is None else int(found[1]) * self.period
+
+
 def hardware(root: Path = Path("/")) -> Hardware:
     """Return what the processor affinity and the cgroups (version 1 or 2) under `root` allow."""
     allowed = sorted(os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else range(os.cpu_count() or 1))
     cores, memory = len(allowed), _physical_memory()
     machine = f"{_words(root / 'proc/sys/kernel/random/boot_id') or socket.gethostname()} {allowed}"
     for group in _groups(root):
-        quota = _words(group / "cpu.max", group / "cpu.cfs_quota_us", group / "cpu.cfs_period_us")
-        if len(quota) == 2 and quota[0].isdigit() and (limit := math.ceil(int(quota[0]) / int(quota[1]))) < cores:
+        quota = _quota_of(group)
+        if quota is not None and (limit := math.ceil(quota.cores)) < cores:
             cores, machine = limit, f"{machine} {socket.gethostname()} {group}"  # containers have separate quotas
         limits = _words(group / "memory.max", group / "memory.high", group / "memory.limit_in_bytes")
         memory = min([memory, *(int(word) for word in limits if word.isdigit())])
     return Hardware(hashlib.sha256(machine.encode()).hexdigest()[:8], cores, memory)
+
+
+def cpu_quota(root: Path = Path("/")) -> CpuQuota | None:
+    """Return the lowest quota of this process's cgroups under `root`, or None if it has none that it can see."""
+    try:
+        quotas = [quota for quota in map(_quota_of, _groups(root)) if quota is not None]
+    except OSError:  # the process was moved, and its cgroup removed
+        return None
+    return min(quotas, key=lambda quota: quota.cores, default=None)
+
+
+def _quota_of(group: Path) -> CpuQuota | None:
+    """Read the quota and the period, both in microseconds. Without a limit, the quota is ``max`` or -1."""
+    words = _words(group / "cpu.max", group / "cpu.cfs_quota_us", group / "cpu.cfs_period_us")
+    if len(words) != 2 or not words[0].isdigit():
+        return None
+    quota, period = map(int, words)
+    return CpuQuota(quota / period, period / 1e6, group)
 
 
 def _physical_memory() -> int:

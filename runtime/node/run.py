@@ -361,6 +361,8 @@ class Run:
             "forwarded": parts.incoming.forwarded,
             "control_refused": self.control.refused,
             "loop_lag_s_max": self.watchdog.lag_max,
+            "cpu_limit": self.watchdog.cpu_limit.cores,
+            "cpu_throttled": self.watchdog.cpu_limit.throttled,
         }
 
     # ---- from the membership ----------------------------------------------------------------------

@@ -6,7 +6,10 @@ After a much longer time, the node gives up its membership.
 
 Time in which the whole process was suspended (Ctrl+Z, ``docker pause``, machine sleep or snapshot) does not count,
 whichever thread wakes first. A suspension shows as a late check with almost no CPU time used. Code that holds the GIL
-also delays the check, but uses CPU time.
+also delays the check, but uses CPU time. Under a CPU limit it uses little of it, but then the cgroup counts the periods
+in which it has throttled the process. A process that gets little CPU time for any other reason, as on a crowded
+machine, cannot be told for certain from one that was suspended. That time does not count either, and the log gives the
+figures.
 
 An interactive session never gives its node up: IPython runs the loop only during a cell that awaits, and a notebook's
 cell may block it for as long as its author likes. The same holds between two calls of `run_until_complete`, and
@@ -21,6 +24,7 @@ import contextlib
 import threading
 from collections import deque
 from collections.abc import Callable
+from itertools import takewhile
 from time import process_time
 from typing import NamedTuple
 
@@ -34,9 +38,11 @@ from ringcast.interpreter.frames import (
     place_of,
 )
 from ringcast.logger import get_logger
+from ringcast.loop_delays import publish_delays
 from ringcast.repeated_lines import repeated_lines
 
 from ...discovery.threads import TickThread
+from .cpu_limit import CpuLimit
 from .gil_sharing import GilSharing
 
 BEAT = 0.25
@@ -45,6 +51,11 @@ BEAT = 0.25
 RECENT = 60.0
 """Seconds that `Watchdog.longest_stall` looks back."""
 
+RAN_LEAST = 0.05
+"""A process that has used this fraction of a core during a delay is not said to have been stopped."""
+
+_LOOP_FUNCTIONS = frozenset({("asyncio", "_run_once"), ("asyncio", "run"), ("uvloop", "run")})
+"""The package and function in which a loop runs its callbacks. The frames further out only started the loop."""
 
 _PROMPTS = frozenset({("pdb", "interaction"), ("pudb", "interaction"), ("pydevd", "do_wait_suspend")})
 """The package and function in which a debugger waits for its user. ipdb uses pdb; PyCharm and debugpy use pydevd."""
@@ -65,6 +76,7 @@ class Watchdog:
         """Warn when the loop is blocked for `limit` seconds, and call `give_up` once after `stuck_after` seconds."""
         self.lag_max = 0.0
         self.has_given_up = False
+        self.cpu_limit = CpuLimit()
         self._lags: deque[tuple[float, float]] = deque(maxlen=int(RECENT / BEAT))
         """The time and the delay of the recent heartbeats."""
         self._is_watching = False
@@ -87,6 +99,7 @@ class Watchdog:
         self._loop = loop
         self._gil = GilSharing(loop)
         self._watched = threading.get_ident()
+        self.cpu_limit.sample(monotonic())
         self._checked_at, self._cpu_time = monotonic(), process_time()
         self._on_beat()
         self._is_watching = True
@@ -110,9 +123,14 @@ class Watchdog:
         return self._describe(lag) if lag >= BEAT else None
 
     def _describe(self, seconds: float) -> Stall:
-        if not (frames := frames_of_thread(self._watched)):
-            return Stall(seconds, "unknown", "unknown")
-        return Stall(seconds, place_of(next(filter(is_application, frames), frames[0])), format_frames(frames[:8]))
+        sighting = _sight(self._watched)
+        return Stall(seconds, sighting.at, sighting.stack)
+
+    def _try_to_sight(self) -> _Sighting | None:
+        """Look at the loop's thread. A failure is logged, and must not keep the node from being given up."""
+        with self._survival:
+            return _sight(self._watched)
+        return None
 
     def _is_at_breakpoint(self) -> bool:
         with self._survival:
@@ -127,6 +145,7 @@ class Watchdog:
         lag = self._lag(now)
         self.lag_max = max(self.lag_max, lag)
         self._lags.append((now, lag))
+        publish_delays(self._loop, self._lags)  # each time, as another node on this loop may have stopped
         self._beat, self._suspended_at_beat = now, self._suspended
         self._handle = self._loop.call_later(BEAT, self._on_beat)
         self._gil.check()
@@ -141,7 +160,9 @@ class Watchdog:
         """Return how many seconds the process was suspended since the last check."""
         overdue = now - self._checked_at - BEAT
         is_long = overdue > max(BEAT, self._limit / 2)  # a busy machine also causes short delays
-        return overdue if is_long and process_time() - self._cpu_time < overdue / 2 else 0.0
+        if not is_long or process_time() - self._cpu_time >= overdue / 2:
+            return 0.0
+        return overdue if self.cpu_limit.throttled_since_sample() < overdue / 2 else 0.0
 
     def _look(self) -> bool:
         """Check the heartbeat, and return whether to keep checking. A check that fails does not end the watch."""
@@ -151,33 +172,77 @@ class Watchdog:
 
     def _check(self) -> None:
         now = monotonic()
+        # Look at the loop before any system call. That releases the GIL, and a loop that has just come back from native
+        # code would go on, and leave nothing to see.
+        beat_seen = self._beat
+        overdue = self._late(now)
+        sighting = self._try_to_sight() if overdue >= self._limit and beat_seen != self._reported_beat else None
+        cpu_seconds = process_time() - self._cpu_time
+        seconds = now - self._checked_at
         paused = self._suspended_since_check(now)
         self._suspended += paused  # updated first, because a heartbeat may run between these lines
         self._checked_at, self._cpu_time = now, process_time()
+        self.cpu_limit.sample(now)
         if paused >= self._limit:
-            self._log.warning(
-                "this process did not run: it was stopped, or its machine was; it goes on", for_seconds=round(paused, 1)
-            )
+            self._warn_of_pause(paused, cpu_seconds, sighting)
         is_idle = not self._loop.is_running() and not self._loop.is_closed()
-        if is_idle or (self._late(now) > 0 and self._is_at_breakpoint()):
+        is_excused = is_idle or (overdue - paused > 0 and self._is_at_breakpoint())
+        if is_excused:
             self._beat, self._suspended_at_beat = now, self._suspended
-        beat, late = self._beat, self._late(now)
+        late = self._late(now)
         if late >= self._stuck_after and not hasattr(builtins, "__IPYTHON__"):
             with self._survival:
                 self._log.critical("the event loop stood still for too long: the node is given up", for_seconds=late)
             self.has_given_up = True
             self._give_up()
             return
-        if late < self._limit or beat == self._reported_beat:
+        if sighting is not None and overdue - paused >= self._limit and not is_excused:
+            self._reported_beat = beat_seen
+            self._warn_of_stall(overdue - paused, cpu_seconds / max(seconds, BEAT), sighting)
+
+    def _warn_of_pause(self, seconds: float, cpu_seconds: float, sighting: _Sighting | None) -> None:
+        # A busy process can use a core for one `BEAT` before it is stopped.
+        if cpu_seconds - BEAT < RAN_LEAST * seconds:
+            what = "this process did not run: it was stopped, or its machine was; it goes on"
+            self._log.warning(what, for_seconds=round(seconds, 1))
             return
-        self._reported_beat = beat
-        stall = self._describe(late)
+        place = {} if sighting is None else {"where": sighting.at, "stack": sighting.stack}
         self._log.warning(
-            "the event loop stands still: a handler blocks it; use await, or asyncio.to_thread",
-            for_seconds=round(late, 1),
-            where=stall.at,
-            stack=stall.stack,
+            "this process got little CPU time: its machine is crowded, it has a limit, or it was stopped for a while",
+            for_seconds=round(seconds, 1),
+            cpu_seconds=round(cpu_seconds, 2),
+            **place,
         )
+
+    def _warn_of_stall(self, seconds: float, cores_used: float, sighting: _Sighting) -> None:
+        fields: dict[str, object] = {"for_seconds": round(seconds, 1)}
+        if self.cpu_limit.cores:
+            fields["cpu_limit"] = round(self.cpu_limit.cores, 3)
+            fields["cpu_throttled"] = round(self.cpu_limit.throttled, 2)
+        if sighting.is_between_handlers:
+            what = "the event loop is late, but is in no handler now: other threads compute, or it lacks CPU time"
+            fields["threads"] = threading.active_count()
+            fields["cores_used"] = round(cores_used, 2)
+        else:
+            what = "the event loop stands still: a handler blocks it; use await, or asyncio.to_thread"
+        self._log.warning(what, **fields, where=sighting.at, stack=sighting.stack)
+
+
+class _Sighting(NamedTuple):
+    """Where the loop's thread was at one moment; see `Stall`."""
+
+    at: str
+    stack: str
+    is_between_handlers: bool
+
+
+def _sight(thread_id: int) -> _Sighting:
+    frames = frames_of_thread(thread_id)
+    if not frames:
+        return _Sighting("unknown", "unknown", is_between_handlers=False)
+    in_callback = takewhile(lambda frame: (package_of(frame), function_of(frame)) not in _LOOP_FUNCTIONS, frames)
+    handler = next(filter(is_application, in_callback), None)
+    return _Sighting(place_of(handler or frames[0]), format_frames(frames[:8]), is_between_handlers=handler is None)
 
 
 class _Survival:

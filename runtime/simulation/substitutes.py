@@ -31,7 +31,7 @@ import structlog
 from ringcast import clock as real_clock
 from ringcast import logger
 from ringcast.repeated_lines import RepeatedLines, repeated_lines
-from ringcast.system.hardware import Hardware, hardware
+from ringcast.system.hardware import Hardware, cpu_quota, hardware
 
 from ...actors.actor import defined_modules
 from ...discovery import membership
@@ -212,6 +212,7 @@ class Substitutes:
             TickThread: partial(VirtualTickThread, world),
             is_saturated: _never_saturated,
             WorkerPool: partial(VirtualPool, world),
+            cpu_quota: lambda: None,
             hardware: lambda: Hardware(process().machine.name, CORES, MEMORY),
             structlog.get_logger: get_logger,
             logger.get_logger: get_logger,

@@ -35,6 +35,7 @@ import asyncpg
 from ringcast.delays import delays
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 from ringcast.logger import get_logger
+from ringcast.loop_delays import slow_loop_reason
 
 from . import postgresql_statements as sql
 from .connections import ConnectionPool
@@ -623,10 +624,11 @@ class PostgreSQLStore:
 
     def _describe(self, error: Exception) -> str:
         if isinstance(error, TimeoutError):
-            return (
-                f"{self.name}: no answer within {TIMEOUT:.0f} s. If the server has synchronous_standby_names, check "
-                "that the standby is running: no commit completes without it"
+            reason = slow_loop_reason(TIMEOUT) or (
+                "If the server has synchronous_standby_names, check that the standby is running: no commit completes "
+                "without it"
             )
+            return f"{self.name}: no answer within {TIMEOUT:.0f} s. {reason}"
         return f"{self.name}: {str(error) or type(error).__name__}"
 
 
