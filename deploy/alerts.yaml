@@ -78,6 +78,20 @@ groups:
         annotations:
           summary: No member can run a spawned actor. `ringcast status` says what it needs.
 
+      - alert: RingcastTaskWithoutNode
+        expr: ringcast_tasks_without_node_oldest_seconds > 60
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: No member can run a task of node {{ $labels.node }}, which has waited {{ $value | humanizeDuration }}. `ringcast tasks` says what it needs.
+
+      - alert: RingcastNodeThrottled
+        expr: ringcast_findings{rule="throttled"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.node }} keeps reaching its CPU limit. Raise the limit, or add nodes.
+
       - alert: RingcastLoopBlocked
         expr: ringcast_event_loop_stall_seconds_max > 5
         labels: {severity: critical}

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from types import CodeType, FrameType
 from typing import Any, cast
 
@@ -132,6 +132,14 @@ def suspended_at(coroutine: object, driver: CodeType) -> str | None:
     frames = [frame for frame in _frames_through(coroutine, driver) if is_application(frame)]
     own = [frame for frame in frames if frame.f_code.co_filename == frames[0].f_code.co_filename]
     return place_of(own[-1]) if own else None
+
+
+def instance_suspended_in(coroutine: object, method: Callable[..., object], driver: CodeType) -> Any:
+    """Return the object in whose `method` a chain of coroutines waits, or None. For `driver`, see `suspended_at`."""
+    for frame in _frames_through(coroutine, driver):
+        if frame.f_code is method.__code__:
+            return frame.f_locals["self"]
+    return None
 
 
 def _frames_through(link: object, driver: CodeType) -> Iterator[FrameType]:

@@ -23,6 +23,7 @@ from ...security.trust import Trust
 from ...security.variables import variable
 from ..clients.announcements import Announced, announcements
 from ..reports.decider import decider_of
+from ..reports.throttling import THROTTLED, THROTTLING_ADVICE, throttling_text
 from ..transport.frames import PROTOCOL
 from .inquiry import Answer
 from .network_interfaces import Interface, interfaces, multicast_fails
@@ -310,6 +311,7 @@ def about_node(
         yield Finding(Level.WARNING, about, f"answers, and is not ready: {state}", "look again in a moment")
     yield from _about_datagrams(about, datagrams)
     yield from _about_clock(about, what.skew)
+    yield from _about_cpu_limit(about, status.get("stats", {}))
     yield from _about_keys(trust, about, status["secret"])
     yield from _about_versions(about, status["versions"])
     yield from _about_address(about, address, status)
@@ -344,6 +346,14 @@ def _about_clock(about: str, skew: float) -> Iterator[Finding]:
         yield Finding(Level.WARNING, about, f"{found}; over an hour certificates are refused", todo)
     else:
         yield Finding(Level.OK, about, "its clock agrees with this machine's")
+
+
+def _about_cpu_limit(about: str, stats: Mapping[str, float]) -> Iterator[Finding]:
+    limit, throttled = stats.get("cpu_limit", 0.0), stats.get("cpu_throttled", 0.0)  # earlier releases have neither
+    if throttled >= THROTTLED:
+        yield Finding(Level.WARNING, about, f"it {throttling_text(limit, throttled)}", THROTTLING_ADVICE)
+    elif limit:
+        yield Finding(Level.OK, about, f"it {throttling_text(limit, throttled)}")
 
 
 def _about_keys(trust: Trust, about: str, secret: Mapping[str, object]) -> Iterator[Finding]:

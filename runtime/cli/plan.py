@@ -13,7 +13,7 @@ from ringcast.errors import ConfigError
 from ...discovery.storage.archive import Archive
 from ...discovery.storage.disk import Folder
 from ..reports.cluster import ask_all
-from ..reports.planning import TURNS_LEAST, Observed, Plan, make_plan
+from ..reports.planning import RATE_FACTOR_MAX, TURNS_LEAST, Observed, Plan, PlannedNode, make_plan
 from ..reports.shapes import Report
 from ..reports.wording import counted, percent
 from .inquiry import Inquiry, NoAnswerError
@@ -47,8 +47,8 @@ def plan(
 ) -> None:
     """Predict the effect of adding or removing nodes.
 
-    Watches the current load and does not change the cluster. Exits with code 1 if a member gives no report, or if
-    there were too few messages to plan by.
+    Watches the current load and does not change the cluster. Says what the prediction leaves out, such as tasks.
+    Exits with code 1 if a member gives no report, or if there were too few messages to plan by.
     """
     inquiry = options.inquiry()
     removed = {run(inquiry.member(wanted))["id"] for wanted in remove}
@@ -88,14 +88,40 @@ async def _observe(inquiry: Inquiry, seconds: float) -> Observed:
     return observed
 
 
+def _busy_after(node: PlannedNode) -> str:
+    """Return the predicted load of a loop: a figure, a range, or a lower bound."""
+    if node["busy_after"] is None:
+        return "-"
+    low = percent(node["busy_after"])
+    if node["busy_after_high"] is None:
+        return f"{low} or more"
+    high = percent(node["busy_after_high"])
+    return low if low == high else f"{low} to {high}"
+
+
+def _nodes_needed(found: Plan, rate: float, busy: float) -> str:
+    """Return the answer to ``--rate``. A count from far away is given only as the rough guess that it is."""
+    nodes = counted(found["nodes_needed"] or 0, "node")
+    text = f"{rate:,.0f} messages a second need {nodes} with loops {busy:.0%} busy"
+    if found["tasks"] is not None:
+        text += ", not counting the tasks"
+    if not found["rate_is_far"]:
+        return f"{text}."
+    return (
+        f"The rate is {rate / found['rate']:,.0f} times the observed one, which is too far to predict: measure again "
+        f"at {rate / RATE_FACTOR_MAX:,.0f} a second or more. By simple proportion, {text}."
+    )
+
+
 def _show(found: Plan, seconds: float, rate: float | None, busy: float) -> None:
     moves = found["moves"]
     columns = ("node", "msg/s", "keys", "loop busy", *(("keys after", "busy after") if moves else ()))
     rows: list[list[object]] = []
     for node in found["nodes"]:
-        parts = (node["share"], node["busy"], node["share_after"], node["busy_after"])
+        parts = (node["share"], node["busy"], node["share_after"])
         figures = (Figure("-" if part is None else percent(part)) for part in parts)
-        rows.append([node["id"], Figure("-" if node["rate"] is None else f"{node['rate']:,.0f}"), *figures])
+        messages = Figure("-" if node["rate"] is None else f"{node['rate']:,.0f}")
+        rows.append([node["id"], messages, *figures, Figure(_busy_after(node))])
     show(columns, (row[: len(columns)] for row in rows))
     print_sentence("")
     if moves is not None:
@@ -106,8 +132,10 @@ def _show(found: Plan, seconds: float, rate: float | None, busy: float) -> None:
         )
         for name in moves["unhosted"]:
             print_sentence(f"No remaining node hosts {name}.", "red")
-    if (needed := found["nodes_needed"]) is not None:
-        print_sentence(f"{rate:,.0f} messages a second need {counted(needed, 'node')} with loops {busy:.0%} busy.")
+    if rate is not None and found["nodes_needed"] is not None:
+        print_sentence(_nodes_needed(found, rate, busy))
+    for caveat in found["caveats"]:
+        print_sentence(caveat, "yellow")
     for one in found["saturated"]:
         advice = "More nodes do not help it: divide its work among several keys."
         print_sentence(f"{one['actor']} is itself {percent(one['busy'])} busy. {advice}", "yellow")

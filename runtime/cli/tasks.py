@@ -6,12 +6,16 @@ import sys
 
 import click
 
-from .inquiry import answered, unanswered
+from ..reports.wording import clipped, counted
+from .inquiry import Answer, answered, unanswered
 from .options import QueryOptions, print_json, query_options, run
-from .tables import print_line, print_unanswered, show
+from .tables import print_line, print_sentence, print_unanswered, show
 
 _UNKNOWN_REQUEST = "it asks for 'tasks'"
 """Part of the answer of a release without tasks."""
+
+_NEWER_FIELDS: Answer = {"items_left": None, "waits_for": None}
+"""What nodes of earlier releases leave out of a row."""
 
 
 @click.command()
@@ -19,21 +23,44 @@ _UNKNOWN_REQUEST = "it asks for 'tasks'"
 def tasks(options: QueryOptions) -> None:
     """List the waiting and running tasks.
 
-    Shows one row for each function, state and node, with the age of its oldest task. Exits with code 1 if a member does
-    not answer.
+    Shows one row for each function, state and node, with the age of its oldest task and the items that its maps have
+    left. Says why no node can run a task, and which slots a Dask cluster holds. Exits with code 1 if a member does not
+    answer.
     """
     replies = run(options.inquiry().everywhere("tasks"))
-    groups = [group | {"node": member["id"]} for member, answer in answered(replies) for group in answer["tasks"]]
+    groups: list[Answer] = []
+    slots: list[Answer] = []
+    for member, answer in answered(replies):
+        groups += [_NEWER_FIELDS | group | {"node": member["id"]} for group in answer["tasks"]]
+        if answer.get("slots"):
+            slots.append(answer["slots"] | {"node": member["id"]})
     silent = [entry for entry in unanswered(replies) if _UNKNOWN_REQUEST not in entry["reason"]]
     groups.sort(key=lambda group: (group["function"], group["state"], group["node"]))
     if options.as_json:
-        print_json({"tasks": groups, "silent": silent})
+        print_json({"tasks": groups, "slots": slots, "silent": silent})
     else:
-        columns = ("function", "state", "count", "node", "submitter")
         if groups:
-            show((*columns, "age"), ([*map(group.get, columns), f"{group['age']:.1f} s"] for group in groups))
+            _show_groups(groups)
         elif not silent:
             print_line("no task is waiting or running")
+        if lent := sum(one["lent"] for one in slots):
+            total = counted(sum(one["total"] for one in slots), "slot")
+            print_sentence(f"A Dask cluster holds {lent} of {total}. Its own tasks are not listed here.")
         print_unanswered(silent)
     if silent:
         sys.exit(1)
+
+
+def _show_groups(groups: list[Answer]) -> None:
+    fields = ("function", "state", "count", "node", "submitter")
+    columns = [*fields, "age"]
+    rows: list[list[object]] = [[*map(group.get, fields), f"{group['age']:.1f} s"] for group in groups]
+    if any(group["items_left"] for group in groups):
+        columns.append("items left")
+        for row, group in zip(rows, groups, strict=True):
+            row.append(group["items_left"])
+    show(columns, rows)
+    for group in groups:
+        if group["waits_for"]:
+            sentence = f"No node can run some tasks of {group['function']}: {group['waits_for']}."
+            print_sentence(clipped(sentence), "yellow")

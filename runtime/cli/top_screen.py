@@ -40,7 +40,7 @@ class Column(NamedTuple):
 
 
 def _usage(heading: str, kind: str) -> tuple[Column, ...]:
-    return Column(heading, "name", str), *(Column(name, name) for name in COUNTS[kind])
+    return Column(heading, "name", str), *(Column(name.replace("_", " "), name) for name in COUNTS[kind])
 
 
 TABLES: Mapping[str, tuple[Column, ...]] = {

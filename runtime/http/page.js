@@ -118,7 +118,14 @@ const TABLES = {
     keepsOrder: true,
     columns: [text("actor", "depth", (_, row) => branch(row)), short("state", "state", state), number("restarts", "restarts", trouble)],
   },
-  tasks: { columns: [text("function", "name", code), number("running", "running"), number("waiting", "waiting")] },
+  tasks: {
+    columns: [
+      text("function", "name", code),
+      number("running", "running"),
+      number("waiting", "waiting"),
+      number("items left", "items_left"),
+    ],
+  },
   work_queues: {
     columns: [text("queue", "name", code), number("waiting", "waiting"), number("in progress", "taken"), number("failed", "failed", trouble)],
   },

@@ -46,6 +46,10 @@ def node_series(report: Report) -> Iterator[Series]:
     yield series("peers_held", report["peers_held"])
     yield series("in_flight_bytes", report["in_flight_bytes"])
     yield series("actors_without_node", report["actors_without_node"])
+    without_node = report.get("tasks_without_node", [])
+    yield series("tasks_without_node", sum(tasks["count"] for tasks in without_node))
+    yield series("tasks_without_node_oldest_seconds", max((tasks["age"] for tasks in without_node), default=0.0))
+    yield series("cpu_throttled_ratio", report.get("cpu_throttled", 0.0))
     yield series("dead_letters_total", report["dead_total"])
     yield series("store_save_duration_seconds", *_flat(report["store"]["save_seconds"]))
     yield series("store_errors_total", report["store"]["errors"])
@@ -78,7 +82,11 @@ def usage_series(report: Report) -> Iterator[Series]:
         totals: Counter[tuple[str, str]] = Counter()  # long names may be equal once they are clipped
         for one in usage.get(kind, ()):
             totals.update({(one["name"], state): count for state, count in one["counts"].items()})
-        yield from (series(metric, count, **{label: name}, state=state) for (name, state), count in totals.items())
+        for (name, state), count in totals.items():
+            if state == "items_left":  # not a state: it overlaps with the waiting and the running tasks
+                yield series("map_items_left", count, function=name)
+            else:
+                yield series(metric, count, **{label: name}, state=state)
     for metric, kind, count in (
         ("topic_subscribers", "topics", "subscribers"),
         ("topic_events_unread", "topics", "buffered"),

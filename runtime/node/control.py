@@ -302,7 +302,7 @@ class Control:
             case "status":
                 return self._status()
             case "tasks":
-                return {"tasks": self._reports.tasks.snapshot()}
+                return {"tasks": self._reports.tasks.snapshot(), "slots": self._reports.tasks.slot_counts()}
             case "locate":
                 return self._locate(request["class"], KEY_KINDS[request["kind"]](request["key"]))
             case "knock":

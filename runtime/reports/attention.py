@@ -10,6 +10,7 @@ from .errors import BlockedError, NoAnswerError, RefusedError
 from .rates import Load, notable
 from .rows import is_near_limit
 from .shapes import ActorRow, MemberRow, OutboxReport, Report
+from .throttling import THROTTLED, THROTTLING_ADVICE, throttling_text
 from .wording import clipped, counted, duration, messages_wait
 
 SHOWN = 5
@@ -18,10 +19,12 @@ LONG_STALL = 1.0
 RECENT = 60.0
 OVERDUE = 60.0
 """Seconds after which a message that an application has enqueued counts as late."""
+TASK_WITHOUT_NODE = 10.0
+"""Seconds after which a task that no member can run is reported. A node for it may just be starting."""
 
 OWN_RULES = (
     *("blocked", "not_ready", "store", "stall", "dead_letters", "failed_items", "put_aside", "undelivered"),
-    *("failing", "no_node", "queue", "slow_turn", "overdue"),
+    *("failing", "no_node", "queue", "slow_turn", "overdue", "throttled"),
 )
 """The rules that a node can apply to itself."""
 
@@ -108,9 +111,22 @@ def of_node(node: str, address: str, report: Report, *, is_leaving: bool) -> Ite
     if (error := report["store"]["failing"]) is not None:
         detail = "Durable actors there cannot load or save their state. Check the store and the connection to it."
         yield finding("store", f"The store fails on node {node}: {clipped(error)}", detail, node, grave=True)
+    throttled = report.get("cpu_throttled", 0.0)
+    is_throttled = throttled >= THROTTLED
     if (stall := report["stall_seconds_max"]) >= LONG_STALL:
         detail = "No actor ran there meanwhile. The node's log names the line; move it into asyncio.to_thread."
+        if is_throttled:
+            detail = "No actor ran there meanwhile. Its CPU limit makes each stall longer; its log has the details."
         yield finding("stall", f"The event loop of node {node} stood still for {duration(stall)}", detail, node)
+    if is_throttled:
+        what = f"Node {node} {throttling_text(report.get('cpu_limit', 0.0), throttled)}"
+        yield finding("throttled", what, THROTTLING_ADVICE, node)
+    for tasks in report.get("tasks_without_node", ()):
+        if tasks["age"] >= TASK_WITHOUT_NODE:
+            waiting = counted(tasks["count"], "task")
+            what = f"No node can run {waiting} of {tasks['function']}; the oldest has waited {duration(tasks['age'])}"
+            detail = f"The reason: {tasks['waits_for']}. Start a node that fits, or cancel the work on node {node}."
+            yield finding("no_node", what, detail, node)
     if letters := [letter for letter in report["dead_letters"] if report["at"] - letter["at"] < RECENT]:
         last = letters[0]
         detail = f"Told messages were dropped. The last was {last['method']} for {last['actor']}: {last['reason']}."

@@ -1,16 +1,21 @@
-"""Finds where an actor's turns are suspended and which asks they wait for, by inspecting their tasks."""
+"""Finds where an actor's turns are suspended and which asks and tasks they wait for, by inspecting their tasks."""
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
-from ringcast.interpreter.awaiting import futures_behind, suspended_at
+from ringcast.interpreter.awaiting import futures_behind, instance_suspended_in, suspended_at
 
 from ..activation.tasks.runner import resumed
 from ..links.calls import OutstandingCall
 from ..routing.node_calls import SYSTEM
+from ..tasks.api import _Submission
+from ..tasks.results import Results
 from .shapes import Activity, Awaited
+from .wording import clipped
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
@@ -38,7 +43,7 @@ def awaited(cell: Cell) -> list[Awaited]:
     """Return the asks that an actor's turns wait for, directly or in tasks that they started, oldest first."""
     if cell.current is None and not cell.side:
         return []
-    calls = _calls([_running_task(cell), *(task for _, task, _, _ in cell.side_turns)])
+    calls = _calls(_turn_tasks(cell))
     calls = calls or _calls(list(cell.tasks or ()))  # a task group, or `asyncio.wait`
     host = cell.host
     found: list[Awaited] = []
@@ -47,6 +52,26 @@ def awaited(cell: Cell) -> list[Awaited]:
         known = node if node in host.kinds.members else None
         found.append({"actor": call.route.name, "method": call.message.name, "node": known})
     return found
+
+
+def awaited_functions(cell: Cell) -> list[str]:
+    """Return the functions for whose `submit` or `map` an actor's turns, or tasks that they started, wait."""
+    if cell.current is None and not cell.side:
+        return []
+    functions: dict[str, None] = {}
+    for future in _followed([*_turn_tasks(cell), *(cell.tasks or ())]):
+        if not isinstance(future, asyncio.Task):
+            continue
+        coroutine = future.get_coro()
+        if instance_suspended_in(coroutine, _Submission.result, resumed.__code__) is not None:
+            functions[future.get_name()] = None  # `submit` names its asyncio task after the function
+        elif (results := instance_suspended_in(coroutine, Results._fill, resumed.__code__)) is not None:
+            functions[results._run.job.name] = None
+    return [clipped(name) for name in functions][:LISTED_MAX]
+
+
+def _turn_tasks(cell: Cell) -> list[Any]:
+    return [_running_task(cell), *(task for _, task, _, _ in cell.side_turns)]
 
 
 def _running_task(cell: Cell) -> Any:
@@ -59,15 +84,17 @@ def _running_task(cell: Cell) -> Any:
 
 
 def _calls(futures: list[Any]) -> set[OutstandingCall]:
-    """Follow tasks and `asyncio.gather` to the pending asks behind them."""
-    calls: set[OutstandingCall] = set()
+    """Return the pending asks behind some futures."""
+    calls = (future for future in _followed(futures) if isinstance(future, OutstandingCall))
+    return {call for call in calls if not call.done() and call.route.kind.name != SYSTEM}
+
+
+def _followed(futures: list[Any]) -> Iterator[Any]:
+    """Yield futures, and those that they wait for through tasks and `asyncio.gather`."""
     for _ in range(VISITED_MAX):
         if not futures:
             break
         future = futures.pop()
-        if isinstance(future, OutstandingCall):
-            if not future.done() and future.route.kind.name != SYSTEM:
-                calls.add(future)
-        elif future is not None:
+        if future is not None:
+            yield future
             futures += futures_behind(future)
-    return calls

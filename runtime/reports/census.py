@@ -69,6 +69,7 @@ class Census:
             "turns": kind.ended_turns,  # read first, so that an activation that ends meanwhile is not counted twice
             "failures": kind.failures,
             "errors": kind.handler_errors,
+            "remote_messages": kind.remote_messages,
             "waiting": 0,
             "waiting_max": 0,
             "running_seconds_max": 0.0,

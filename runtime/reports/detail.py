@@ -16,7 +16,7 @@ from ..registry.host_choice import placement_from_wire
 from ..supervision.spawn_state import require_spawn_state
 from ..supervision.trees.child_side import supervisor_of
 from . import rows, runs
-from .awaits import LISTED_MAX, activities, awaited
+from .awaits import LISTED_MAX, activities, awaited, awaited_functions
 from .names import parse_actor
 from .shapes import ActorDetail
 from .wording import clipped, counted
@@ -141,6 +141,8 @@ def _carried(placement: Labels, kinds: HostedClasses, owner: str) -> str:
 def _add_activation(found: ActorDetail, cell: Cell, node: Reports, turn_seconds: float | None) -> None:
     found["node"], found["state"] = cell.host.node_id, rows.state(cell, node.lifecycle)
     found["doing"], found["waits_for"] = activities(cell), awaited(cell)
+    if functions := awaited_functions(cell):
+        found["waits_for_tasks"] = functions
     found["mailbox"], found["callers"] = rows.waiting(cell), _callers(cell)
     found["supervisor"], found["restarts"] = supervisor_of(cell), rows.restarts(cell)
     if cell.is_always_on:

@@ -2,6 +2,10 @@
 
 The model: a class's keyed actors, and their load, are spread evenly over the partitions of their node. Spawned actors
 move only when their node is removed. A loop's time outside handlers is divided among the classes by their turns.
+
+That is the best case. With more nodes, fewer calls find their actor on the caller's own node, and a remote call costs
+several times as much as a local one. No node measures that price. So a plan also gives a high estimate, in which all
+time outside handlers is due to the remote calls. `plan_caveats` puts what a plan cannot know into words.
 """
 
 from __future__ import annotations
@@ -16,12 +20,18 @@ from typing import TypedDict
 
 from ...discovery.partitions.groups import owners_of
 from ...discovery.partitions.table import PARTITIONS
+from .plan_caveats import NOTABLE_CHANGE, caveats_of
 from .rates import SPAN_LEAST, Load
 from .shapes import BusyActor, MemberRow, Report
+from .usage import cluster_usage
 
 TURNS_LEAST = 1000
 """Fewer observed turns than this are too little to plan by."""
 SATURATED = 0.8
+RATE_FACTOR_MAX = 4.0
+"""A rate above this multiple of the observed one is too far away to predict, as messages get cheaper under load."""
+REMOTE_LEAST = 0.2
+"""With a smaller fraction of remote messages, a loop's time says too little about their price."""
 TRIALS = 20
 """A new node's partitions depend on its random id, so additions are averaged over this many ids."""
 
@@ -38,6 +48,8 @@ class PlannedNode(TypedDict):
     busy: float | None
     share_after: float | None
     busy_after: float | None
+    busy_after_high: float | None
+    """The estimate if remote calls are expensive. Also None if there is nothing to base it on."""
 
 
 class Moves(TypedDict):
@@ -57,6 +69,17 @@ class Saturated(TypedDict):
     busy: float
 
 
+class PlannedTasks(TypedDict):
+    """The cluster's tasks at the end of the observation. The slots are None if no node has reported them."""
+
+    running: int
+    waiting: int
+    items_left: int
+    slots: int | None
+    slots_used: int | None
+    slots_after: int | None
+
+
 class Plan(TypedDict):
     """The result of `ringcast plan`."""
 
@@ -66,7 +89,14 @@ class Plan(TypedDict):
     nodes: list[PlannedNode]
     moves: Moves | None
     nodes_needed: int | None
+    rate_is_far: bool
+    """Whether `nodes_needed` is for a rate too far above the observed one to be relied on."""
     saturated: list[Saturated]
+    remote: float | None
+    remote_after: float | None
+    """The fraction of messages that cross between nodes, now and after the change; None if it is not known."""
+    tasks: PlannedTasks | None
+    caveats: list[str]
 
 
 @dataclass(slots=True)
@@ -99,6 +129,7 @@ def make_plan(
             "busy": load.busy,
             "share_after": None if node in remove else fmean(one.share[node] for one in outcomes),
             "busy_after": None if node in remove else fmean(one.busy[node] for one in outcomes),
+            "busy_after_high": None,
         }
         for node, load in loads.items()
     ]
@@ -114,21 +145,97 @@ def make_plan(
     }
     turns = sum(one.turns for load in loads.values() for one in load.classes.values())
     seen_rate, loops = sum(load.rate for load in loads.values()), sum(load.busy for load in loads.values() if load.rate)
-    return {
+    remote = _remote_fraction(loads.values())
+    remote_after = None if remote is None else _remote_fraction_after(remote, now, outcomes)
+    if remote is not None and remote_after is not None:
+        _add_high_estimates(nodes, loads.values(), remote, remote_after)
+    plan: Plan = {
         "turns": turns,
         "enough": turns >= TURNS_LEAST,
         "rate": seen_rate,
         "nodes": nodes,
         "moves": moves if add or add_ids or remove else None,
         "nodes_needed": max(math.ceil(loops * rate / seen_rate / busy), 1) if rate and seen_rate else None,
+        "rate_is_far": bool(rate and seen_rate and rate > RATE_FACTOR_MAX * seen_rate),
         "saturated": [one for member, reports in observed for one in saturated(member["id"], reports)],
+        "remote": remote,
+        "remote_after": remote_after,
+        "tasks": _planned_tasks(loads, add + len(add_ids), remove),
+        "caveats": [],
     }
+    plan["caveats"] = list(caveats_of(plan, {node: load.report for node, load in loads.items()}))
+    return plan
+
+
+def _remote_fraction(loads: Collection[Load]) -> float | None:
+    """Return the fraction of all messages that came from another node, if there were any and every node counts it."""
+    rate = sum(load.rate for load in loads)
+    if not rate or any(load.remote_rate is None for load in loads):
+        return None
+    return sum(load.remote_rate or 0.0 for load in loads) / rate
+
+
+def _remote_fraction_after(remote: float, now: Outcome, outcomes: Sequence[Outcome]) -> float:
+    """Predict the fraction of remote messages, assuming that the callers are spread over the nodes as the keys are."""
+
+    def chance_of_local(outcome: Outcome) -> float:
+        return sum(share**2 for share in outcome.share.values())
+
+    change = fmean(map(chance_of_local, outcomes)) / (chance_of_local(now) or 1.0)
+    return max(1 - (1 - remote) * change, 0.0)
+
+
+def _add_high_estimates(nodes: list[PlannedNode], loads: Collection[Load], remote: float, remote_after: float) -> None:
+    """Set each node's `busy_after_high`, taking all time outside handlers to grow with the remote messages."""
+    if remote_after - remote < NOTABLE_CHANGE:
+        extra = 0.0
+    elif remote >= REMOTE_LEAST:
+        outside_handlers = sum(load.busy - load.handlers for load in loads)
+        extra = outside_handlers * (remote_after / remote - 1)
+    else:
+        return
+    total = sum(node["busy_after"] or 0.0 for node in nodes) or 1.0
+    for node in nodes:
+        if node["busy_after"] is not None:
+            node["busy_after_high"] = node["busy_after"] * (1 + extra / total)
+
+
+def _planned_tasks(loads: dict[str, Load], added: int, remove: Collection[str]) -> PlannedTasks | None:
+    """Sum up the tasks, or return None if there are none. A new node is taken to have the mean number of slots."""
+    rows = cluster_usage("tasks", [load.report for load in loads.values()])
+    slots = {node: counts for node, load in loads.items() if (counts := load.report.get("task_slots"))}
+    used = sum(counts["used"] + counts["lent"] for counts in slots.values())
+    if not rows and not used:
+        return None
+    tasks: PlannedTasks = {
+        "running": sum(row["running"] for row in rows),
+        "waiting": sum(row["waiting"] for row in rows),
+        "items_left": sum(row["items_left"] for row in rows),
+        "slots": None,
+        "slots_used": None,
+        "slots_after": None,
+    }
+    if slots and all("task_slots" in load.report for load in loads.values()):  # earlier releases do not tell
+        total = sum(counts["total"] for counts in slots.values())
+        removed = sum(counts["total"] for node, counts in slots.items() if node in remove)
+        tasks["slots"] = total
+        tasks["slots_used"] = used
+        tasks["slots_after"] = total - removed + round(added * total / len(slots))
+    return tasks
 
 
 def _new_node(name: str, trials: list[tuple[Outcome, str]]) -> PlannedNode:
     """Average the outcomes of a new node. Each comes with the id that the node has in it."""
     share, busy = fmean(one.share[node] for one, node in trials), fmean(one.busy[node] for one, node in trials)
-    return {"id": name, "rate": None, "share": None, "busy": None, "share_after": share, "busy_after": busy}
+    return {
+        "id": name,
+        "rate": None,
+        "share": None,
+        "busy": None,
+        "share_after": share,
+        "busy_after": busy,
+        "busy_after_high": None,
+    }
 
 
 def predict(members: Sequence[MemberRow], loads: dict[str, Load], add: list[str], remove: Collection[str]) -> Outcome:

@@ -45,6 +45,8 @@ class Load:
             mean = seconds / measured if measured >= 0.5 else None
             self.classes[one["name"]] = ClassLoad(int(turns), turns * per_second, loop * per_second, mean)
         self.rate = sum(one.rate for one in self.classes.values())
+        self.remote_rate = _remote_rate(before, after, self.classes, per_second)
+        """The part of `rate` that came from other nodes; None if the node's release does not count it."""
         self.handlers = min(sum(one.loop for one in self.classes.values()), 1.0)
         cpu = (after["loop_cpu_seconds"] - before["loop_cpu_seconds"]) * per_second
         self.busy = min(max(cpu, self.handlers), 1.0)
@@ -53,6 +55,17 @@ class Load:
     def turn_seconds(self, class_name: str) -> float | None:
         """Return the mean duration of a class's turns, if it is known."""
         return self.classes[class_name].turn_seconds if class_name in self.classes else None
+
+
+def _remote_rate(before: Report, after: Report, classes: dict[str, ClassLoad], per_second: float) -> float | None:
+    earlier = {one["name"]: one.get("remote_messages", 0) for one in before["classes"]}
+    rate = 0.0
+    for one in after["classes"]:
+        if "remote_messages" not in one:
+            return None
+        arrived = max(one["remote_messages"] - earlier.get(one["name"], 0), 0)
+        rate += min(arrived * per_second, classes[one["name"]].rate)  # some still wait, or were forwarded
+    return rate
 
 
 def _counters(one: ClassReport) -> tuple[float, float, float, float]:

@@ -21,7 +21,7 @@ from .detail import describe
 from .listing import list_actors
 from .meter import SAVE, Meter
 from .reports import MAX_LISTED, REQUESTS, Reports
-from .shapes import ClassReport, DeadLetterRow, OutboxReport, Report, StoreReport, WarningRow
+from .shapes import QUEUES_MAX, ClassReport, DeadLetterRow, OutboxReport, Report, StoreReport, WarningRow
 from .shared_result import SharedResult
 from .usage import node_usage
 from .wording import clipped
@@ -117,6 +117,13 @@ class Reporter:
             "warnings": self._warnings(),
             "dead_letters": self._dead_letters(),
             "usage": node_usage(parts.tasks.snapshot(), parts.shared.snapshot()),
+            "task_slots": parts.tasks.slot_counts(),
+            "tasks_without_node": [
+                {**tasks, "function": clipped(tasks["function"]), "waits_for": clipped(tasks["waits_for"])}
+                for tasks in parts.tasks.without_node()[:QUEUES_MAX]
+            ],
+            "cpu_limit": stats["cpu_limit"],
+            "cpu_throttled": stats["cpu_throttled"],
         }
 
     async def _classes(self, census: Census) -> list[ClassReport]:
@@ -143,7 +150,14 @@ class Reporter:
         if me is None:
             return 0.0
         shares = kinds.groups.shares_of(view, me.id)
-        groups = [name for name in self._turns if name in me.hosts] or list(me.hosts) or [BY_VALUE]
+        groups = [name for name in self._turns if name in me.hosts] or list(me.hosts)
+        if not groups:
+            # Every node has a share of the ring for classes that are sent by value. That share is worth showing only
+            # if such actors have run here, or if the cluster has no other classes.
+            has_run_by_value = any(BY_VALUE in name for name in self._turns)
+            if not has_run_by_value and any(member.hosts for member in view.members):
+                return 0.0
+            groups = [BY_VALUE]
         return statistics.median_low(shares.get(name, 0).bit_count() for name in groups) / PARTITIONS
 
     def _store(self, saves: int) -> StoreReport:

@@ -5,6 +5,8 @@ Counters are totals since the node started and never fall. Durations are measure
 
 from typing import Final, NotRequired, TypedDict
 
+from ..tasks.snapshots import SlotCounts, TasksWithoutNode
+
 BUCKETS: Final = (0.0001, 0.001, 0.01, 0.1, 1.0, 10.0)
 """The upper bounds of the histogram buckets in seconds. One more bucket holds the rest."""
 
@@ -108,6 +110,8 @@ class ClassReport(TypedDict):
     failures: int
     errors: NotRequired[int]
     """Turns whose handler raised."""
+    remote_messages: NotRequired[int]
+    """Asks and tells that have arrived from other nodes."""
     waiting: int
     waiting_max: int
     running_seconds_max: float
@@ -246,6 +250,14 @@ class Report(TypedDict):
     dead_letters: list[DeadLetterRow]
     usage: dict[str, list[Usage]]
     """The most used task functions, queues, topics and locks; see `usage.COUNTS`."""
+    task_slots: NotRequired[SlotCounts | None]
+    """None until the node has had something to do with tasks."""
+    tasks_without_node: NotRequired[list[TasksWithoutNode]]
+    """The oldest of this submitter's tasks that no member can run."""
+    cpu_limit: NotRequired[float]
+    """The cores that the process's cgroup allows; 0 if there is no limit."""
+    cpu_throttled: NotRequired[float]
+    """The fraction of the last minute's scheduler periods in which that limit was reached."""
 
 
 class Awaited(TypedDict):
@@ -302,6 +314,8 @@ class ActorDetail(TypedDict):
     since: float | None
     doing: list[Activity]
     waits_for: list[Awaited]
+    waits_for_tasks: NotRequired[list[str]]
+    """The functions whose tasks or maps its turns wait for."""
     mailbox: int
     wait_seconds: float | None
     """How long a new message would wait, if the handlers' durations are known."""

@@ -10,7 +10,7 @@ from .shapes import QUEUES_MAX, Report, Usage
 from .wording import clipped
 
 COUNTS: Final = {
-    "tasks": ("waiting", "running"),
+    "tasks": ("waiting", "running", "items_left"),
     "queues": ("waiting", "taken", "failed"),
     "topics": ("buffered", "missed", "published", "received", "subscribers"),
     "locks": ("waiting", "held"),
@@ -22,7 +22,10 @@ Rows = Iterable[Mapping[str, Any]]
 
 def node_usage(tasks: Rows, shared: Mapping[str, Rows]) -> dict[str, list[Usage]]:
     """Condense the snapshots of a node's task service and shared objects."""
-    snapshots = {**shared, "tasks": [{"name": row["function"], row["state"]: row["count"]} for row in tasks]}
+    task_counts = [
+        {"name": row["function"], row["state"]: row["count"], "items_left": row["items_left"] or 0} for row in tasks
+    ]
+    snapshots = {**shared, "tasks": task_counts}
     return {kind: _summed(kind, snapshots.get(kind, ()), QUEUES_MAX) for kind in COUNTS}
 
 

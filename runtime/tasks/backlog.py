@@ -22,7 +22,12 @@ PREFER_SECONDS = 0.25
 
 @dataclass(slots=True, eq=False)
 class Lane:
-    """The waiting tasks of one demand."""
+    """The waiting tasks of one demand.
+
+    Attributes:
+        by_function: For each function, how many of its tasks wait here, and about when the oldest was queued. It is
+            kept for each lane, because one lane can stand still while the same function's tasks pass through another.
+    """
 
     number: int
     demand: Demand
@@ -31,6 +36,7 @@ class Lane:
     count: int = 0
     offered: dict[str, None] = field(default_factory=dict[str, None])
     has_warned: bool = False
+    by_function: dict[str, tuple[int, float]] = field(default_factory=dict[str, tuple[int, float]])
 
 
 @dataclass(slots=True, eq=False)
@@ -100,8 +106,6 @@ class Backlog:
         self.lanes: dict[int, Lane] = {}
         self.count = self.submits = 0
         """The number of waiting tasks, and of those among them that belong to no map."""
-        self.by_function: dict[str, tuple[int, float]] = {}
-        """For each function, how many tasks wait and about when the oldest was queued."""
         self._by_demand: dict[Demand, Lane] = {}
         self._numbers = itertools.count()
 
@@ -186,6 +190,11 @@ class Backlog:
             (removed if span.sink.is_cancelled or not only_cancelled else lane.spans).append(span)
         for span in removed:
             self._count(lane, span, -len(span.payloads))
+        if removed:
+            # Cancelled tasks can be newer than those that stay, so find each function's oldest task again.
+            for span in lane.spans:
+                count, since = lane.by_function[span.job.name]
+                lane.by_function[span.job.name] = count, min(since, span.since)
         return removed
 
     def close_empty(self) -> list[Lane]:
@@ -217,6 +226,8 @@ class Backlog:
         lane.count += change
         self.count += change
         self.submits += 0 if span.job.is_map else change
-        count, since = self.by_function.pop(span.job.name, (0, span.since))
+        count, since = lane.by_function.pop(span.job.name, (0, span.since))
         if count + change:
-            self.by_function[span.job.name] = count + change, min(since, span.since) if change > 0 else span.since
+            # Tasks leave oldest first, so none that stays is older than one that leaves.
+            oldest = min(since, span.since) if change > 0 else span.since
+            lane.by_function[span.job.name] = count + change, oldest

@@ -18,7 +18,7 @@ from ringcast.logger import get_logger
 
 from .dispatcher import Dispatcher, refuse_on_loop
 from .jobs import Failed, Job
-from .mapping import MapRun
+from .mapping import MapRun, length_of
 
 READ_AHEAD = 64
 """The least number of a generator's items to keep submitted, as more are read only when the caller returns."""
@@ -51,7 +51,7 @@ class BlockingMap:
         self._changes = 0
         self._is_begun = self._is_dropped = False
         self._cut: RuntimeError | None = None
-        self._run = run = MapRun(dispatcher, job, self._on_change, is_ordered=True)
+        self._run = run = MapRun(dispatcher, job, self._on_change, length_of(*iterables), is_ordered=True)
         unfinished[self] = None
         run.post(run.start, self._items if self._is_read_on_loop else None)
         while run.count < READ_AHEAD and self._read():

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.interpreter.event_loop import running_loop
 
 from .jobs import Classes, Group, Job, Payload, Sink, Span, TaskOptions
 from .kept import Kept
+
+if TYPE_CHECKING:
+    from .mapping import MapRun
 
 Argument = tuple[Payload, int, tuple[object, ...], str | None]
 """A packed argument, with the `Span` fields `task_bytes`, `holds` and `prefers`."""
@@ -45,6 +48,7 @@ class Dispatcher(Protocol):
     Attributes:
         task_bytes: The limit for a map's unread results, and for the items that it reads ahead.
         listeners: Called when the cluster's slots change, and when the dispatcher stops.
+        maps: The maps that have not finished.
         stopped: Why no more tasks are accepted, or None.
     """
 
@@ -52,6 +56,7 @@ class Dispatcher(Protocol):
     packing: Packing
     task_bytes: int
     listeners: dict[Callable[[], None], None]
+    maps: set[MapRun]
     stopped: str | None
 
     @property

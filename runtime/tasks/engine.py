@@ -29,6 +29,7 @@ from .pool import WorkerPool
 from .programs import Programs
 from .roster import Roster
 from .runner import Runner
+from .snapshots import SlotCounts, TaskRow, TasksWithoutNode, task_rows, tasks_without_node
 from .submitter import Submitter
 from .transfers import Transfers
 
@@ -91,20 +92,19 @@ class Engine:
         finally:
             self.roster.reserve(-count)
 
-    def snapshot(self) -> list[dict[str, Any]]:
+    def snapshot(self) -> list[TaskRow]:
         """See `TaskService.snapshot`."""
-        now = monotonic()
-        groups = {(name, "waiting", self._me): group for name, group in self.submitter.backlog.by_function.items()}
-        for run in self.runner.runs.values():
-            running = int(run.task is not None)
-            for state, more in (("running", running), ("waiting", run.remaining - running)):
-                if more > 0:
-                    count, since = groups.get((run.order.name, state, run.submitter), (0, now))
-                    groups[run.order.name, state, run.submitter] = count + more, min(since, run.ticket.since)
-        return [
-            {"function": name, "state": state, "submitter": submitter, "count": count, "age": now - since}
-            for (name, state, submitter), (count, since) in sorted(groups.items())
-        ]
+        return task_rows(self._me, self.submitter, self.runner, self.without_node())
+
+    def without_node(self) -> list[TasksWithoutNode]:
+        """See `TaskService.without_node`."""
+        lent_slots = sum(hello.reserved for hello in self.roster.hellos.values())
+        return tasks_without_node(self.submitter.backlog, lent_slots)
+
+    def slot_counts(self) -> SlotCounts:
+        """See `TaskService.slot_counts`."""
+        slots, lent = self.runner.slots, self.roster.hellos[self._me].reserved
+        return {"total": slots.total.slots + lent, "used": slots.used.slots, "lent": lent}
 
     async def leave(self, seconds: float, actors: Awaitable[object]) -> None:
         """Let running tasks finish within `seconds`. Tasks are accepted until `actors` is done, as turns await them."""

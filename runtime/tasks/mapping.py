@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import itertools
 from collections import deque
-from collections.abc import AsyncIterable, Callable, Iterator
+from collections.abc import AsyncIterable, Callable, Iterator, Sized
 from typing import Any
 
 from ringcast.clock import monotonic
@@ -19,6 +19,16 @@ READ_SECONDS = 0.01
 """The longest time for reading items in one step. Then they are queued, and the event loop gets a turn."""
 
 _SEQUENCE_ITERATORS = frozenset(type(iter(empty)) for empty in (list[None](), (), range(0)))
+
+
+def length_of(*inputs: object) -> int | None:
+    """Return the length of the shortest input of a map, or None if none of them tells its length."""
+    lengths: list[int] = []
+    for items in inputs:
+        if isinstance(items, Sized):
+            with contextlib.suppress(Exception):  # a data loader over a stream has a `__len__` that raises
+                lengths.append(len(items))
+    return min(lengths, default=None)
 
 
 class MapRun:
@@ -34,8 +44,11 @@ class MapRun:
         has_reader: Whether results can still be taken. Otherwise they are dropped as they arrive.
     """
 
-    def __init__(self, dispatcher: Dispatcher, job: Job, on_change: Callable[[], None], *, is_ordered: bool) -> None:
-        """Call `on_change` whenever there may be something new to take or to read."""
+    def __init__(
+        self, dispatcher: Dispatcher, job: Job, on_change: Callable[[], None], length: int | None, *, is_ordered: bool
+    ) -> None:
+        """Call `on_change` whenever there may be something new to take or to read. `length` is only for reports."""
+        self._length = length
         self.dispatcher, self.job = dispatcher, job
         self.count = self.done = 0
         self.is_cancelled = self.is_read = False
@@ -58,6 +71,15 @@ class MapRun:
         return self.is_cancelled or (self.is_read and self.done == self.count)
 
     @property
+    def items_left(self) -> int | None:
+        """How many items have no outcome yet, whether or not they have been read. None if that is not known."""
+        if self.is_read:
+            return self.count - self.done
+        if self._length is None:
+            return None
+        return max(self._length, self.count) - self.done  # a list can grow while it is read
+
+    @property
     def is_held(self) -> bool:
         """Whether unread results hold back new work."""
         return self.has_reader and self._delivered_bytes - self._taken_bytes >= self.limit
@@ -65,6 +87,7 @@ class MapRun:
     def start(self, items: Iterator[Any] | AsyncIterable[Any] | None) -> None:
         """Begin reading `items` on the loop. With None, the caller uses `read`."""
         self.dispatcher.listeners[self.wake] = None
+        self.dispatcher.maps.add(self)
         if items is not None:
             feeding = self._feed_async(items) if isinstance(items, AsyncIterable) else self._feed(items)
             self._feeder = self.dispatcher.loop.create_task(feeding)
@@ -85,6 +108,7 @@ class MapRun:
             self._feeder = None
         if self.is_finished:
             self.dispatcher.listeners.pop(self.wake, None)
+            self.dispatcher.maps.discard(self)
             self.job.holds = ()
         self._room.set()
         self._on_change()

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from ..codec.codec import Codec
     from ..routing.node_calls import NodeCalls
     from ..routing.router import Router
+    from .mapping import MapRun
 
 Send = Callable[[str, list[Any], dict[str, Any]], Awaitable[Any]]
 """Runs the task of that name with these arguments, and returns its result."""
@@ -78,6 +79,7 @@ class Relay:
         self.loop, self.task_bytes = host.loop, task_bytes
         self.packing: Packing = PlainPacking(codec)
         self.listeners: dict[Callable[[], None], None] = {}
+        self.maps: set[MapRun] = set()
         self.stopped: str | None = None
         self._host, self._send = host, send
         self._queue: deque[Span] = deque()

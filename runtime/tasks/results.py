@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections import deque
-from collections.abc import AsyncIterable, Generator, Iterable, Sized
+from collections.abc import AsyncIterable, Generator, Iterable
 from typing import Any, Generic, Self, TypeVar, cast
 
 from .dispatcher import Dispatcher
 from .jobs import Failed, Job
-from .mapping import MapRun
+from .mapping import MapRun, length_of
 from .progress import Progress
 
 R = TypeVar("R")
@@ -42,7 +42,8 @@ class Results(Generic[R]):
         """Start the map. Applications call `Node.map` instead."""
         source = items if isinstance(items, AsyncIterable) else iter(items)
         label = progress if isinstance(progress, str) else job.name
-        display = Progress(label, len(items) if isinstance(items, Sized) else None) if progress else None
+        length = length_of(items)
+        display = Progress(label, length) if progress else None
         self._changed = changed = asyncio.Event()
 
         def on_change() -> None:  # must not refer to `self`, or the map would never be collected
@@ -50,7 +51,7 @@ class Results(Generic[R]):
             if display is not None and (live := watched()) is not None:
                 display.update(live.done, is_finished=live.is_finished)
 
-        self._run = run = MapRun(dispatcher, job, on_change, is_ordered=ordered)
+        self._run = run = MapRun(dispatcher, job, on_change, length, is_ordered=ordered)
         watched = weakref.ref(run)
         self._returns_exceptions = return_exceptions
         self._taken: deque[Any] = deque()

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from ..routing.node_calls import NodeCalls
     from .dispatcher import Dispatcher
     from .engine import Engine
+    from .snapshots import SlotCounts, TaskRow, TasksWithoutNode
 
 
 class TaskService:
@@ -104,13 +105,17 @@ class TaskService:
             raise ConfigError(f"slots={slots!r}: it takes a whole number of cores, at least 1, or None for all")
         return engine.dask.cluster(certificate, key, slots)
 
-    def snapshot(self) -> list[dict[str, Any]]:
-        """Return the tasks that wait or run on this node, in groups. The cost does not grow with the waiting tasks.
-
-        A group has ``function``, ``state`` ("waiting" or "running"), ``submitter`` (a node id), ``count``, and the
-        ``age`` of its oldest task in seconds.
-        """
+    def snapshot(self) -> list[TaskRow]:
+        """Return the tasks that wait or run on this node, in groups. The cost does not grow with the waiting tasks."""
         return [] if self._engine is None else self._engine.snapshot()
+
+    def without_node(self) -> list[TasksWithoutNode]:
+        """Return the tasks of this submitter that no member can run, oldest first."""
+        return [] if self._engine is None else self._engine.without_node()
+
+    def slot_counts(self) -> SlotCounts | None:
+        """Return this node's slots, or None if it has had nothing to do with tasks yet."""
+        return None if self._engine is None else self._engine.slot_counts()
 
     def stats(self) -> dict[str, int | float]:
         """Return the counters by name."""

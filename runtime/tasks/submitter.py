@@ -32,6 +32,7 @@ from .transfers import Transfers
 
 if TYPE_CHECKING:
     from ..activation.host import Host
+    from .mapping import MapRun
 
 WARN_SECONDS = 10.0
 """How long tasks wait for a suitable member before a warning is logged."""
@@ -76,6 +77,7 @@ class Submitter:
         self.packing: Packing = self._orders
         self.loop, self.task_bytes = host.loop, task_bytes
         self.listeners: dict[Callable[[], None], None] = {}
+        self.maps: set[MapRun] = set()
         self.stopped: str | None = None
         self.backlog = Backlog()
         self.chunks: dict[tuple[str, int], Chunk] = {}

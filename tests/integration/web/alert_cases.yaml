@@ -227,3 +227,27 @@ tests:
             exp_annotations:
               summary: A message from the application's transaction has waited for five minutes. `ringcast status` says why.
       - {alertname: RingcastMessagesOverdue, eval_time: 12m, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - {series: 'ringcast_tasks_without_node_oldest_seconds{node="a"}', values: 0+60x9 0x10}
+    alert_rule_test:
+      - {alertname: RingcastTaskWithoutNode, eval_time: 2m, exp_alerts: []}
+      - alertname: RingcastTaskWithoutNode
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: a}
+            exp_annotations:
+              summary: No member can run a task of node a, which has waited 8m 0s. `ringcast tasks` says what it needs.
+      - {alertname: RingcastTaskWithoutNode, eval_time: 12m, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - {series: 'ringcast_findings{node="a", rule="throttled"}', values: 0x2 1x7 0x10}
+    alert_rule_test:
+      - {alertname: RingcastNodeThrottled, eval_time: 7m, exp_alerts: []}
+      - alertname: RingcastNodeThrottled
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: a, rule: throttled}
+            exp_annotations:
+              summary: Node a keeps reaching its CPU limit. Raise the limit, or add nodes.
+      - {alertname: RingcastNodeThrottled, eval_time: 20m, exp_alerts: []}

@@ -146,6 +146,16 @@ async def test_plan_says_when_it_has_seen_too_little(office: Node) -> None:
     assert "of the keys move" in text
     assert "office:Clerk['long'] is itself 100% busy" in text
     assert "too little to plan by" in text
+    assert "leaves tasks out: 1 task runs, 0 wait" in text
+
+
+async def test_tasks_says_what_no_node_can_run_and_what_a_map_has_left(office: Node) -> None:
+    async with office.tasks(on=Labels(gpu="1")).map(abs, range(5000)):
+        text = await screen(office, "tasks")
+        found = await document(office, "tasks")
+    assert "items left" in text
+    assert "No node can run some tasks of builtins:abs: no member has slots=1 with the label gpu=1." in text
+    assert [row["items_left"] for row in found["tasks"] if row["state"] == "waiting"] == [5000]
 
 
 @pytest.mark.slow

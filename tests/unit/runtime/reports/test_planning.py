@@ -9,6 +9,7 @@ from ringcast import Node, tell
 from ringcast.runtime.reports.planning import Observed, make_plan, predict, saturated
 from ringcast.runtime.reports.rates import Load
 from ringcast.runtime.reports.shapes import Report
+from ringcast.runtime.reports.validation import validator
 from ringcast.testing import Cluster, cluster, simulated
 from tests.unit.runtime.reports.office import HOSTS, Clerk, report
 
@@ -82,3 +83,57 @@ async def test_actors_that_are_nearly_always_busy_are_named() -> None:
             reports.append(await report(c.node(0)))
     found = {one["actor"]: one["busy"] for one in saturated("node", reports)}
     assert found == pytest.approx({"office:Clerk['hot']": 0.9, "office:Clerk['stuck']": 1.0}, abs=0.05)
+
+
+@pytest.mark.parametrize("nodes", [1, 2])
+@simulated
+async def test_a_plan_allows_for_the_calls_that_become_remote(nodes: int) -> None:
+    """A remote message costs five local ones here. The plan does not know that, and must not promise too much."""
+
+    async def call_all(node: Node) -> None:
+        await asyncio.gather(*(node.ref(Clerk, key).ping() for key in range(KEYS // len(c.running))))
+
+    async def observe_replicas() -> Observed:
+        members = {member["id"]: member for member in c.node(0).node._run.reports.member_rows()}
+        await asyncio.sleep(FRESH)
+        reports = {node.id: [await report(node)] for node in c.running}
+        await asyncio.gather(*(node.run(call_all) for node in c.running))
+        await asyncio.sleep(FRESH)
+        for node in c.running:
+            [before], after = reports[node.id], copy.copy(await report(node))
+            load = Load(before, after)
+            cost = load.rate + 4 * (load.remote_rate or 0)
+            after["loop_cpu_seconds"] = before["loop_cpu_seconds"] + cost * 0.0002
+            reports[node.id].append(after)
+        return [(members[node], both) for node, both in reports.items()]
+
+    async with cluster(nodes, hosts=HOSTS) as c:
+        observed = await observe_replicas()
+        await c.add()
+        await c.settled()
+        real = make_plan(await observe_replicas(), 0, [], None, 0.7)
+
+    plan = make_plan(observed, 1, [], None, 0.7)
+    assert plan["remote"] == pytest.approx(1 - 1 / nodes, abs=0.01)
+    assert plan["remote_after"] == pytest.approx(real["remote"], abs=0.02)
+    assert real["caveats"] == []
+    [caveat] = plan["caveats"]
+    busy = sum(node["busy"] or 0 for node in real["nodes"])
+    assert sum(node["busy_after"] or 0 for node in plan["nodes"]) < busy
+    if nodes == 1:
+        assert [node["busy_after_high"] for node in plan["nodes"]] == [None, None]
+        assert "as busy as now, or busier" in caveat
+    else:
+        assert busy < sum(node["busy_after_high"] or 0 for node in plan["nodes"]) < 1.2 * busy
+
+    assert [make_plan(observed, 0, [], rate, 0.7)["rate_is_far"] for rate in (2000, 20_000)] == [False, True]
+
+    for _, reports in observed:  # as an earlier release sends them
+        for one in reports:
+            del one["task_slots"], one["tasks_without_node"], one["cpu_limit"], one["cpu_throttled"]
+            for of_class in one["classes"]:
+                del of_class["remote_messages"]
+            assert validator(Report)(one)
+    earlier = make_plan(observed, 1, [], None, 0.7)
+    assert [node["busy_after"] for node in earlier["nodes"]] == [node["busy_after"] for node in plan["nodes"]]
+    assert "earlier release" in earlier["caveats"][0]

@@ -1,0 +1,81 @@
+"""Says in sentences what a capacity plan leaves out or cannot know."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING
+
+from .wording import counted, percent
+
+if TYPE_CHECKING:
+    from .planning import Plan, PlannedTasks
+    from .shapes import Report
+
+NOTABLE_CHANGE = 0.02
+"""A smaller rise in the fraction of remote messages is ignored."""
+
+_REMOTE_PRICE = "A remote call costs several times as much as a local one"
+
+
+def caveats_of(plan: Plan, reports: Mapping[str, Report]) -> Iterator[str]:
+    """Yield the caveats of a plan. `reports` has the last report of each node, by its id."""
+    if plan["moves"] is not None:
+        yield from _about_remote_calls(plan)
+    if plan["nodes_needed"] is not None:
+        yield from _about_rate(plan)
+    if plan["tasks"] is not None:
+        yield _about_tasks(plan["tasks"])
+    limits = [limit for report in reports.values() if 0 < (limit := report.get("cpu_limit", 0.0)) < 1]
+    if limits:
+        yield (
+            f"The plan assumes a whole core for each node, but {counted(len(limits), 'node has', 'nodes have')} a "
+            f"lower CPU limit. Such a loop can be full when it is {percent(min(limits))} busy: set --busy below that."
+        )
+
+
+def _about_remote_calls(plan: Plan) -> Iterator[str]:
+    remote, remote_after = plan["remote"], plan["remote_after"]
+    if remote is None or remote_after is None:
+        if plan["turns"]:
+            yield (
+                "A node of an earlier release does not count its remote messages. "
+                f"{_REMOTE_PRICE}, so with more nodes the loops may be busier than predicted."
+            )
+        return
+    if remote_after - remote < NOTABLE_CHANGE:
+        return
+    change = f"{percent(remote)} of the messages cross between nodes now, and about {percent(remote_after)} will."
+    if any(node["busy_after_high"] is not None for node in plan["nodes"]):
+        yield f"{change} {_REMOTE_PRICE}. With short handlers, expect the higher figure, or a little more."
+    else:
+        yield (
+            f"{change} {_REMOTE_PRICE}, and too few were seen to price them. "
+            "With short handlers, each loop may be as busy as now, or busier."
+        )
+
+
+def _about_rate(plan: Plan) -> Iterator[str]:
+    if plan["rate_is_far"]:
+        yield (
+            "Part of a loop's time does not grow with the load, and messages get cheaper under load. "
+            "So a count of nodes from a light load can be many times too high."
+        )
+    remote = plan["remote"]
+    if remote is not None and 1 - remote >= NOTABLE_CHANGE and (plan["nodes_needed"] or 0) > _members(plan):
+        yield f"{_REMOTE_PRICE}. The count of nodes leaves out that more nodes have more remote calls."
+
+
+def _members(plan: Plan) -> int:
+    return sum(node["busy"] is not None for node in plan["nodes"])
+
+
+def _about_tasks(tasks: PlannedTasks) -> str:
+    facts = [counted(tasks["running"], "task runs", "tasks run"), counted(tasks["waiting"], "waits", "wait")]
+    if tasks["items_left"]:
+        facts.append(f"maps have {counted(tasks['items_left'], 'item')} left")
+    text = f"The plan is for actors and leaves tasks out: {', '.join(facts)}."
+    if tasks["slots"] is not None:
+        text += f" Of {counted(tasks['slots'], 'slot')}, {counted(tasks['slots_used'] or 0, 'is', 'are')} in use."
+    if tasks["slots_after"] != tasks["slots"]:
+        text += f" The change leaves about {counted(tasks['slots_after'] or 0, 'slot')}."
+    return text
