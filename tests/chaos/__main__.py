@@ -1,7 +1,8 @@
 """Measure what callers see when nodes die, pause, leave, join or are partitioned: ``make chaos``.
 
 Five node processes run with the LAN profile on the loopback. Scenarios that drop packets use network namespaces (root,
-``ip``, ``nft``), and ``n`` needs PostgreSQL too. ``python -m tests.chaos a g`` selects scenarios. Exits with 1 if
+``ip``, ``nft``), and ``n`` and ``s`` to ``u`` need PostgreSQL too.
+``python -m tests.chaos a g`` selects scenarios. Exits with 1 if
 a promise is broken; figures of speed get no verdict. A full run takes about an hour.
 """
 
@@ -33,6 +34,7 @@ from .poolers import poolers
 from .replicas import replicas
 from .restarts import starts_and_stops
 from .saves import passivated, saves
+from .starved import busy_threads, many_starved, scale_out
 from .state import durable
 from .stops import stops
 from .strain import idle, strain
@@ -78,6 +80,9 @@ SCENARIOS = {
     "p": Scenario("nodes start and stop on each store", starts_and_stops, 200, 5),
     "q": Scenario("poolers and proxies", poolers, 60, 12),
     "r": Scenario("many busy actors", crowded, 60, 30),
+    "s": Scenario("scaling out under a CPU limit", scale_out, 30, 20),
+    "t": Scenario("many nodes under a CPU limit", many_starved, 16, 4),
+    "u": Scenario("busy threads under a CPU limit", busy_threads, 60, 15),
 }
 
 

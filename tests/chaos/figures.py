@@ -9,7 +9,7 @@ from typing import Any
 
 from .actors import Effect
 
-__all__ = ["Ask", "Figure", "Move", "Pauses", "epochs_gone_back", "quantile", "seconds"]
+__all__ = ["Ask", "Figure", "Move", "Pauses", "epochs_gone_back", "none_of", "quantile", "seconds", "within"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +32,16 @@ class Figure:
     def verdict(self) -> str:
         """The last column of the table."""
         return {True: "yes", False: "NO", None: "not here" if self.promise else ""}[self.is_kept]
+
+
+def within(what: str, took: float, limit: float) -> Figure:
+    """Return the figure of a duration that must not exceed a limit, both in seconds."""
+    return Figure(what, f"{took:.1f} s", f"<= {limit:.0f} s", took <= limit)
+
+
+def none_of(what: str, found: Sequence[str], among: str = "") -> Figure:
+    """Return the figure of something that must never happen, with the first example of it."""
+    return Figure(what, f"{len(found)}{among}" + (f", such as {found[0]}"[:300] if found else ""), "0", not found)
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,8 +1,9 @@
 """A replica of a service: a node that its environment alone configures, and that calls every key over and over.
 
 It reports on stdout, as JSON lines ``[kind, time, …]``: each ``turn`` that it runs, each ``call`` that it has made, and
-each change of its ``state``. A line ``block SECONDS`` or ``overload SECONDS`` on stdin strains it. After SIGTERM it
-finishes its calls and leaves, as a web server does. It ends when stdin does.
+each change of its ``state`` and of its ``links``. A line ``block SECONDS``, ``overload SECONDS`` or ``threads SECONDS``
+on stdin strains it, and ``request SECONDS NUMBER`` gets a ``response``. After SIGTERM it finishes its calls and leaves,
+as a web server does. It ends when stdin does.
 
 Earlier releases run this file too, so it imports only what they have.
 """
@@ -32,6 +33,9 @@ PAUSE = float(os.environ.get("REPLICA_PAUSE", "0.25"))
 
 FLOOD = 200
 """Concurrent saves in an overload."""
+
+THREADS = int(os.environ.get("REPLICA_THREADS", "40"))
+"""How many threads compute in that strain. FastAPI has 40 for its ``def`` routes."""
 
 
 def say(kind: str, *words: object) -> None:
@@ -82,20 +86,42 @@ async def call(node: Node, key: str, stop: asyncio.Event) -> None:
 
 
 async def watch(node: Node) -> None:
-    """Report whether the node is ready, its generation, its member count and its takeovers, whenever they change."""
+    """Report whether the node is ready, its generation, and its numbers of members, takeovers and links."""
     last: tuple[bool, str, int, float] | None = None
+    links = 0.0
     while True:
-        state = False, "", 0, 0.0
+        state, stats = (False, "", 0, 0.0), node.stats()
         if node.ready:
-            state = True, node.view.lineage, len(node.view.members), node.stats().get("membership_takeovers", 0)
+            state = True, node.view.lineage, len(node.view.members), stats.get("membership_takeovers", 0)
+        if stats["links_up"] != links:
+            links = stats["links_up"]
+            say("links", links)
         if state != last:
             say("state", *(last := state))
         await asyncio.sleep(0.1)
 
 
+async def route(node: Node, cpu_seconds: float, number: int) -> None:
+    """Handle a request as an ``async def`` route does that computes and then calls an actor."""
+    end = time.thread_time() + cpu_seconds
+    while time.thread_time() < end:
+        pass
+    try:
+        await node.ref(Plain, f"request {number}").add()
+    except RingcastError as error:
+        say("response", number, f"{type(error).__name__}: {error}")
+    else:
+        say("response", number, "")
+
+
 async def strain(node: Node, how: str, seconds: float) -> None:
-    """Block the event loop; or keep it computing, in slices of 0.2 s, beside a flood of saves."""
+    """Block the event loop; or compute in threads; or compute on the loop, in slices of 0.2 s, beside many saves."""
     end = time.monotonic() + seconds
+
+    def compute(begin: threading.Event) -> None:
+        begin.wait()
+        while time.monotonic() < end:
+            pass
 
     async def save(number: int) -> None:
         while time.monotonic() < end:
@@ -104,6 +130,12 @@ async def strain(node: Node, how: str, seconds: float) -> None:
 
     if how == "block":
         time.sleep(seconds)  # noqa: ASYNC251  what it is about
+    elif how == "threads":
+        begin = threading.Event()  # starting a thread takes long once others compute
+        for _ in range(THREADS):
+            threading.Thread(target=compute, args=(begin,)).start()
+        begin.set()
+        await asyncio.sleep(seconds)
     else:
         flood = asyncio.gather(*map(save, range(FLOOD)))
         while (now := time.monotonic()) < end:
@@ -118,9 +150,10 @@ async def live() -> None:
     loop, stop, node = asyncio.get_running_loop(), asyncio.Event(), Node()
 
     def read() -> None:
-        while line := os.read(0, 100).decode():  # not sys.stdin: the interpreter cannot end while a thread waits in it
-            how, seconds = line.split()
-            asyncio.run_coroutine_threadsafe(strain(node, how, float(seconds)), loop)
+        for line in os.fdopen(os.dup(0)):  # not sys.stdin: the interpreter cannot end while a thread waits in it
+            how, seconds, *number = line.split()
+            work = route(node, float(seconds), int(number[0])) if number else strain(node, how, float(seconds))
+            asyncio.run_coroutine_threadsafe(work, loop)
         os._exit(1)  # the parent has ended
 
     threading.Thread(target=read, daemon=True).start()

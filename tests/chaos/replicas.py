@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 
 from benchmarks.servers import NoServer
 from ringcast import NodeConfig
 
-from .figures import Figure
+from .figures import Figure, none_of, within
 from .network import cut_off, heal, silent, why_not, with_gateway, with_ipv6
 from .service import Replica, Service, service
 
@@ -30,16 +30,8 @@ WINDOW = NodeConfig().ping_after
 """Seconds after a loss in which a new call can still be written to the lost replica."""
 
 
-def _within(what: str, took: float, limit: float) -> Figure:
-    return Figure(what, f"{took:.1f} s", f"<= {limit:.0f} s", took <= limit)
-
-
-def _none(what: str, found: Sequence[str], among: str = "") -> Figure:
-    return Figure(what, f"{len(found)}{among}" + (f", such as {found[0]}"[:300] if found else ""), "0", not found)
-
-
 def _no_failure(what: str, made: Service) -> Figure:
-    return _none(f"{what}: failed calls", made.history.failures(), f" of {len(made.history.calls)}")
+    return none_of(f"{what}: failed calls", made.history.failures(), f" of {len(made.history.calls)}")
 
 
 async def vanish(lost: int, count: int, made: Service, _: float) -> list[Figure]:
@@ -52,7 +44,7 @@ async def vanish(lost: int, count: int, made: Service, _: float) -> list[Figure]
     for one in gone:
         heal(one.host)
     await made.settled([*gone, *rest])
-    return [_within(f"{lost} of {count} replicas vanish: served again after", took, TAKEOVER)]
+    return [within(f"{lost} of {count} replicas vanish: served again after", took, TAKEOVER)]
 
 
 async def spare(workers: int, made: Service, _: float) -> list[Figure]:
@@ -69,10 +61,10 @@ async def spare(workers: int, made: Service, _: float) -> list[Figure]:
     failed = [call for call in history.calls if call.pid in pids and call.error and call.replied >= began]
     wrong = [f"{call.key}: {call.error}" for call in failed if call.key in own or call.sent >= began + WINDOW]
     return [
-        _within(f"one of two replicas of {workers} vanishes: the survivor's {len(own)} actors pause for", pause, PAUSE),
-        _within("  all keys are served after", history.served_after(began, pids), TAKEOVER),
-        _none("  its plain actors that lost their memory", [key for key in history.restarted(began) if key in own]),
-        _none(f"  failed calls to its actors, or begun {WINDOW * 1000:.0f} ms later", wrong),
+        within(f"one of two replicas of {workers} vanishes: the survivor's {len(own)} actors pause for", pause, PAUSE),
+        within("  all keys are served after", history.served_after(began, pids), TAKEOVER),
+        none_of("  its plain actors that lost their memory", [key for key in history.restarted(began) if key in own]),
+        none_of(f"  failed calls to its actors, or begun {WINDOW * 1000:.0f} ms later", wrong),
         Figure("  failed calls that were under way at the loss", f"{len(failed) - len(wrong)}"),
     ]
 
@@ -87,7 +79,7 @@ async def pause_store(made: Service, _: float) -> list[Figure]:
         heal(made.database.host)
         await made.served(time.monotonic() + 1, running)
         failed = [one for one in made.history.failures(began) if "has not said for" not in one]
-        figures.append(_none(f"the store pauses for {seconds} s: failed calls, but for saves in doubt", failed))
+        figures.append(none_of(f"the store pauses for {seconds} s: failed calls, but for saves in doubt", failed))
     return figures
 
 
@@ -133,7 +125,7 @@ async def replace(made: Service, _: float) -> list[Figure]:
     await asyncio.gather(*(one.kill() for one in old))
     new = await made.start(2)
     took = await made.served(new[0].began, new)
-    return [_within("all are killed: new ones at other addresses serve after", took, TAKEOVER)]
+    return [within("all are killed: new ones at other addresses serve after", took, TAKEOVER)]
 
 
 async def roll(made: Service, _: float) -> list[Figure]:
@@ -186,7 +178,7 @@ async def outage(made: Service, seconds: float, *, is_silent: bool) -> list[Figu
         await database.start()
     took = await made.served(time.monotonic(), running)
     what = f"the store is {'silent' if is_silent else 'stopped'} for {seconds:.0f} s: served after its return"
-    return [_within(what, took, RETURN), _none("  plain actors that lost their memory", made.history.restarted(began))]
+    return [within(what, took, RETURN), none_of("  plain actors that lost their memory", made.history.restarted(began))]
 
 
 async def strain(how: str, made: Service, seconds: float) -> list[Figure]:
@@ -201,8 +193,8 @@ async def strain(how: str, made: Service, seconds: float) -> list[Figure]:
     taken = [one.host.address for one in running if one.takeovers or one.generation != generation]
     what = "a node is overloaded" if how == "overload" else "a node's loop is blocked"
     return [
-        _none(f"{what} for {seconds / 2:.0f} s: takeovers", taken),
-        _none("  plain actors that lost their memory", made.history.restarted(began)),
+        none_of(f"{what} for {seconds / 2:.0f} s: takeovers", taken),
+        none_of("  plain actors that lost their memory", made.history.restarted(began)),
     ]
 
 
@@ -213,7 +205,7 @@ async def fail_over(made: Service, _: float) -> list[Figure]:
     took = await made.served(time.monotonic(), running)
     return [
         Figure("failover to a synchronous standby: served after the promotion", f"{took:.1f} s"),
-        _none("  plain actors that lost their memory", made.history.restarted(began)),
+        none_of("  plain actors that lost their memory", made.history.restarted(began)),
     ]
 
 
@@ -265,7 +257,7 @@ async def tried(case: Case, seconds: float) -> list[Figure]:
     async with service(case.hosts, has_standby=case.has_standby) as made:
         figures = await case.run(made, seconds)
     what, history = "  double activations, fallen epochs, lost saves", made.history
-    return [*figures, _none(what, history.violations(), f" in {len(history.turns)} turns")]
+    return [*figures, none_of(what, history.violations(), f" in {len(history.turns)} turns")]
 
 
 async def replicas(seconds: int) -> AsyncGenerator[Figure, None]:

@@ -134,7 +134,9 @@ class Replica:
         generation: The node's generation; empty while it is not ready.
         members: The size of its view; 0 while it is not ready.
         takeovers: How often it has taken the cluster's row over.
+        links: The number of members to which it has a link.
         said: The kinds of reports that it has made.
+        responses: The error of each finished request, by its number; empty for a success.
     """
 
     def __init__(self, process: asyncio.subprocess.Process, host: Host, log: Path, history: History) -> None:
@@ -142,14 +144,21 @@ class Replica:
         self.host, self.pid, self.log = host, process.pid, log
         self.began = time.monotonic()
         self.generation, self.members, self.takeovers = "", 0, 0
+        self.links = 0
         self.said: set[str] = set()
+        self.responses: dict[int, str] = {}
         self._process = process
         self._reader = asyncio.create_task(self._read(history))
 
     def strain(self, how: str, seconds: float) -> None:
-        """Have the replica ``block`` its event loop, or ``overload`` it."""
+        """Have the replica ``block`` its event loop, ``overload`` it, or compute in ``threads``."""
         assert self._process.stdin is not None
         self._process.stdin.write(f"{how} {seconds}\n".encode())
+
+    def request(self, number: int, cpu_seconds: float) -> None:
+        """Send a request, whose route computes for so long on the event loop and then calls an actor."""
+        assert self._process.stdin is not None
+        self._process.stdin.write(f"request {cpu_seconds} {number}\n".encode())
 
     async def stop(self) -> None:
         """Send SIGTERM, and wait for a clean exit."""
@@ -178,6 +187,11 @@ class Replica:
             elif kind == "call":
                 key, sent, count, error = words
                 history.calls.append(Call(at, key, sent, count, error, self.pid))
+            elif kind == "links":
+                [self.links] = words
+            elif kind == "response":
+                number, error = words
+                self.responses[number] = error
             elif kind == "state":
                 _, self.generation, self.members, takeovers = words
                 self.takeovers = max(self.takeovers, takeovers)
@@ -189,6 +203,7 @@ class Service:
     Attributes:
         free: The hosts of the next replicas. No address is used twice.
         replicas: All that were ever started.
+        wait_limit: Seconds after which a wait counts as failed.
     """
 
     def __init__(self, database: Database, hosts: Sequence[Host], folder: Path) -> None:
@@ -197,6 +212,7 @@ class Service:
         self.free = list(hosts)
         self.replicas: list[Replica] = []
         self.history = History()
+        self.wait_limit = WAIT_LIMIT
         self._folder = folder
         self._secret = Secret((new_key(time.time()),)).render()
 
@@ -250,11 +266,11 @@ class Service:
 
     async def until(self, is_done: Callable[[], bool], otherwise: str) -> None:
         """Wait for a condition, or raise a `TimeoutError` with the replicas' last words."""
-        end = time.monotonic() + WAIT_LIMIT
+        end = time.monotonic() + self.wait_limit
         while not is_done():
             if time.monotonic() > end:
                 logs = [one.log.read_text()[-300:] for one in self.replicas]
-                raise TimeoutError(f"after {WAIT_LIMIT:.0f} s {otherwise}: {self.history.failures()[-1:]} {logs}")
+                raise TimeoutError(f"after {self.wait_limit:.0f} s {otherwise}: {self.history.failures()[-1:]} {logs}")
             await asyncio.sleep(0.1)
 
 
