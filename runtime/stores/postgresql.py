@@ -59,6 +59,7 @@ from .interfaces import (
 )
 from .patched_payloads import PATCH_FROM_BYTES, PatchedPayload
 from .postgresql_address import PostgreSQLAddress
+from .postgresql_compression import should_use_lz4
 from .postgresql_enqueued import VERSIONS_AND_WAITING, PostgreSQLEnqueued
 from .postgresql_floor import guard_floor, renew_guard
 from .postgresql_register import PostgreSQLRegister
@@ -138,6 +139,7 @@ class PostgreSQLStore:
         self._has_items = False
         """Whether the table of items is known to be usable."""
         self._may_remove = False
+        self._uses_lz4 = False
         self._schema = ""
         """The quoted name of the tables' schema, once an application's transaction has needed it."""
         self._opening = asyncio.Lock()
@@ -163,6 +165,7 @@ class PostgreSQLStore:
 
                 async def ready(connection: Any) -> tuple[str, list[str]]:
                     store_id, self.is_new = await prepare(connection, self.name)
+                    self._uses_lz4 = await should_use_lz4(connection)
                     return require_finished(self.name, store_id), [
                         *await warnings(connection),
                         *await renew_guard(connection),
@@ -240,7 +243,7 @@ class PostgreSQLStore:
         if write.items and not self._has_items:
             await self._require_items()
         statement, parts = sql.writing(write)
-        statement = self._text(statement)
+        statement = self._text_of_write(statement)
         try:
             ver = await self._execute(lambda connection: connection.fetchval(statement, *parts))
             if ver is not None:
@@ -257,7 +260,7 @@ class PostgreSQLStore:
         if self._has_items or not any(write.items for write in writes):
             statement, columns = sql.writing_all(writes)
             try:
-                statement = self._text(statement)
+                statement = self._text_of_write(statement)
                 rows = await self._execute(lambda connection: connection.fetch(statement, *columns))
             except _OutcomeUnknown as lost:
                 return [Written(Outcome.UNKNOWN, str(lost))] * len(writes)
@@ -302,7 +305,7 @@ class PostgreSQLStore:
         if write.items and not self._has_items:
             await self._require_items()
         statement, parts = sql.writing(write)
-        statement = qualified_in(self._text(statement), self._schema)
+        statement = qualified_in(self._text_of_write(statement), self._schema)
         idle_limit = str(idle_milliseconds(transaction.idle_seconds))
         await transaction.fetch_value(sql.BEFORE_WRITE_IN_TRANSACTION, [idle_limit, None, None, None])
         ver = await transaction.fetch_value(statement, parts)
@@ -337,6 +340,10 @@ class PostgreSQLStore:
         if self._rollback:
             raise rolled_back_error(self.name, self._rollback)
         return statement.replace(sql.STORE_ID, self._id)
+
+    def _text_of_write(self, statement: str) -> str:
+        """Like `_text`, and choose the compression."""
+        return self._text(sql.with_lz4(statement) if self._uses_lz4 else statement)
 
     def _acknowledged(self, id: str, ver: int) -> None:
         self._versions[id] = ver

@@ -7,6 +7,7 @@ from typing import Any
 
 from .interfaces import FLOOR, RECEIPT, Write, item_changes
 from .patched_payloads import PatchedPayload
+from .postgresql_compression import WITH_LZ4
 from .postgresql_floor import LOCK
 from .postgresql_tables import DURABLY
 
@@ -189,6 +190,12 @@ def writing(write: Write) -> tuple[str, list[Any]]:
 def _with_clause(statement: str, clause: str) -> str:
     """Return the statement of one write with another way of setting the payload."""
     return statement.replace(_SET_PAYLOAD, clause)
+
+
+@functools.cache
+def with_lz4(statement: str) -> str:
+    """Return a statement of `writing` or `writing_all` that has its values compressed with lz4."""
+    return statement.replace(_IS_OURS, f"{_IS_OURS} AND {WITH_LZ4}")
 
 
 def _patch_parameters(payload: bytes | None) -> tuple[bytes | None, int | None, int | None]:

@@ -1,0 +1,35 @@
+"""Has PostgreSQL compress large values with lz4, unless it cannot, or an operator has chosen a method.
+
+Its default, pglz, takes most of the server's time for a large save. Each write changes the default for its own
+transaction only. Unlike ``ALTER TABLE … SET COMPRESSION``, that needs no lock and no privilege, and leaves no trace in
+a dump. Unlike a session setting, it also works through a pooler, and on an application's connection. The server
+decompresses, so clients of any release read the values.
+
+References:
+    PostgreSQL documentation, "TOAST"; "default_toast_compression".
+"""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+import asyncpg
+
+__all__ = ["WITH_LZ4", "should_use_lz4"]
+
+_asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
+
+WITH_LZ4 = "(SELECT set_config('default_toast_compression', 'lz4', true)) IS NOT NULL"
+"""An SQL condition that is always true. As a subquery, it runs once, and before any row is written."""
+
+# Before PostgreSQL 14 the setting is missing. Any other source than the built-in default is somebody's choice.
+_IS_AVAILABLE_AND_UNSET = """SELECT EXISTS (SELECT FROM pg_settings
+    WHERE name = 'default_toast_compression' AND source = 'default' AND 'lz4' = ANY (enumvals))"""
+
+
+async def should_use_lz4(connection: Any) -> bool:
+    """Return whether the server has lz4, and no method is set for it, the database, the role or the session."""
+    try:
+        return bool(await connection.fetchval(_IS_AVAILABLE_AND_UNSET))
+    except (_asyncpg.SyntaxOrAccessError, _asyncpg.FeatureNotSupportedError):
+        return False  # the role may not read the settings, or the server is only PostgreSQL-compatible

@@ -1,0 +1,97 @@
+"""PostgreSQL compresses what a store writes with lz4, unless it cannot, or an operator has chosen a method."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncIterator
+from typing import Any, cast
+
+import asyncpg
+import pytest
+import pytest_asyncio
+
+from ringcast.stores import Claim, Reply, Write, commit, store_at
+from tests.postgresql_pair import pgbouncer
+from tests.servers import Server
+from tests.unit.runtime.stores.conftest import empty
+from tests.unit.runtime.stores.proxy import proxy_before
+
+LARGE = b"a text that repeats " * 1000
+
+_METHODS = """SELECT pg_column_compression(payload) FROM ringcast_state
+    UNION SELECT pg_column_compression(reply) FROM ringcast_reply
+    UNION SELECT pg_column_compression(value) FROM ringcast_item"""
+
+
+@pytest_asyncio.fixture
+async def admin(postgresql: Server) -> AsyncIterator[Any]:
+    """A connection to an empty database, which afterwards undoes what a test has set."""
+    await empty(postgresql.address)
+    connection: Any = await cast("Any", asyncpg).connect(postgresql.address)
+    if not await connection.fetchval("SELECT bool_or('lz4' = ANY (enumvals)) FROM pg_settings"):
+        await connection.close()
+        pytest.skip("this server has no lz4")
+    yield connection
+    await connection.execute("ALTER ROLE ringcast RESET ALL; GRANT SELECT ON pg_settings TO PUBLIC")
+    await connection.close()
+
+
+async def methods_of_writes(address: str, admin: Any) -> set[str]:
+    """Write one row alone and some in a group, and return the methods by which their values are compressed."""
+    store = store_at(address)
+    await store.open()
+    writes: list[Write] = []
+    for id in "abcd":
+        claimed = await store.claim(Claim(id, "one", 1, "node"))
+        assert claimed is not None
+        replies = (Reply("key", LARGE, 1e12),)
+        writes.append(Write(id, claimed.ver, os.urandom(16), 1, LARGE, None, replies, items=(("key", LARGE),)))
+    await commit(store, writes[0], 10)
+    await asyncio.gather(*(commit(store, write, 10) for write in writes[1:]))
+    await store.close()
+    return {row[0] for row in await admin.fetch(_METHODS)}
+
+
+async def test_existing_tables_get_lz4_while_another_transaction_uses_them(postgresql: Server, admin: Any) -> None:
+    assert await methods_of_writes(f"{postgresql.address}?default_toast_compression=pglz", admin) == {"pglz"}
+    async with admin.transaction():
+        await admin.execute("LOCK ringcast_state, ringcast_reply, ringcast_item IN ROW EXCLUSIVE MODE")
+        assert await methods_of_writes(postgresql.address, admin) == {"lz4"}
+
+
+async def test_a_method_that_is_set_for_the_role_stays(postgresql: Server, admin: Any) -> None:
+    await admin.execute("ALTER ROLE ringcast SET default_toast_compression = pglz")
+    assert await methods_of_writes(postgresql.address, admin) == {"pglz"}
+
+
+async def test_a_server_without_the_setting_is_not_asked_for_it(postgresql: Server, admin: Any) -> None:
+    async with proxy_before(postgresql.port) as proxy:
+        proxy.change = b"default_toast_compression", b"no_such_toast_compression"
+        address = postgresql.address.replace(f":{postgresql.port}", f":{proxy.port}")
+        assert await methods_of_writes(address, admin) == {"pglz"}
+
+
+@pytest.mark.parametrize(("sees_settings", "method"), [(True, "lz4"), (False, "pglz")])
+async def test_a_role_that_does_not_own_the_tables_writes(
+    postgresql: Server, admin: Any, sees_settings: bool, method: str
+) -> None:
+    await methods_of_writes(f"{postgresql.address}?default_toast_compression=pglz", admin)
+    role = f"guest_{method}"
+    await admin.execute(f"CREATE ROLE {role} LOGIN; GRANT ALL ON ALL TABLES IN SCHEMA public TO {role}")
+    if not sees_settings:
+        await admin.execute("REVOKE SELECT ON pg_settings FROM PUBLIC")
+    try:
+        assert await methods_of_writes(postgresql.address.replace("ringcast@", f"{role}@"), admin) == {method}
+    finally:
+        await admin.execute(f"DROP OWNED BY {role}; DROP ROLE {role}")
+
+
+@pytest.mark.slow
+async def test_lz4_passes_a_pooler_and_leaves_its_other_clients_alone(postgresql: Server, admin: Any) -> None:
+    with pgbouncer(postgresql, "transaction") as pooler:
+        assert await methods_of_writes(pooler.address, admin) == {"lz4"}
+        other: Any = await cast("Any", asyncpg).connect(pooler.address, statement_cache_size=0)
+        async with other.transaction():
+            assert await other.fetchval("SHOW default_toast_compression") == "pglz"
+        await other.close()
