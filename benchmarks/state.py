@@ -1,9 +1,12 @@
 """Time a state as applications have it, beside what a user would write instead: ``python -m benchmarks state``.
 
 The state is a conversation of nested messages. A saved call changes one field of one of 500 conversations, with 64
-callers. Its rival locks the row, validates its JSON, changes it and writes it back. A turn and a local reply have no
-database, and are compared by processor time with pydantic's JSON of the same value. A remote call carries the value
-each way; casty, which is installed first, is sent its JSON. Each ratio is the median of those of five rounds.
+callers. Its rival locks the row, validates its JSON, changes it and writes it back, with the same
+compression. A step's log bytes are those by which a run of twenty steps exceeds one of ten, divided by ten.
+
+A turn and a local reply have no database, and are compared by processor time with pydantic's JSON of the same value. A
+remote call carries the value each way; casty, which is installed first, is sent its JSON. Each ratio of times is the
+median of those of five rounds.
 """
 
 from __future__ import annotations
@@ -12,15 +15,15 @@ import argparse
 import asyncio
 import os
 import random
+import signal
 import sys
 import time
-from collections.abc import Awaitable, Callable
-from functools import partial
+from collections.abc import Awaitable, Callable, Sequence
 from importlib.metadata import version
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
-from typing import Any, TypeVar, cast
+from typing import Any, NamedTuple, TypeAlias, TypeVar, cast
 
 import asyncpg
 from pydantic import TypeAdapter
@@ -29,16 +32,44 @@ from benchmarks.calls.conversation import KINDS, History, PlainHistory, conversa
 from benchmarks.calls.peers import PEERS
 from benchmarks.calls.rows import Row, Work, duration, markdown, rate
 from benchmarks.calls.stage import Stage
-from benchmarks.durable.loads import CALLERS, timed
+from benchmarks.durable.loads import CALLERS, STEPS, step, timed
 from benchmarks.harness import page
-from benchmarks.harness.machine import machine
-from benchmarks.servers import postgresql_server
+from benchmarks.harness.machine import machine, seconds_used_by
+from benchmarks.servers import Server, postgresql_server
 from ringcast import DurableActor, Node, __version__, handler, run
+from ringcast.runtime.stores.postgresql_compression import should_use_lz4
 
 T = TypeVar("T")
+Clock: TypeAlias = Callable[[], float]
 
 HEADS = ["Work", "ringcast", "Beside", "Ratio"]
-KEYS, LENGTHS, ROUNDS = 500, (5, 50), 5
+KEYS = 500
+ROUNDS = 5
+PARTS = "local", "saved", "view", "log", "remote"
+
+
+class Saved(NamedTuple):
+    """A row of saved calls."""
+
+    kind: str
+    length: int
+    has_view: bool = False
+
+    @property
+    def title(self) -> str:
+        return f"Saved calls, {self.length} {self.kind}{', with `sql_view=`' if self.has_view else ''}"
+
+
+SAVED = [Saved(kind, length) for kind in KINDS for length in (5, 50)] + [Saved(kind, 50, True) for kind in KINDS]
+LOGGED_STEP = "Log bytes of a step beside 50 models"
+GOALS = {
+    Saved("models", 5).title: 4,
+    Saved("models", 50).title: 4,
+    Saved("models", 50, has_view=True).title: 1.5,
+    LOGGED_STEP: 1.5,
+    "Remote calls with 50 models each way": 0.9,
+}
+"""By a row's title, the least ratio of rates, or the greatest ratio of bytes."""
 
 
 class Chat(DurableActor[History], name="bench.Chat"):
@@ -67,7 +98,23 @@ class PlainChat(DurableActor[PlainHistory], name="bench.PlainChat"):
         return self.state
 
 
+class ViewedChat(Chat, name="bench.ViewedChat", sql_view="chats"):
+    pass
+
+
+class ViewedPlainChat(PlainChat, name="bench.ViewedPlainChat", sql_view="plain_chats"):
+    pass
+
+
+class WorkingChat(Chat, name="bench.WorkingChat"):
+    @handler(resumable=True)
+    async def work(self, steps: int) -> None:
+        for number in range(steps):
+            await self.context.step(f"step {number}", step, number)
+
+
 ACTORS: dict[str, Any] = {"models": Chat, "dataclasses": PlainChat}
+VIEWED_ACTORS: dict[str, Any] = {"models": ViewedChat, "dataclasses": ViewedPlainChat}
 
 
 async def in_turns(measure: Callable[[T], Awaitable[float]], ours: T, theirs: T) -> tuple[float, float, float]:
@@ -104,9 +151,12 @@ async def beside_json(node: Node, kind: str) -> list[list[str]]:
     return lines
 
 
-async def beside_sql(node: Node, pool: Any, kind: str, length: int, keys: int, seconds: float) -> list[str]:
-    value, adapter = conversation(kind, length), TypeAdapter[Any](KINDS[kind][0])
-    refs = [node.ref(ACTORS[kind], (length, key)) for key in range(keys)]
+async def beside_sql(node: Node, pool: Any, clock: Clock, scale: float, saved: Saved) -> list[str]:
+    keys = int(KEYS * scale)
+    value = conversation(saved.kind, saved.length)
+    adapter = TypeAdapter[Any](KINDS[saved.kind][0])
+    actor = (VIEWED_ACTORS if saved.has_view else ACTORS)[saved.kind]
+    refs = [node.ref(actor, (saved.length, key)) for key in range(keys)]
     await pool.execute("DROP TABLE IF EXISTS chat; CREATE TABLE chat (id int PRIMARY KEY, state jsonb)")
     await pool.execute(
         "INSERT INTO chat SELECT generate_series(0, $1), $2", keys - 1, adapter.dump_json(value).decode()
@@ -125,23 +175,49 @@ async def beside_sql(node: Node, pool: Any, kind: str, length: int, keys: int, s
             await connection.execute("UPDATE chat SET state = $2 WHERE id = $1", key, adapter.dump_json(state).decode())
 
     async def time_of(call: Callable[[], Awaitable[None]]) -> float:
-        count, took = await timed(call, CALLERS, seconds)
-        return took / count * 1e6
+        began = clock()
+        count, _ = await timed(call, CALLERS, 0.7 * scale)
+        return (clock() - began) / count * 1e6
 
     for _ in range(3):  # as the rival's rows are in the database's cache, the actors are in use
         await asyncio.gather(*(ref.add() for ref in refs))
     ours, theirs, ratio = await in_turns(time_of, by_actor, by_sql)
-    beside = f"`SELECT … FOR UPDATE`: {rate(theirs)}"
-    return [f"Saved calls, {length} {kind}", rate(ours), beside, f"{1 / ratio:.1f}× the rate"]
+    return [saved.title, rate(ours), f"`SELECT … FOR UPDATE`: {rate(theirs)}", f"{1 / ratio:.1f}× the rate"]
 
 
-async def beside_casty(scale: float) -> list[list[str]]:
+async def logged_bytes(node: Node, pool: Any) -> list[list[str]]:
+    """Return the bytes of PostgreSQL's log for a step and for a whole run, beside a large and an empty state."""
+
+    async def of_run(ref: WorkingChat, steps: int) -> float:
+        sizes: list[int] = []
+        for _ in range(ROUNDS):  # the median leaves out the pages that are logged whole after a checkpoint
+            before = await pool.fetchval("SELECT pg_current_wal_insert_lsn()")
+            await ref.work(steps)
+            sizes.append(await pool.fetchval("SELECT pg_current_wal_insert_lsn()") - before)
+        return median(sizes)
+
+    of_step: list[float] = []
+    of_whole_run: list[float] = []
+    for length in (50, 0):
+        ref = node.ref(WorkingChat, length)
+        await ref.put(conversation("models", length))
+        await ref.add()
+        of_whole_run.append(await of_run(ref, STEPS))
+        of_step.append((await of_run(ref, 2 * STEPS) - of_whole_run[-1]) / STEPS)
+    titles = LOGGED_STEP, "Log bytes of a run of ten steps, with its start and end"
+    return [
+        [title, f"{large:,.0f}", f"an empty state: {empty:,.0f}", f"{large / empty:.1f}× the bytes"]
+        for title, (large, empty) in zip(titles, (of_step, of_whole_run), strict=True)
+    ]
+
+
+async def beside_casty(scale: float, *, is_cpu: bool) -> list[list[str]]:
     rows = [Row(kind, Work("remote", kind), "casty", (Work("remote", kind, "casty"),)) for kind in KINDS]
     with TemporaryDirectory() as folder:
         async with Stage(Path(folder), scale) as stage:
             costs = await stage.measure([work for row in rows for work in row.works], ROUNDS, {})
     lines: list[list[str]] = []
-    for kind, ours, theirs, ratio, *_ in (row.cells(costs) for row in rows):
+    for kind, ours, theirs, ratio, *_ in (row.cells(costs, is_cpu=is_cpu) for row in rows):
         verdict = f"{float(ratio):.1f}× the rate" if ratio else "not measured"
         lines.append([f"Remote calls with 50 {kind} each way", ours, theirs, verdict])
     return lines
@@ -151,29 +227,67 @@ async def _keep_session(connection: object) -> None:
     """Spare the rival the reset of a connection after each use."""
 
 
-async def measure(address: str, scale: float) -> list[list[str]]:
+async def _rival_pool(address: str) -> Any:
+    """Return the rival's connections. They compress with the method that ringcast's writes get."""
+    connection = await cast("Any", asyncpg).connect(address)
+    settings = {"default_toast_compression": "lz4"} if await should_use_lz4(connection) else {}
+    await connection.close()
+    options = {"min_size": 16, "max_size": 16, "reset": _keep_session, "server_settings": settings}
+    return await cast("Any", asyncpg).create_pool(address, **options)
+
+
+async def measure(server: Server, parts: Sequence[str], scale: float, *, is_cpu: bool) -> list[list[str]]:
+    def processor_clock() -> float:
+        assert server.process is not None
+        return time.process_time() + seconds_used_by(server.process.pid)
+
     lines: list[list[str]] = []
-    async with Node(discovery=[], store="memory:") as node:
-        for kind in KINDS:
-            lines += await beside_json(node, kind)
-    pool = cast("Any", asyncpg).create_pool(address, min_size=16, max_size=16, reset=_keep_session)
-    async with Node(discovery=[], store=address) as node, pool:
-        saved = partial(beside_sql, node, pool, keys=int(KEYS * scale), seconds=0.7 * scale)
-        lines += [await saved(kind, length) for kind in KINDS for length in LENGTHS]
-    return lines + await beside_casty(scale)
+    if "local" in parts:
+        async with Node(discovery=[], store="memory:") as node:
+            for kind in KINDS:
+                lines += await beside_json(node, kind)
+
+    chosen = [one for one in SAVED if ("view" if one.has_view else "saved") in parts]
+    clock = processor_clock if is_cpu else time.perf_counter
+    async with Node(discovery=[], store=server.address) as node, await _rival_pool(server.address) as pool:
+        # This comes first, while no vacuum of the other rows adds to the log.
+        logged = await logged_bytes(node, pool) if "log" in parts else []
+        lines += [await beside_sql(node, pool, clock, scale, saved) for saved in chosen]
+    lines += logged
+
+    if "remote" in parts:
+        lines += await beside_casty(scale, is_cpu=is_cpu)
+    return lines
+
+
+def _report_goals(lines: Sequence[Sequence[str]]) -> None:
+    for title, *_, verdict in lines:
+        if title in GOALS and verdict != "not measured":
+            ratio = float(verdict.partition("×")[0])
+            is_rate = verdict.endswith("rate")
+            is_met = ratio >= GOALS[title] if is_rate else ratio <= GOALS[title]
+            goal = f"goal {'≥' if is_rate else '≤'} {GOALS[title]:g}, met: {'yes' if is_met else 'NO'}"
+            print(f"{title}:  {verdict}  {goal}", file=sys.stderr)
 
 
 def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks state", description=__doc__)
+    parser.add_argument("parts", nargs="*", metavar="PART", help=f"some of {' '.join(PARTS)}; default all")
     parser.add_argument("--quick", action="store_true", help="short rounds, a tenth of the keys, and no installation")
+    parser.add_argument("--cpu", action="store_true", help="compare the CPU time of all processes, with the database's")
     parser.add_argument("--page", type=Path, help="also write the manual's table into this Markdown file")
     options, casty = parser.parse_args(arguments), PEERS["casty"]
-    if options.page and options.quick:
-        parser.error("--page shows one whole run: leave out --quick")
-    has_casty = casty.python.exists() or (not options.quick and casty.install())
+    if unknown := set(options.parts).difference(PARTS):
+        parser.error(f"no such part: {' '.join(sorted(unknown))}; there are {' '.join(PARTS)}")
+    if options.page and (options.parts or options.quick or options.cpu):
+        parser.error("--page shows one whole run: name no parts, and leave out --quick and --cpu")
+    parts = options.parts or PARTS
+    has_casty = "remote" in parts and (casty.python.exists() or (not options.quick and casty.install()))
     os.environ.setdefault("RINGCAST_LOG", "error")
     with postgresql_server() as server:
-        lines = run(measure(server.address, 0.1 if options.quick else 1))
+        server.stop_signal = signal.SIGQUIT  # its data is thrown away, so it needs no last checkpoint
+        lines = run(measure(server, parts, 0.1 if options.quick else 1, is_cpu=options.cpu))
+    _report_goals(lines)
     software = [f"ringcast {__version__}", f"pydantic {version('pydantic')}", f"asyncpg {version('asyncpg')}"]
     measured = f"Measured: {'; '.join([*software, casty.describe()] if has_casty else software)}."
     text = f"{markdown(HEADS, lines)}\n\n{page.paragraph(measured)}"

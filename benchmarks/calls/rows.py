@@ -128,7 +128,7 @@ def _rows() -> list[Row]:
     for setting in ("local", "remote"):
         plain = (Work(setting, "plain"),)
         rows += [
-            timed(f"{setting}-plain", *plain, EARLIER, (Work(setting, "plain", EARLIER),)),
+            timed(f"{setting}-plain", *plain, EARLIER, (Work(setting, "plain", EARLIER),), at_most=1.2),
             timed(f"{setting}-plain-last", *plain, LAST, (Work(setting, "plain", LAST),), at_most=1.1),
             Row(f"{setting}-tell-last", Work(setting, "tell"), LAST, (Work(setting, "tell", LAST),)),
             *(timed(f"{setting}-{load}", Work(setting, load), "plain", plain) for load in options),

@@ -11,13 +11,14 @@ import subprocess
 import sys
 import uuid
 from collections.abc import Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any, cast
 
 import asyncpg
 import psutil
 
+from benchmarks.harness.machine import seconds_used_by
 from benchmarks.servers import NoServer, Server, postgresql_server
 
 from .peers import PEERS, ROOT
@@ -99,11 +100,7 @@ class Stage(AsyncExitStack):
     async def _cpu(self, processes: Sequence[Process]) -> float:
         """Return the seconds that these processes and the database servers have used."""
         seconds: float = sum([await process.ask("cpu") for process in processes])
-        for server in map(cast("Any", psutil).Process, self._servers):
-            for one in (server, *server.children()):
-                with suppress(cast("Any", psutil).NoSuchProcess):
-                    seconds += sum(one.cpu_times()[:4])  # with the children that have ended
-        return seconds
+        return seconds + sum(map(seconds_used_by, self._servers))
 
     async def _memory_of_a_stream(self) -> float:
         cluster, count = uuid.uuid4().hex, max(int(STREAMS * self._scale), 100)

@@ -56,8 +56,9 @@ def _rows() -> dict[str, Row]:
             kind = "plain" if load in ("hot", "many") else "steps"
             name = f"{peer.lower()}-{load if kind == 'plain' else f'steps-{load}'}"
             theirs = (near(load, peer.lower()),)
-            rows[f"{title}, {where}"] = Row(name, near(load, kind + role), peer, theirs)
-    for load, goal in (("alone", 2), ("together", 8)):
+            goal = 12 if name == "dbos-steps-together" else None
+            rows[f"{title}, {where}"] = Row(name, near(load, kind + role), peer, theirs, at_least=goal)
+    for load, goal in (("alone", 2), ("together", 10)):
         row = Row(f"dbos-handles-{load}", near(load, "handles"), "DBOS", (near(load, "dbos"),), at_least=goal)
         rows[f"{loads[load]}, through `start` and `result`"] = row
     return rows | _with_tables()

@@ -1,9 +1,13 @@
-"""Describes the hardware and software of a run."""
+"""Describes the hardware and software of a run, and what its servers have used."""
 
 import os
 import platform
+from contextlib import suppress
 from importlib.metadata import version
 from pathlib import Path
+from typing import Any, cast
+
+import psutil
 
 
 def machine() -> str:
@@ -15,6 +19,16 @@ def machine() -> str:
         f"{os.cpu_count()} cores{_processor()}",
     ]
     return f"{', '.join(parts)}; load average {os.getloadavg()[0]:.1f}"
+
+
+def seconds_used_by(server_pid: int) -> float:
+    """Return the processor time of a server and of its children, also of those that have ended."""
+    server = cast("Any", psutil).Process(server_pid)
+    seconds = 0.0
+    for process in (server, *server.children()):
+        with suppress(cast("Any", psutil).NoSuchProcess):
+            seconds += sum(process.cpu_times()[:4])
+    return seconds
 
 
 def _processor() -> str:

@@ -96,7 +96,9 @@ def test_an_ordinary_state_is_measured_without_casty_too(tmp_path: Path) -> None
     servers.program("postgres")
     done = command("state", "--quick", PEERS_HOME=str(tmp_path))
     assert done.returncode == 0, done.stderr
-    assert [done.stdout.count(text) for text in ("× the time", "× the rate", "not measured")] == [4, 4, 2]
+    verdicts = "× the time", "× the rate", "× the bytes", "not measured"
+    assert [done.stdout.count(text) for text in verdicts] == [4, 6, 2, 2]
+    assert done.stderr.count(" goal ") == 4
 
 
 def test_a_saved_row_that_fails_leaves_the_others_measured(tmp_path: Path) -> None:

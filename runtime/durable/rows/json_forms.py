@@ -8,14 +8,17 @@ from __future__ import annotations
 
 import dataclasses
 import enum
+import functools
 import json
 import math
 import re
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
-from datetime import date, time, timedelta
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
 from typing import Any, cast
+from uuid import UUID
 
 from ...codec.extensions import Code
 from ...codec.records import content_of, derives
@@ -27,7 +30,8 @@ _ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+")
 _REFUSED = re.compile("[\x00\ud800-\udfff]")
 """The characters that PostgreSQL's JSON cannot hold."""
 
-_TOO_LARGE = 10**4300
+_DIGITS_MAX = 4300
+_TOO_LARGE = 10**_DIGITS_MAX
 """Python refuses to write an integer of this size as a text."""
 
 _SEQUENCES = list, tuple, set, frozenset, deque
@@ -86,6 +90,8 @@ def as_pydantic(value: Any) -> Any:
         return list(map(as_pydantic, value))
     if cls is dict:
         return {_name(key): as_pydantic(item) for key, item in value.items()}
+    if (write := _AS_TEXT.get(cls)) is not None:
+        return write(value)
     return as_pydantic(_simpler(value, cls))
 
 
@@ -98,7 +104,25 @@ def as_declared(value: object, declared: Any) -> object:
 
 def json_text(value: object, declared: Any = None) -> str:
     """Return `as_pydantic` as one line of JSON, after `as_declared` if the value has a `declared` type."""
-    return _encode(as_pydantic(value if declared is None else as_declared(value, declared)))
+    if declared is not None:
+        value = as_declared(value, declared)
+    if hasattr(value.__class__, "__pydantic_serializer__") and not isinstance(value, enum.Enum):
+        value = _simpler(value, value.__class__)
+        if (text := _encode_if_clean(value)) is not None:
+            return text
+    return _encode(as_pydantic(value))
+
+
+def _encode_if_clean(data: object) -> str | None:
+    """Encode what pydantic has written, without a walk in Python. Return None if `as_pydantic` may have to mend it."""
+    if sys.get_int_max_str_digits() != _DIGITS_MAX:  # the encoder would not refuse the same integers
+        return None
+    try:
+        text = _encode(data)
+        text.encode()
+    except ValueError:  # NaN, infinity, a huge integer or a lone surrogate
+        return None
+    return None if "\\u0000" in text else text
 
 
 def _simpler(value: Any, cls: type[Any]) -> object:
@@ -110,7 +134,7 @@ def _simpler(value: Any, cls: type[Any]) -> object:
     if (found := registered(cls)) is not None:
         return found.dump(value)
     if dataclasses.is_dataclass(cls):
-        return _fields_of(value, [one.name for one in dataclasses.fields(cls)])
+        return _fields_of(value, _field_names(cls))
     if derives(cls, "msgspec", "Struct"):
         return _fields_of(value, cls.__struct_fields__)
     if derives(cls, "numpy", "ndarray") or derives(cls, "numpy", "generic"):
@@ -118,6 +142,11 @@ def _simpler(value: Any, cls: type[Any]) -> object:
     if isinstance(value, Mapping):
         return dict(cast("Mapping[object, object]", value))
     return list(cast("list[object]", value)) if isinstance(value, _SEQUENCES) else _scalar(value)
+
+
+@functools.lru_cache(1024)
+def _field_names(cls: type[Any]) -> tuple[str, ...]:
+    return tuple(one.name for one in dataclasses.fields(cls))
 
 
 def _fields_of(record: Any, names: Iterable[str]) -> object:
@@ -173,7 +202,7 @@ def _scalar(value: object) -> object:
         case int() | float():
             return int(value) if isinstance(value, int) else float(value)
         case date() | time():
-            return re.sub(r"\+00:00$", "Z", value.isoformat())
+            return _iso_format(value)
         case timedelta():
             return _duration(value)
         case bytes() | bytearray() | memoryview():
@@ -185,8 +214,19 @@ def _scalar(value: object) -> object:
             return cast("Any", value).pattern if isinstance(value, re.Pattern) else _text(value)
 
 
+def _iso_format(moment: date | time) -> str:
+    text = moment.isoformat()
+    return text.removesuffix("+00:00") + "Z" if text.endswith("+00:00") else text
+
+
+_AS_TEXT: dict[type, Callable[[Any], str]] = {UUID: str, Decimal: str, datetime: _iso_format, date: _iso_format}
+"""A shortcut for the commonest classes, which gives what `_simpler` would after all its tests."""
+
+
 def _name(key: object) -> str:
     """Return the name of a dict's key in a JSON object."""
+    if type(key) is str and key.isidentifier():  # as the name of a field, which has no character to replace
+        return key
     match found := as_pydantic(key):
         case str():
             return found
