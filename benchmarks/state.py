@@ -2,7 +2,7 @@
 
 The state is a conversation of nested messages. A saved call changes one field of one of 500 conversations, with 64
 callers. Its rival locks the row, validates its JSON, changes it and writes it back, with the same
-compression. A step's log bytes are those by which a run of twenty steps exceeds one of ten, divided by ten.
+compression. A step's log bytes are those by which a run of 110 steps exceeds one of ten, divided by 100.
 
 A turn and a local reply have no database, and are compared by processor time with pydantic's JSON of the same value. A
 remote call carries the value each way; casty, which is installed first, is sent its JSON. Each ratio of times is the
@@ -203,7 +203,7 @@ async def logged_bytes(node: Node, pool: Any) -> list[list[str]]:
         await ref.put(conversation("models", length))
         await ref.add()
         of_whole_run.append(await of_run(ref, STEPS))
-        of_step.append((await of_run(ref, 2 * STEPS) - of_whole_run[-1]) / STEPS)
+        of_step.append((await of_run(ref, STEPS + 100) - of_whole_run[-1]) / 100)
     titles = LOGGED_STEP, "Log bytes of a run of ten steps, with its start and end"
     return [
         [title, f"{large:,.0f}", f"an empty state: {empty:,.0f}", f"{large / empty:.1f}× the bytes"]

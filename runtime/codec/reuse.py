@@ -48,7 +48,7 @@ _SEQUENCES = frozenset({list, tuple, set, frozenset})
 _IS_COLLECTED = 1 << 14  # Py_TPFLAGS_HAVE_GC
 
 
-class _Kept(NamedTuple):
+class KeptRecord(NamedTuple):
     """One record as it was packed. It is the first of `containers`, which keeps its id from being used again."""
 
     containers: tuple[object, ...]
@@ -68,16 +68,18 @@ class _Kept(NamedTuple):
         return len(now) == len(referents) and all(map(is_, now, referents)) and tuple(chain(*named)) == names
 
 
-_NEVER = _Kept((), (), (), (), -1, None)
+NEVER_KEPT = KeptRecord((), (), (), (), -1, None)
 
 
 class KeptRecords:
     """The records of one value as of its last packing."""
 
-    __slots__ = ("_next_pause", "_pause", "records")
+    __slots__ = ("_next_pause", "_pause", "records", "was_worth_adding_to")
 
     def __init__(self) -> None:
-        self.records: dict[int, _Kept] = {}
+        self.records: dict[object, KeptRecord] = {}
+        self.was_worth_adding_to = True
+        """The last answer of `is_worth_adding_to`, for a user that must know it in advance."""
         self._pause, self._next_pause = 0, 1
 
     def is_worth_adding_to(self, reused: int) -> bool:
@@ -100,8 +102,8 @@ class ReusingCodec(Codec):
         super().__init__(**options)
         self._watched: dict[type, list[str]] = {}
         """The record classes whose packed form depends only on what their instances refer to, with their slots."""
-        self._before: dict[int, _Kept] = {}
-        self._reused: dict[int, _Kept] = {}
+        self._before: dict[object, KeptRecord] = {}
+        self._reused: dict[object, KeptRecord] = {}
         self._new: list[tuple[object, int, object]] = []
 
     @functools.cached_property
@@ -117,14 +119,14 @@ class ReusingCodec(Codec):
             if kept.is_worth_adding_to(len(self._reused)):
                 for record, depth, extension in self._new:
                     noted = self._keep(record, depth, extension)
-                    if noted is _NEVER or self._has_these_bytes(record, noted):
+                    if noted is NEVER_KEPT or self._has_these_bytes(record, noted):
                         self._reused[id(record)] = noted
             kept.records = self._reused
             return packed
         finally:
             self._before, self._reused, self._new = {}, {}, []
 
-    def _has_these_bytes(self, record: object, noted: _Kept) -> bool:
+    def _has_these_bytes(self, record: object, noted: KeptRecord) -> bool:
         """Return whether a record's bytes fit the note that was taken after them, as they do unless a thread ran."""
         try:
             packed_again = self._plain_codec._encode(record)
@@ -148,7 +150,7 @@ class ReusingCodec(Codec):
 
     def _reused_or_packed(self, record: object) -> object:
         if (kept := self._before.get(id(record))) is not None:
-            if kept is _NEVER:
+            if kept is NEVER_KEPT:
                 self._reused[id(record)] = kept
                 return self._extension(record)
             if self._depth <= kept.depth and kept.is_unchanged():
@@ -160,7 +162,7 @@ class ReusingCodec(Codec):
             self._new[inner:] = [(record, self._depth, extension)]
         return extension
 
-    def _keep(self, record: object, depth: int, extension: object) -> _Kept:
+    def _keep(self, record: object, depth: int, extension: object) -> KeptRecord:
         containers: list[object] = []
         referents: list[object] = []
         named: list[Iterable[object]] = []
@@ -186,16 +188,16 @@ class ReusingCodec(Codec):
             elif isinstance(one, type) or (kind in TIMES and has_fixed_zone(one)) or self._copier.is_enum(kind):
                 continue
             else:
-                return _NEVER
+                return NEVER_KEPT
             if len(containers) > CONTAINERS_MAX:
-                return _NEVER
+                return NEVER_KEPT
             # The note holds the parts that this walk follows. Asking for them again could give a container that a
             # thread has put there since, and nothing would watch the inside of that one.
             referents += parts
             if kind in _SEQUENCES:
                 referents += _END
             found += [part for part in parts if type(part) not in immutable and part is not kind and part is not names]
-        return _Kept(tuple(containers), tuple(referents), tuple(named), tuple(chain(*named)), depth, extension)
+        return KeptRecord(tuple(containers), tuple(referents), tuple(named), tuple(chain(*named)), depth, extension)
 
 
 def _are_names(names: Any) -> bool:

@@ -10,6 +10,7 @@ from .patched_payloads import PatchedPayload
 from .postgresql_compression import WITH_LZ4
 from .postgresql_floor import LOCK
 from .postgresql_tables import DURABLY
+from .sql_views import JSON_ITEM
 
 STORE_ID = "%STORE-ID%"
 """Placeholder for the store's id in statements; see `PostgreSQLStore._text`."""
@@ -154,13 +155,31 @@ LEFTOVERS = f"""SELECT max(id), array_agg(id) FILTER (WHERE is_empty OR (
         SELECT key FROM ringcast_item WHERE id = part.id COLLATE "C" AND key > '{RECEIPT}' ORDER BY key LIMIT 1
     ) IS NOT NULL)
     FROM (SELECT id, payload IS NULL AS is_empty FROM ringcast_state WHERE id > $1 ORDER BY id LIMIT $2) AS part"""
-_CHANGE_ITEMS = """,
+_CHANGED_ITEMS = """,
     changed AS (
         SELECT one.id, one.key, one.value FROM written
-        JOIN unnest(${}::bytea[], ${}::text[], ${}::text[], ${}::bytea[]) AS one (op_id, id, key, value) USING (op_id)),
+        JOIN unnest(${}::bytea[], ${}::text[], ${}::text[], ${}::bytea[])
+            AS one (op_id, id, key, value) USING (op_id))"""
+_SET_ITEMS = """,
     kept AS (
         INSERT INTO ringcast_item (id, key, value) SELECT id, key, value FROM changed WHERE value IS NOT NULL
         ON CONFLICT (id, key) DO UPDATE SET value = excluded.value)"""
+# An upsert fires the trigger of `postgresql_views` for the insert and again for the update, and each time it parses the
+# JSON. So the JSON that a row has already is updated first, and left out of the upsert.
+_SET_ITEMS_WITH_LARGE_JSON = f""",
+    replaced AS (
+        UPDATE ringcast_item AS old
+        SET value = (SELECT value FROM changed WHERE changed.id = old.id AND changed.key = old.key)
+        WHERE ctid = ANY (ARRAY(
+            SELECT (SELECT i.ctid FROM ringcast_item AS i WHERE i.id = changed.id AND i.key = changed.key)
+            FROM changed WHERE key = '{JSON_ITEM}' AND value IS NOT NULL))
+        RETURNING id),
+    kept AS (
+        INSERT INTO ringcast_item (id, key, value) SELECT id, key, value FROM changed
+        WHERE value IS NOT NULL AND (key <> '{JSON_ITEM}' OR id NOT IN (SELECT id FROM replaced))
+        ON CONFLICT (id, key) DO UPDATE SET value = excluded.value)"""
+_LARGE_JSON_BYTES = 2048
+"""The size from which parsing a view's JSON costs more than looking for its item."""
 # For a write that sets one item, as that of a step does, the arrays and the join would cost more than the item.
 _SET_ITEM = f"""{_WRITTEN},
     kept AS (
@@ -218,7 +237,7 @@ def _writing_whole(write: Write) -> tuple[str, list[Any]]:
             parts.append(write.keep)
     elif not write.items:
         return _UPDATE, parts
-    elif len(write.items) == 1 and write.items[0][1] is not None and not write.entries:
+    elif len(write.items) == 1 and write.items[0][1] is not None and not write.entries and not _has_large_json(write):
         return _SET_ITEM, [*parts, *write.items[0]]
     return f"{steps}{_item_steps([write], parts)} SELECT ver FROM written", parts
 
@@ -242,11 +261,17 @@ def writing_all(writes: list[Write]) -> tuple[str, list[Any]]:
     return f"{update}{steps} {result}", parts
 
 
+def _has_large_json(write: Write) -> bool:
+    return any(key == JSON_ITEM and len(value or b"") >= _LARGE_JSON_BYTES for key, value in write.items)
+
+
 def _item_steps(writes: list[Write], parts: list[Any]) -> str:
     """Return the steps that change the writes' items, if there are any, and append their parameters to `parts`."""
     items = [(write.op_id, *item) for write in writes if write.items for item in item_changes(write)]
     if not items:
         return ""
     parts += zip(*items, strict=True)
-    steps = _CHANGE_ITEMS.format(len(parts) - 3, len(parts) - 2, len(parts) - 1, len(parts))
+    steps = _CHANGED_ITEMS.format(len(parts) - 3, len(parts) - 2, len(parts) - 1, len(parts))
+    has_large_json = JSON_ITEM in parts[-2] and any(map(_has_large_json, writes))
+    steps += _SET_ITEMS_WITH_LARGE_JSON if has_large_json else _SET_ITEMS
     return steps + _DELETE_ITEMS if None in parts[-1] else steps

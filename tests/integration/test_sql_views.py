@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import enum
+import functools
 import json
 import re
 import subprocess
@@ -50,6 +51,35 @@ class Draft(Ticket, name="views.Draft"):
     """Has no view of its own, and is not in its base's."""
 
 
+class Line(pydantic.BaseModel):
+    words: list[str]
+
+    @pydantic.computed_field  # type: ignore[prop-decorator]
+    @functools.cached_property
+    def length(self) -> int:
+        return len(self.words)
+
+    @pydantic.field_serializer("words")
+    def _take_last(self, words: list[str]) -> str:
+        """Write one word, and change the record, as no serializer should."""
+        if words[0] == "fickle":
+            words.reverse()
+            return words[0]
+        return words[-1]
+
+
+class Minutes(pydantic.BaseModel):
+    lines: list[Line] = []
+
+
+class Meeting(DurableActor[Minutes], name="views.Meeting", sql_view="meetings"):
+    async def note(self, first: str, last: str) -> None:
+        self.state.lines.append(Line(words=[first, last]))
+
+    async def extend_first(self, word: str) -> None:
+        self.state.lines[0].words.append(word)
+
+
 @pytest.fixture(scope="module")
 def postgresql() -> Iterator[str]:
     with postgresql_server() as server:
@@ -80,7 +110,7 @@ def node_on(store: str) -> Node:
 
 
 def lack(node: Node) -> str:
-    return "".join(line for line in node._parts.durable.indexing.unfinished() if "has no sql_view" in line)
+    return "".join(line for line in node._parts.durable.indexing.unfinished() if "Ticket has no sql_view" in line)
 
 
 @pytest.mark.parametrize("kind", ["sqlite", "postgresql"])
@@ -105,6 +135,43 @@ async def test_the_view_is_exact_and_read_only_also_after_a_restore(
     for where in (store, restored):
         async with node_on(where) as node:
             assert (await sql(where, report), lack(node)) == ("open|2|1.5", "")
+
+
+@pytest.mark.parametrize("kind", ["sqlite", "postgresql"])
+async def test_the_view_of_large_states_that_are_saved_often_is_exact(
+    kind: str, request: pytest.FixtureRequest, tmp_path: Path
+) -> None:
+    store = await fresh(kind, request, tmp_path)
+
+    async def hold(meeting: Meeting, key: int) -> dict[str, Any]:
+        lines: list[dict[str, Any]] = []
+        for number in range(8 + key):
+            last = f"{key} {number} " * 200
+            await meeting.note("fickle" if number % 2 else "calm", last)
+            lines.append({"words": last, "length": 2})
+        await meeting.extend_first("more")
+        return {"lines": [{"words": "more", "length": 3}, *lines[1:]]}
+
+    async with node_on(store) as node:
+        expected = await asyncio.gather(*(hold(node.ref(Meeting, key), key) for key in range(4)))
+    found = await sql(store, "SELECT state FROM meetings ORDER BY key;")
+    assert [json.loads(line) for line in found.splitlines()] == expected
+
+
+async def test_postgresql_parses_a_large_state_once_for_a_save(request: pytest.FixtureRequest, tmp_path: Path) -> None:
+    store = await fresh("postgresql", request, tmp_path)
+    counting = """CREATE SEQUENCE firings;
+        CREATE FUNCTION count_firing() RETURNS trigger LANGUAGE plpgsql
+        AS $$ BEGIN PERFORM nextval('firings'); RETURN NEW; END $$;
+        CREATE TRIGGER like_ringcast_parse BEFORE INSERT OR UPDATE ON ringcast_item FOR EACH ROW
+        WHEN (NEW.key = '^json') EXECUTE PROCEDURE count_firing();"""
+    async with node_on(store) as node:
+        meetings = [node.ref(Meeting, key) for key in range(3)]
+        await asyncio.gather(*(meeting.note("calm", "word " * 1000) for meeting in meetings))
+        assert not await sql(store, counting)
+        await asyncio.gather(*(meeting.note("calm", "in a group") for meeting in meetings))
+        await meetings[0].note("calm", "alone")
+    assert await sql(store, "SELECT last_value FROM firings;") == "4"
 
 
 @pytest.mark.parametrize("kind", ["sqlite", "postgresql"])

@@ -16,7 +16,7 @@ from ....actors.ref import display, is_spawned
 from ...stores import IndexStore, Row, Write
 from ...stores.sql_views import JSON_ITEM
 from ..rows.class_names import stored_name
-from ..rows.json_forms import json_text
+from ..rows.json_forms import json_bytes, json_text
 from ..rows.row_items import decode, encode
 from ..rows.row_names import actor_of_row, row_id
 from . import stamps
@@ -101,11 +101,11 @@ class Entries:
         if not self.has_view:
             return None
         try:
-            text = json_text(state, self._state_type)
+            text = json_bytes(state, self._state_type)
         except Exception as error:  # whatever the application's serializers raise
-            name, text = display(self.actor.name, key), "null"
+            name, text = display(self.actor.name, key), b"null"
             self.report(StoreError(f"{name}: its state is null in the SQL view: {error!r:.300}", certainty=NOT_SENT))
-        return f"{json_text(plain_key(key))}\n{text}".encode()
+        return f"{json_text(plain_key(key))}\n".encode() + text
 
     def repair(self, row: Row, *, is_starting: bool = False) -> tuple[Write, Keys]:
         """Return the write that gives a row the right entries and JSON, and these entries.

@@ -49,6 +49,15 @@ class Indexing(DurableFeature):
         cell.row.operation = own.first_operation()
         return await own.load(cell.row.name, claimed)
 
+    def ended(self, cell: TransactionalCell) -> None:
+        """See `OwnEntries.close`."""
+        if self._indexes is None:
+            return
+        from .own_entries import OwnEntries
+
+        if (own := cell.participant(OwnEntries)) is not None:
+            own.close()
+
     async def views_were_tried(self) -> None:
         """Wait until the SQL views of the classes in use exist, or are known not to."""
         if self._indexes is not None:

@@ -2,14 +2,15 @@
 
 Both are derived from a copy that is decoded from the bytes of the write, and never from the actor's own objects. A
 thread may have changed those since they were encoded, and an index function or a serializer could change them, for
-example by reading a `functools.cached_property`.
+example by reading a `functools.cached_property`. A copy takes over those records of the last one whose bytes are the
+same, and that nobody has changed; see `decoded_records`.
 """
 
 from __future__ import annotations
 
 import os
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import StaleActivation, StoreError, VersionConflict
 
@@ -18,6 +19,7 @@ from ...stores import Claimed, Write
 from ...stores.sql_views import JSON_ITEM
 from ..rows.row_format import split_head
 from ..rows.row_names import actor_of_row
+from ..turn.encoding_cache import LEAST_BYTES, EncodingCache
 from ..turn.participant import TurnParticipant, WriteStage
 from . import stamps
 from .entries import Entries, Keys, listed_in, with_entries
@@ -30,13 +32,15 @@ if TYPE_CHECKING:
 class OwnEntries(TurnParticipant):
     """The entries of one claimed row."""
 
-    __slots__ = ("_cell", "_end", "_entries", "_has_written", "_planned", "_saved")
+    __slots__ = ("_cell", "_decoded", "_end", "_entries", "_has_written", "_planned", "_saved")
 
     stage = WriteStage.DERIVED
 
     def __init__(self, cell: TransactionalCell, entries: Entries) -> None:
         """Start with none."""
         self._cell, self._entries = cell, entries
+        self._decoded: EncodingCache | None = None
+        """The records of the last copy of the state, while the actor is saved often."""
         self._saved: Keys = ()
         self._planned: Keys = ()
         self._has_written = False
@@ -100,10 +104,7 @@ class OwnEntries(TurnParticipant):
                 f"{cell.name:.200} is not saved: its key is too long for a class with an index or a view"
             )
         try:
-            if needs_json and entries.has_view:
-                state = entries.states.load(cell.key, entries.states.form.schema, packed)
-            else:
-                state = entries.states.load_for_indexes(cell.key, packed)
+            state = self._copy_of(packed, needs_json=needs_json)
         except StoreError as error:
             # A class without an index would save this state too. A build leaves it out in the same way.
             entries.report(error)
@@ -113,6 +114,26 @@ class OwnEntries(TurnParticipant):
         except StoreError as error:
             raise cell.failure(f"{error.args[0]}. The change is not saved") from error.__cause__
         return keys, entries.json_item(cell.key, state) if needs_json else None
+
+    def _copy_of(self, packed: bytes, *, needs_json: bool) -> Any:
+        """Decode a state, or only the part that the indexes read. Raise `StoreError` if it does not load."""
+        cell = self._cell
+        is_for_view = needs_json and self._entries.has_view
+        kept = None
+        # A copy of a part would push the other records, which the view needs, out of the cache.
+        displaces_records = self._entries.has_view and not is_for_view
+        if len(packed) >= LEAST_BYTES and not displaces_records and not cell.life.is_ending:
+            self._decoded = self._decoded or EncodingCache(cell.host.loop)
+            kept = self._decoded.records()
+        with self._entries.states.reusing(kept) as states:
+            if is_for_view:
+                return states.load(cell.key, states.form.schema, packed)
+            return states.load_for_indexes(cell.key, packed)
+
+    def close(self) -> None:
+        """Free what only further writes would need."""
+        if self._decoded is not None:
+            self._decoded.drop()
 
     def may_share(self, has_new_state: bool) -> bool:
         """Return True, or raise `StoreError` if the present state has no value for an index."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
-from collections.abc import Mapping
+from collections.abc import Generator, Mapping
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast, get_origin
 
@@ -15,6 +15,7 @@ from ringcast.errors import NOT_SENT, CodecError, StoreError
 from ....actors.context import Context
 from ....actors.ref import display
 from ...codec.adapters import DumpedField
+from ...codec.decoded_records import ReusingDecoder
 from ...codec.extensions import Code
 from ...codec.hints import classes_in
 from ...codec.records import kind_of
@@ -25,6 +26,7 @@ from .read_fields import encoded_fields, fields_read_by
 if TYPE_CHECKING:
     from ....actors.actor import ActorType
     from ...codec.codec import Codec
+    from ...codec.reuse import KeptRecords
 
 _BARE = bytes([0x93, FORMAT])
 
@@ -69,6 +71,21 @@ class SavedStates:
         """Makes a dataclass of exactly its fields, and returns None for any other content."""
         self._is_model = kind is not None and kind.code is Code.MODEL
         self._indexed_fields = fields_read_by((one.function for one in cls.__indexes__), cls.__state_type__)
+
+    @contextlib.contextmanager
+    def reusing(self, kept: KeptRecords | None) -> Generator[SavedStates]:
+        """Give a block these states, which take the records that have not changed from `kept`, if there is one."""
+        if kept is None:
+            yield self
+            return
+        decoder, states = self._with_reusing_decoder
+        with decoder.reusing(kept):
+            yield states
+
+    @functools.cached_property
+    def _with_reusing_decoder(self) -> tuple[ReusingDecoder, SavedStates]:
+        decoder = self._codec.like(ReusingDecoder)
+        return decoder, SavedStates(self._actor, decoder, self._provided)
 
     def load_for_indexes(self, key: Any, payload: bytes) -> Any:
         """Like `load` for a state that this code has just encoded, but decode only what the index functions read."""

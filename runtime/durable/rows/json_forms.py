@@ -33,6 +33,8 @@ _REFUSED = re.compile("[\x00\ud800-\udfff]")
 _DIGITS_MAX = 4300
 _TOO_LARGE = 10**_DIGITS_MAX
 """Python refuses to write an integer of this size as a text."""
+_DIGITS_AS_ZEROS = bytes.maketrans(b"123456789", b"000000000")
+_TOO_MANY_ZEROS = b"0" * (_DIGITS_MAX + 1)
 
 _SEQUENCES = list, tuple, set, frozenset, deque
 _encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), check_circular=False).encode
@@ -92,6 +94,8 @@ def as_pydantic(value: Any) -> Any:
         return {_name(key): as_pydantic(item) for key, item in value.items()}
     if (write := _AS_TEXT.get(cls)) is not None:
         return write(value)
+    if (names := _fields_if_plain_dataclass(cls)) is not None and registered(cls) is None:  # spares a second walk
+        return {name: as_pydantic(getattr(value, name, None)) for name in names}
     return as_pydantic(_simpler(value, cls))
 
 
@@ -104,25 +108,31 @@ def as_declared(value: object, declared: Any) -> object:
 
 def json_text(value: object, declared: Any = None) -> str:
     """Return `as_pydantic` as one line of JSON, after `as_declared` if the value has a `declared` type."""
-    if declared is not None:
-        value = as_declared(value, declared)
-    if hasattr(value.__class__, "__pydantic_serializer__") and not isinstance(value, enum.Enum):
+    return _encode(as_pydantic(value if declared is None else as_declared(value, declared)))
+
+
+def json_bytes(value: object, declared: Any) -> bytes:
+    """Return the same JSON as `json_text`, in UTF-8, and much faster for a model. Floats may be spelled differently."""
+    value = as_declared(value, declared)
+    if hasattr(value.__class__, "__pydantic_serializer__"):
         value = _simpler(value, value.__class__)
-        if (text := _encode_if_clean(value)) is not None:
-            return text
-    return _encode(as_pydantic(value))
+        if (encoded := _encode_if_clean(value)) is not None:
+            return encoded
+    return json_text(value).encode()
 
 
-def _encode_if_clean(data: object) -> str | None:
-    """Encode what pydantic has written, without a walk in Python. Return None if `as_pydantic` may have to mend it."""
-    if sys.get_int_max_str_digits() != _DIGITS_MAX:  # the encoder would not refuse the same integers
-        return None
+def _encode_if_clean(data: object) -> bytes | None:
+    """Encode what a model's serializer has given. Return None if it may have a part that `as_pydantic` replaces.
+
+    The serializer could write the text itself, but would then write the keys ``1`` and ``"1"`` of a dict as two.
+    """
     try:
-        text = _encode(data)
-        text.encode()
-    except ValueError:  # NaN, infinity, a huge integer or a lone surrogate
+        encoded: bytes = sys.modules["pydantic_core"].to_json(data, inf_nan_mode="null")
+    except (ValueError, TypeError):  # a lone surrogate, or a version of pydantic without that argument
         return None
-    return None if "\\u0000" in text else text
+    has_nul = b"\\u0000" in encoded
+    may_have_huge_integer = len(encoded) > _DIGITS_MAX and _TOO_MANY_ZEROS in encoded.translate(_DIGITS_AS_ZEROS)
+    return None if has_nul or may_have_huge_integer else encoded
 
 
 def _simpler(value: Any, cls: type[Any]) -> object:
@@ -134,7 +144,7 @@ def _simpler(value: Any, cls: type[Any]) -> object:
     if (found := registered(cls)) is not None:
         return found.dump(value)
     if dataclasses.is_dataclass(cls):
-        return _fields_of(value, _field_names(cls))
+        return _fields_of(value, [one.name for one in dataclasses.fields(cls)])
     if derives(cls, "msgspec", "Struct"):
         return _fields_of(value, cls.__struct_fields__)
     if derives(cls, "numpy", "ndarray") or derives(cls, "numpy", "generic"):
@@ -145,7 +155,12 @@ def _simpler(value: Any, cls: type[Any]) -> object:
 
 
 @functools.lru_cache(1024)
-def _field_names(cls: type[Any]) -> tuple[str, ...]:
+def _fields_if_plain_dataclass(cls: type[Any]) -> tuple[str, ...] | None:
+    """Return the names of a dataclass's fields, or None for any other class, and for one that pydantic must write."""
+    if not dataclasses.is_dataclass(cls) or issubclass(cls, enum.Enum) or hasattr(cls, "__pydantic_serializer__"):
+        return None
+    if marked_record(cls) is not None:
+        return None
     return tuple(one.name for one in dataclasses.fields(cls))
 
 

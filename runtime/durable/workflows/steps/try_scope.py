@@ -92,3 +92,5 @@ class TryScope(AsTurn):
         # The ask of a durable actor has another class of turn, and was never counted as a call for which a move waits.
         if type(self._turn) is Turn:
             self._actor.end_background_call(self._turn)
+        # The turn's sink refers back to this object. Only the garbage collector would free that cycle, and the step.
+        del self._turn

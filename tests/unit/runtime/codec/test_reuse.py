@@ -21,6 +21,7 @@ import pytest
 
 from ringcast import CodecError, DurableActor, register
 from ringcast.runtime.codec.codec import Codec
+from ringcast.runtime.codec.decoded_records import ReusingDecoder
 from ringcast.runtime.codec.reuse import KeptRecords, ReusingCodec
 from ringcast.testing import cluster, simulated
 
@@ -165,6 +166,43 @@ def test_no_change_is_missed(seed: int) -> None:
         if rng.random() < 0.7:
             change(rng, state)
     assert reused
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_decoded_value_is_as_good_as_new_whatever_was_done_to_the_last(seed: int) -> None:
+    rng = random.Random(seed)
+    plain = new_codec()
+    decoder = plain.like(ReusingDecoder)
+    kept = KeptRecords()
+    state = [Plain(["stays"]), Plain(["stays"]), *(value(rng, 4) for _ in range(10))]
+    for _ in range(40):
+        packed = plain.pack(state)
+        with decoder.reusing(kept):
+            copy = decoder.unpack_stored(packed)
+        fresh = plain.unpack_stored(packed)
+        assert plain.pack(copy) == plain.pack(fresh)
+        records = [part for part in parts_of(copy) if type(part) in RECORDS]
+        assert len(set(map(id, records))) == len(records), "equal records are not one object"
+        if rng.random() < 0.7:
+            change(rng, copy)
+        if rng.random() < 0.3:
+            change(rng, fresh)
+            state = fresh
+
+
+def test_only_records_that_are_new_or_were_changed_are_decoded_again() -> None:
+    plain = new_codec()
+    decoder = plain.like(ReusingDecoder)
+    kept = KeptRecords()
+    state = [Simple(a=[Plain(number)]) for number in range(4)]
+    with decoder.reusing(kept):
+        first = decoder.unpack_stored(plain.pack(state))
+    first[0].a[0].b = "changed by its reader"
+    state[1].b = "changed by its actor"
+    with decoder.reusing(kept):
+        second = decoder.unpack_stored(plain.pack(state))
+    assert second == state
+    assert [old is new for old, new in zip(first, second, strict=True)] == [False, False, True, True]
 
 
 @pytest.mark.parametrize("seed", range(30))

@@ -21,7 +21,7 @@ from hypothesis import strategies as st
 from typing_extensions import TypedDict
 
 from ringcast import register
-from ringcast.runtime.durable.rows.json_forms import as_pydantic, json_text, plain
+from ringcast.runtime.durable.rows.json_forms import as_pydantic, json_bytes, json_text, plain
 
 if TYPE_CHECKING:
     from decimal import Decimal
@@ -86,6 +86,23 @@ _VALUES = st.recursive(
 def test_any_value_is_written_as_pydantic_would(value: Any) -> None:
     assert json.loads(json_text(value)) == json.loads(pydantic.TypeAdapter[Any](Any).dump_json(value))
     assert json.loads(json_text(model := Account(content=value))) == json.loads(model.model_dump_json())
+    assert json.loads(json_bytes(model, Account)) == json.loads(json_text(model))
+
+
+class Reading(pydantic.BaseModel, ser_json_inf_nan="constants"):
+    number: float | int = 0.0
+    content: Any = None
+
+
+@pytest.mark.parametrize(
+    "value",
+    [float("nan"), -float("inf"), 10**4300, 10**4300 - 1, "a\x00", "\\u0000", "\ud800", b"\xff", {1: "a", "1": "b"}],
+    ids=range(9),
+)
+def test_the_quick_way_for_models_replaces_the_same_values(value: Any) -> None:
+    number = value if isinstance(value, float | int) else 0
+    for model in (Reading(content=[value]), Reading(number=number), Account(content=Box(value))):
+        assert json_bytes(model, type(model)) == json_text(model, type(model)).encode()
 
 
 @pytest.mark.parametrize(
