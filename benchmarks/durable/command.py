@@ -73,14 +73,14 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--rounds", type=int, help="turns of each side (default 5)")
     parser.add_argument("--quick", action="store_true", help="one short round, with a fifth of the keys")
     parser.add_argument("--cpu", action="store_true", help="compare the CPU time of all processes, with the database's")
-    parser.add_argument("--page", type=Path, help="also write the manual's table into this Markdown file")
+    parser.add_argument("--page", type=Path, help="also write the table, or the named rows, into this Markdown file")
     options = parser.parse_args(arguments)
     if unknown := [word for word in options.rows if not any(row.is_chosen_by(word) for row in ROWS.values())]:
         parser.error(f"no such row: {' '.join(unknown)}; there are {names}")
     if options.rounds is not None and options.rounds < 1:
         parser.error("--rounds takes 1 or more")
-    if options.page and (options.rows or options.quick or options.cpu):
-        parser.error("--page shows one whole run: name no rows, and leave out --quick and --cpu")
+    if options.page and (options.quick or options.cpu):
+        parser.error("--page shows elapsed times of full rounds: leave out --quick and --cpu")
 
     rows = {title: row for title, row in ROWS.items() if not options.rows or any(map(row.is_chosen_by, options.rows))}
     peers = [peer for peer in _peers_of(rows) if peer.python.exists() or (not namespaces.is_apart() and peer.install())]
@@ -88,8 +88,13 @@ def main(arguments: list[str]) -> int:
         return code
     lines, notes, has_failed = asyncio.run(measure(rows, options))
     software = [f"ringcast {__version__}", *(peer.describe() for peer in peers), f"asyncpg {version('asyncpg')}"]
-    text = f"{markdown(HEADS, lines)}\n\n{page.paragraph(' '.join(['Measured:', '; '.join(software) + '.', *notes]))}"
+    measured = " ".join(["Measured:", "; ".join(software) + ".", *notes])
+    text = f"{markdown(HEADS, lines)}\n\n{page.paragraph(measured)}"
     print(text, f"{machine()}.", sep="\n")
-    if options.page:
+    if options.page and options.rows:
+        # A row that has failed or lacks its peer keeps its earlier figures.
+        whole = [line for line in lines if line[-1] not in ("failed", "not measured")]
+        page.put_rows(options.page, "durable", whole, measured, ["durable", *arguments])
+    elif options.page:
         page.put(options.page, "durable", text, ["durable", *arguments])
     return int(has_failed)
