@@ -20,7 +20,7 @@ from ringcast.logger import get_logger
 from ....actors.ref import display
 from ....actors.run_operations import RunVerb
 from ...links.authorization import ActorName, actor_name
-from ..mounts import own_path
+from ..mounts import own_path, with_mount_point
 from . import approvals, events, runs
 from .access import Access
 from .bodies import as_utf8
@@ -70,7 +70,7 @@ class GatewayApp:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve one ASGI connection."""
         if scope["type"] == "http":
-            await _Exchange(self, scope, receive, send).serve()
+            await _Exchange(self, with_mount_point(scope), receive, send).serve()
         elif scope["type"] == "websocket":
             await send({"type": "websocket.close"})
         else:  # the application starts and stops the node

@@ -76,9 +76,10 @@ class Invocation:
             if name == "respond-async":
                 self.is_told = True
             elif name == "wait" and self.timeout is None:
-                if not re.fullmatch(r"[0-9]*\.?[0-9]+", value[:30]) or len(value) > 30 or not float(value):
-                    raise Problem(400, "`Prefer: wait=` takes a number of seconds greater than 0.")
-                self.timeout = min(float(value), TIMEOUT_MAX)
+                if not re.fullmatch(r"[0-9]*\.?[0-9]+", value[:30]) or len(value) > 30:
+                    raise Problem(400, "`Prefer: wait=` takes a number of seconds.")
+                # No call ends within 0 seconds, so that preference is ignored. A run's address then does not wait.
+                self.timeout = min(float(value), TIMEOUT_MAX) or None
 
 
 class Backend(Protocol):

@@ -46,7 +46,7 @@ async def test_malformed_requests(node: Node) -> None:
             problem(await web.get(f"/Cart/1/find?{query}"), 422)
         for path in ("/", "/Cart/note", "/Cart//note", "/Box/1/note", "/Cart/1/on_start", "/Cart/1/__init__"):
             problem(await web.post(path), 404)
-        for wait in ("0", "-1", "nan", ""):
+        for wait in ("-1", "nan", ""):
             problem(await web.post("/Cart/1/note", headers={"Prefer": f"wait={wait}"}), 400)
         problem(await web.post("/Cart/1/note", headers={**TELL, "Idempotency-Key": "k"}), 400)
         problem(await web.get("/Cart/1/note"), 405)

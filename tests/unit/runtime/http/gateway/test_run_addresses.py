@@ -96,7 +96,8 @@ async def test_a_run_is_started_awaited_and_followed(web: httpx.AsyncClient) -> 
     address = await started(web, "why", **{"Idempotency-Key": "k"})
     assert address == await started(web, "why", **{"Idempotency-Key": "k"})
     id = address.rpartition("/")[2]
-    assert (await web.get(address, headers={"Prefer": "wait=0.01"})).json() == {"id": id, "status": "running"}
+    for prefer in ("wait=0", "wait=0.01"):
+        assert (await web.get(address, headers={"Prefer": prefer})).json() == {"id": id, "status": "running"}
     await gates.entered("why")
     gates.let_go("why")
     assert (await web.get(address, headers={"Prefer": "wait=30"})).json() == {
