@@ -39,12 +39,26 @@ class Decision:
         return self.approved
 
 
+@named("ringcast.ForMembers")
+@dataclass(frozen=True, slots=True)
+class ForMembers:
+    """An emitted item that would reveal an approval which is not exposed. Each follower gets one of its two forms.
+
+    Attributes:
+        item: What a full member gets.
+        for_others: What a client, a limited node or a user of the gateway gets.
+    """
+
+    item: Any
+    for_others: Any
+
+
 @dataclass(frozen=True, slots=True)
 class PendingApproval:
     """An approval that waits for its answer: ``await pending.run.approve(pending.name)``.
 
     Attributes:
-        run: The handle of its run.
+        run: The handle of its run. An answer through it cannot reach a later approval of the same name.
         key: The key of the run's actor.
         method: The name of the run's handler.
         name: Its name within the run.

@@ -243,26 +243,41 @@ class RunHandle(Generic[Result_co]):
         A client, a limited node or a user of the gateway gets only those with ``expose=True``.
         """
         found: list[dict[str, Any]] = await self._ask("approvals")
-        return [PendingApproval(self, self._ref._key, self._handler, **fields) for fields in found]
+        return [
+            PendingApproval(
+                for_approval(self, fields["name"], fields["asked"]), self._ref._key, self._handler, **fields
+            )
+            for fields in found
+        ]
 
-    async def approve(self, name: str, value: object = None, *, by: str | None = None) -> None:
+    async def approve(
+        self, name: str, value: object = None, *, by: str | None = None, asked: float | None = None
+    ) -> None:
         """Grant an approval of the run, and return once that is saved. Repeating the same answer does nothing.
 
         Args:
             name: The approval's name.
             value: What the workflow gets as `Decision.value`. It may take 64 KiB.
             by: Who has decided. Unless the caller is a full member, its authenticated name is used instead.
+            asked: The `PendingApproval.asked` of the approval that was shown. The answer then cannot reach a later one
+                of the same name, after ``continue_as_new``. `PendingApproval.run` passes it by itself.
 
         Raises:
             ApprovalClosed: If it was answered otherwise, has timed out or does not wait. That includes a run which was
                 cancelled or erased, and an approval without ``expose=True`` if the caller is no full member.
             WrongArguments: If `value` cannot be stored, or is too large.
         """
-        await self._ask("approve", name, value, by, os.urandom(8).hex())
+        await self._answer("approve", name, value, by, asked)
 
-    async def deny(self, name: str, value: object = None, *, by: str | None = None) -> None:
+    async def deny(self, name: str, value: object = None, *, by: str | None = None, asked: float | None = None) -> None:
         """Deny an approval of the run; see `approve`. An agent tells its model a `value` that is text as the reason."""
-        await self._ask("deny", name, value, by, os.urandom(8).hex())
+        await self._answer("deny", name, value, by, asked)
+
+    async def _answer(self, operation: RunVerb, name: str, value: object, by: str | None, asked: float | None) -> None:
+        shown_name, shown_asked = vars(self).get("_shown_approval", (None, None))
+        if asked is None and name == shown_name:
+            asked = shown_asked
+        await self._ask(operation, name, value, by, os.urandom(8).hex(), None if asked is None else float(asked))
 
     # ---- asking again ----------------------------------------------------------------------------
 
@@ -324,6 +339,13 @@ def handle_of(method: Callable[..., Awaitable[R]], id: str, unique_id: str | Non
     handle = RunHandle(method, id)
     vars(handle)["_unique_id"] = unique_id
     return handle
+
+
+def for_approval(handle: RunHandle[R], name: str, asked: float) -> RunHandle[R]:
+    """Return an equal handle, whose answers to the approval `name` are only for the one that was asked at `asked`."""
+    other = handle._through(handle._ref)
+    vars(other)["_shown_approval"] = (name, asked)
+    return other
 
 
 async def cancel_child(method: Callable[..., Any], key: str, token: str) -> None:

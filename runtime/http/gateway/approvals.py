@@ -7,6 +7,7 @@ a user may reach, and who has answered.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -50,6 +51,9 @@ async def respond(run: RunHandle[Any], operation: RunVerb, request: Request) -> 
         value = json.loads(as_utf8(body)) if body else None
     except (ValueError, RecursionError):
         raise Problem(422, "The body is the value of the answer as JSON, or is empty.") from None
+    asked = request.query_params.get("asked")
+    if asked is not None and not re.fullmatch(r"[0-9]{1,20}(\.[0-9]{1,20})?", asked):
+        raise Problem(422, "`asked=` takes the number that the list of approvals has under that name.")
     answer = run.approve if operation == "approve" else run.deny
-    await answer(request.query_params[operation], value)
+    await answer(request.query_params[operation], value, asked=None if asked is None else float(asked))
     return Response(None, 204)

@@ -31,7 +31,9 @@ def docs_page(document: Schema) -> HTMLResponse:
 
 def _sections(document: Schema) -> Iterator[str]:
     named, root = dict(document["components"]["schemas"]), document["servers"][0]["url"].rstrip("/")
-    posts = [(path, methods, methods["post"]) for path, methods in document["paths"].items() if "post" in methods]
+    # A run's address has a POST too, and is shown with its handler.
+    handlers = {path: methods for path, methods in document["paths"].items() if "{id}" not in path}
+    posts = [(path, methods, methods["post"]) for path, methods in handlers.items()]
     for tag in document["tags"]:
         yield f"<h2>{escape(tag['name'])}</h2><p>{escape(tag['description'])}</p>"
         for path, methods, post in (one for one in posts if one[2]["tags"] == [tag["name"]]):
@@ -41,6 +43,8 @@ def _sections(document: Schema) -> Iterator[str]:
             yield _section(f"{', '.join(methods).upper()} {root}{path}", post["description"], rows)
             if run := document["paths"].get(f"{path}/runs/{{id}}"):
                 operations = [(method.upper(), one["summary"]) for method, one in run.items()]
+                listing = document["paths"][f"{path}/runs/{{id}}?approvals=true"]["get"]
+                operations.append(("GET ?approvals=true", listing["summary"]))
                 yield _section(
                     f"{root}{path}/runs/{{id}}", "A POST with Prefer: respond-async gives this address.", operations
                 )

@@ -19,6 +19,7 @@ from .problems import MEDIA_TYPE, Errors
 _SCHEMAS = "#/components/schemas/"
 _ANY = JsonType(Any)
 _TEXT = {"type": "string"}
+_RUN_ID = {"name": "id", "in": "path", "required": True, "schema": _TEXT}
 _PROBLEM = {
     "type": _TEXT,
     "title": _TEXT,
@@ -74,6 +75,9 @@ def describe(endpoints: list[Endpoint], errors: Errors, security: Mapping[str, A
         if one.has_runs:
             path = f"/{one.class_name}/{{key}}/{one.message.name}/runs/{{id}}"
             paths[path] = _run_operations(post, key, schemas[one, "result"], failures)
+            paths[path]["post"] = _answer_operation(post, key, failures)
+            # As a parameter of the run's own GET, this would turn that one's result into a union in generated clients.
+            paths[f"{path}?approvals=true"] = {"get": _approvals_operation(post, key, failures)}
     classes = {one.class_name: inspect.cleandoc(one.cls.__doc__ or "") for one in endpoints}
     document: Schema = {
         "openapi": "3.1.0",
@@ -90,7 +94,7 @@ def describe(endpoints: list[Endpoint], errors: Errors, security: Mapping[str, A
 
 def _run_operations(post: Schema, key: Schema, result: Schema, failures: Schema) -> Schema:
     """Describe the address of the runs that a `post` starts."""
-    named = [key, _parameter("id", "path", _TEXT, is_required=True, is_json=False)]
+    named = [key, _RUN_ID]
     problem = {"$ref": f"{_SCHEMAS}ringcast.Problem"}
     fields = {"id": _TEXT, "status": {**_TEXT, "enum": list(get_args(RunStatus))}, "result": result, "error": problem}
     shown = _json({"type": "object", "properties": fields, "required": ["id", "status"]})
@@ -111,6 +115,53 @@ def _run_operations(post: Schema, key: Schema, result: Schema, failures: Schema)
         | {"operationId": f"{post['operationId']}.{name}", "tags": post["tags"], "description": ""}
         | {"responses": one["responses"] | failures}
         for method, name, one in (("get", "run", get), ("delete", "cancel", delete))
+    }
+
+
+def _approvals_operation(post: Schema, key: Schema, failures: Schema) -> Schema:
+    """Describe the list of approvals of a run that `post` starts."""
+    fields: Schema = {
+        "name": _TEXT,
+        "request": {"description": "What the approver is to see"},
+        "asked": {"type": "number", "description": "The Unix time at which it began to wait"},
+        "deadline": {"type": ["number", "null"], "description": "The Unix time at which it times out"},
+    }
+    approvals = {"type": "array", "items": {"type": "object", "properties": fields, "required": list(fields)}}
+    responses = {
+        "200": {"description": "The approvals, oldest first", "content": _json(approvals)},
+        "404": failures["default"] | {"description": "There is no such run"},
+    }
+    return {
+        "operationId": f"{post['operationId']}.approvals",
+        "tags": post["tags"],
+        "summary": "List the exposed approvals that a run waits for",
+        "description": "",
+        "parameters": [key, _RUN_ID],
+        "responses": failures | responses,
+    }
+
+
+def _answer_operation(post: Schema, key: Schema, failures: Schema) -> Schema:
+    """Describe the answer to an approval of a run that `post` starts."""
+    query = [
+        ("approve", _TEXT, "The name of the approval to grant."),
+        ("deny", _TEXT, "The name of the approval to deny."),
+        ("asked", {"type": "number"}, "As in the list. The answer then cannot reach a later approval of that name."),
+    ]
+    parameters = [{"name": name, "in": "query", "description": text, "schema": schema} for name, schema, text in query]
+    responses = {
+        "204": {"description": "The answer is saved"},
+        "405": failures["default"] | {"description": "Neither `approve` nor `deny` is given"},
+        "409": failures["default"] | {"description": "It was answered otherwise, has timed out, or does not wait"},
+    }
+    return {
+        "operationId": f"{post['operationId']}.answer",
+        "tags": post["tags"],
+        "summary": "Grant or deny an exposed approval of a run",
+        "description": "Give either `approve` or `deny`.",
+        "parameters": [key, _RUN_ID, *parameters],
+        "requestBody": {"required": False, "content": _json({"description": "The value that the workflow gets"})},
+        "responses": failures | responses,
     }
 
 

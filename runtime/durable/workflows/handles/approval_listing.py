@@ -17,7 +17,7 @@ from ringcast.errors import ConfigError, StoreError
 from .....actors.actor import ActorType, actor_type
 from .....actors.approvals import PendingApproval
 from .....actors.props import unsubscripted
-from .....actors.run_handle import handle_of
+from .....actors.run_handle import for_approval, handle_of
 from ....stores import with_removal
 from ...indexes.entries import index_id
 from ...indexes.keys import END, brief, cursor_of, key_of_cursor
@@ -136,8 +136,9 @@ class ApprovalListing:
     def _pending(self, entry: ApprovalEntry, key: Any, header: RunHeader, approval: Approval) -> PendingApproval:
         unique_id = entry.header_key[-_UNIQUE_ID_LENGTH:]
         method = getattr(self._ref(self._actor.cls, key), header.method)
+        handle = handle_of(method, id_of(unique_id, header.key), unique_id)
         return PendingApproval(
-            run=handle_of(method, id_of(unique_id, header.key), unique_id),
+            run=for_approval(handle, approval.name, approval.asked),
             key=key,
             method=header.method,
             cursor=cursor_of(entry.place + END, self._salt),

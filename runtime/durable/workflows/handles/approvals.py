@@ -22,7 +22,8 @@ from ...turn.transaction import transact
 from ..history.approvals import Approval, ApprovalState, approval_in, note_name, note_of, pending_in, why_closed
 from ..history.archive import ArchivedRun, stored_records
 from ..history.format import NOTE_ORDER
-from ..history.records import CANCEL, StepRecord
+from ..history.keys import digest
+from ..history.records import APPROVAL_NOTE, CANCEL, StepRecord
 from ..lifecycle.run import WorkflowRun
 from ..replay.active_step import HELD, OPEN
 from .lookup import Found, find_run
@@ -47,6 +48,7 @@ class Answer(NamedTuple):
         by: Who answers.
         token: Identifies the request of a handle, which sends it again if the reply is lost. It may be empty.
         is_trusted: Whether it may answer an approval that is not exposed.
+        asked: If given, it is only for the approval that began to wait at this Unix time.
     """
 
     name: str
@@ -55,6 +57,7 @@ class Answer(NamedTuple):
     by: str | None
     token: str = ""
     is_trusted: bool = True
+    asked: float | None = None
 
 
 class _Refused(Exception):
@@ -98,6 +101,17 @@ def approvals_for_caller(runner: WorkflowRunner, found: Found, call: Envelope) -
     waiting = waiting_approvals(found.records.values(), runner.actor.now(), runner.cell.store.codec)
     visible = [one for one in waiting if is_trusted or one["is_exposed"]]
     return [one for one in visible if not _has_step_ended(runner, found, one["name"])]
+
+
+async def exposed_names(runner: WorkflowRunner, found: Found) -> set[str]:
+    """Return the names of all exposed approvals of a run, also of those that no longer wait."""
+    records: Iterable[StepRecord] = ()
+    if isinstance(found, WorkflowRun):
+        records = found.records.values()
+    elif isinstance(found, ArchivedRun):
+        records = await stored_records(runner.cell.store, runner.cell.row.name, found.id)
+    approvals = (approval_in(record) for record in records if record.kind == APPROVAL_NOTE)
+    return {approval.name for approval in approvals if approval is not None and approval.is_exposed}
 
 
 # ---- answering ----
@@ -152,6 +166,10 @@ async def _stage(runner: WorkflowRunner, found: Found | None, answer: Answer) ->
     of a run that has ended. Raise `_Refused` if the answer cannot be taken.
     """
     value = _encode_value(runner, answer)
+    if answer.asked is not None:
+        # This answer names its one approval. So an equal one is a repetition, even if the caller has sent it anew.
+        content = ascii((answer.name, answer.asked, answer.is_approved, answer.is_trusted, value))
+        answer = answer._replace(token=digest(content, 16))
     # A handle sends its request again if the reply was lost. The run's extras, which outlast `continue_as_new`, keep
     # the tokens of the latest answers.
     if isinstance(found, WorkflowRun) and answer.token in found.extras.answer_tokens:
@@ -162,6 +180,8 @@ async def _stage(runner: WorkflowRunner, found: Found | None, answer: Answer) ->
     if approval is None or not (answer.is_trusted or approval.is_exposed):
         which = "" if answer.is_trusted else " with expose=True, which a caller that is no full member needs"
         raise _Refused(ApprovalClosed, f"the run has not asked for an approval of that name{which}")
+    if answer.asked not in (None, approval.asked):
+        raise _Refused(ApprovalClosed, "it has ended, and the run has since asked for another of the same name")
 
     state = ApprovalState.APPROVED if answer.is_approved else ApprovalState.DENIED
     # The same decision with the same value succeeds again, even after the run has ended.

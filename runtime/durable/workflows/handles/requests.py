@@ -11,9 +11,10 @@ from ringcast.errors import WrongArguments
 from .....actors.run_operations import RunVerb
 from ....activation.messages.envelope import Envelope
 from ..history.archive import ArchivedRun, stored_records
+from ..history.records import APPROVAL
 from ..history.status import RunStatus
 from ..lifecycle.run import WorkflowRun
-from .approvals import Answer, answer_of_caller, approvals_for_caller
+from .approvals import Answer, answer_of_caller, approvals_for_caller, exposed_names
 from .cancelling import TOKEN_MAX, cancel_in_turn, parse_request, refusal_of_force
 from .description import describe_steps
 from .lookup import Found, find_run, unknown_run
@@ -38,7 +39,7 @@ async def answer(runner: WorkflowRunner, operation: RunVerb, call: Envelope) -> 
                 await _wait_for_replay(found)
             return None if found is None else status_for_handle(found)
         case "steps", [id]:
-            return await steps_of(runner, await _require_run(runner, id, call))
+            return await _steps_for_caller(runner, await _require_run(runner, id, call), call)
         case "cancel", arguments if parsed := parse_request(arguments):
             id, request = parsed
             if request.force and not is_from_member(runner, call):
@@ -48,8 +49,11 @@ async def answer(runner: WorkflowRunner, operation: RunVerb, call: Envelope) -> 
             return isinstance(found, WorkflowRun) and await cancel_in_turn(runner, found, request, call)
         case "approvals", [id]:
             return approvals_for_caller(runner, await _require_run(runner, id, call), call)
-        case "approve" | "deny", [id, str(name), value, str() | None as by, str(token)] if len(token) <= TOKEN_MAX:
-            return await answer_of_caller(runner, id, Answer(name, operation == "approve", value, by, token), call)
+        case "approve" | "deny", [id, str(name), value, str() | None as by, str(token), float() | None as asked] if (
+            len(token) <= TOKEN_MAX
+        ):
+            given = Answer(name, operation == "approve", value, by, token, asked=asked)
+            return await answer_of_caller(runner, id, given, call)
         case _:
             cell = runner.cell
             raise cell.error(WrongArguments, call.message, f"{cell.name}.{call.message.name}: a malformed {operation}")
@@ -88,6 +92,15 @@ async def _require_run(runner: WorkflowRunner, id: object, call: Envelope) -> Fo
     if found is None:
         raise unknown_run(runner.cell, call.message, id)
     return found
+
+
+async def _steps_for_caller(runner: WorkflowRunner, found: Found, call: Envelope) -> list[dict[str, Any]]:
+    """Answer `RunHandle.steps`. Only a full member is shown the approvals that are not exposed."""
+    steps = await steps_of(runner, found)
+    if all(step["kind"] != APPROVAL for step in steps) or is_from_member(runner, call):
+        return steps
+    exposed = await exposed_names(runner, found)
+    return [step for step in steps if step["kind"] != APPROVAL or step["name"] in exposed]
 
 
 async def steps_of(runner: WorkflowRunner, found: Found) -> list[dict[str, Any]]:

@@ -23,8 +23,9 @@ from contextvars import Context
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
-from ringcast.errors import MAYBE_EXECUTED, CallError, WrongArguments
+from ringcast.errors import MAYBE_EXECUTED, CallError, Unreachable, WrongArguments
 
+from .....actors.approvals import ForMembers
 from .....actors.messages import Message
 from .....actors.run_handle import AT_ONCE, HEARTBEAT, WITH_STATUS
 from .....actors.run_operations import split_operation
@@ -37,6 +38,7 @@ from ..history.keys import FOR_HTTP_USER
 from ..lifecycle.run import WorkflowRun
 from .lookup import Found, StoredReply, find_run, outcome_of, unknown_run
 from .requests import steps_of
+from .senders import is_from_member
 
 if TYPE_CHECKING:
     from ..lifecycle.runner import WorkflowRunner
@@ -136,18 +138,26 @@ class RunStreams:
             if not events:
                 yield []
             for start in range(0, len(events), BATCH_EVENTS):
-                yield self._as_sent(events[start : start + BATCH_EVENTS])
+                try:
+                    batch = self._as_sent(events[start : start + BATCH_EVENTS], envelope)
+                except Unreachable as error:  # It cannot be told yet who follows. The handle asks again.
+                    _fail(envelope, error)
+                    return
+                yield batch
         yield _final_status(found) if option == WITH_STATUS else None
 
     # ---- follow ----
 
-    def _as_sent(self, events: Iterable[FollowerEvent]) -> list[list[Any]]:
+    def _as_sent(self, events: Iterable[FollowerEvent], envelope: Envelope) -> list[list[Any]]:
         """Return events as a handle gets them: the position, the step, whether it is a restart, and the item."""
         codec = self._cell.store.codec
-        return [
-            [position, step, encoded is None, None if encoded is None else codec.unpack_stored(encoded, value_at=0)[0]]
-            for position, step, encoded in events
-        ]
+        sent: list[list[Any]] = []
+        for position, step, encoded in events:
+            item = None if encoded is None else codec.unpack_stored(encoded, value_at=0)[0]
+            if isinstance(item, ForMembers):
+                item = item.item if is_from_member(self._runner, envelope) else item.for_others
+            sent.append([position, step, encoded is None, item])
+        return sent
 
     async def _events(
         self, envelope: Envelope, found: Found, follower: Follower

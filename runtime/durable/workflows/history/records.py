@@ -31,6 +31,7 @@ PARENT = "parent"
 APPROVAL = "approval"
 APPROVAL_NOTE = "question"
 PATCH = "patch"
+MARK = "mark"
 EXTRAS = "extras"
 
 # The values in `RunExtras.needs`. They are stored, and appear in the errors of nodes that lack them.
@@ -231,7 +232,7 @@ class StepRecord(NamedTuple):
     @property
     def is_note(self) -> bool:
         """Whether the record only holds a fact. It is no outcome, so no replay waits for the handler to reach it."""
-        return self.kind in (PARENT, PATCH, EXTRAS, APPROVAL_NOTE)
+        return self.kind in (PARENT, PATCH, MARK, EXTRAS, APPROVAL_NOTE)
 
     @property
     def has_result(self) -> bool:

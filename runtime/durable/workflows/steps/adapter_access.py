@@ -8,12 +8,17 @@ from __future__ import annotations
 
 import bisect
 import math
+from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from ringcast.errors import CodecError
+
+from .....actors.approvals import APPROVAL_BYTES_MAX
 from ...rows.printable import printable
+from ..history.format import NOTE_ORDER
+from ..history.records import INTERNAL, MARK, StepRecord, StepStatus
 
 if TYPE_CHECKING:
-    from ..history.records import StepRecord
     from ..replay.execution import Execution
 
 
@@ -28,6 +33,7 @@ class AdapterAccess:
         self.memory: dict[object, Any] = {}
         self._execution = execution
         self._sorted_names: list[str] | None = None
+        self._new_marks: set[str] = set()
 
     def record(self, name: str) -> StepRecord | None:
         """Return the record of a step that has begun. An operator's retry leaves blank ones, which do not count."""
@@ -61,6 +67,33 @@ class AdapterAccess:
             index += 1
         return found
 
+    def mark(self, name: str) -> None:
+        """Record that something has happened between steps. A mark is no step, so code may come to it or not.
+
+        It is saved no later than the outcome of any step that ends afterwards.
+        """
+        if not self.has_mark(name):
+            self._new_marks.add(name)
+            run = self._execution.run
+            record = StepRecord(_mark_name(name), MARK, StepStatus.DONE, order=NOTE_ORDER)
+            run.save_soon(partial(run.stage_record, record, NOTE_ORDER))
+
+    def has_mark(self, name: str) -> bool:
+        """Return whether this execution or an earlier one has made a `mark`."""
+        return name in self._new_marks or _mark_name(name) in self._execution.run.records
+
+    def is_too_large_to_approve(self, request: object) -> bool:
+        """Return whether an approval would refuse a request for its size."""
+        try:
+            return len(self._execution.actor.store.codec.pack([request])) > APPROVAL_BYTES_MAX
+        except CodecError:
+            return False  # The approval explains what cannot be stored.
+
     async def block(self, reason: str) -> NoReturn:
         """Stop the run until code is deployed that fits it. Inside a step, that step gets no outcome."""
         await self._execution.block(reason)
+
+
+def _mark_name(name: str) -> str:
+    """Return the name of a mark's record."""
+    return f"{INTERNAL}{MARK} {printable(name)}"

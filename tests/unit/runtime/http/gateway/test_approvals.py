@@ -44,11 +44,20 @@ async def test_a_user_confirms_what_is_exposed_under_their_own_name() -> None:
                 ({"approve": SLY}, b"{", 422),
                 ({"approve": SLY}, b'"' + b"x" * 70_000 + b'"', 413),
                 ({}, b"", 405),
+                ({"approve": SLY, "asked": "nan"}, b"", 422),
+                ({"approve": SLY, "asked": "17"}, b"", 409),
+                ({"approve": SLY, "asked": str(shown["asked"])}, b'{"cents": 900}', 204),
                 ({"approve": SLY}, b'{"cents": 900}', 204),
                 ({"approve": SLY}, b'{"cents": 900}', 204),
                 ({"deny": SLY}, b"", 409),
             ]
+            paths = (await web.get("/openapi.json")).json()["paths"]
+            listing = paths["/Order/{key}/refund/runs/{id}?approvals=true"]["get"]["responses"]["200"]
+            assert listing["content"]["application/json"]["schema"]["items"]["required"] == list(shown)
+            answering = paths["/Order/{key}/refund/runs/{id}"]["post"]
             for query, body, status in attempts:
+                assert str(status) in answering["responses"]
+                assert query.keys() <= {parameter["name"] for parameter in answering["parameters"]}
                 assert (await web.post(address, params=query, content=body)).status_code == status, query
         await run.deny("boss")
         assert await run.result() == [Decision(True, {"cents": 900}, "ann"), Decision(False)]

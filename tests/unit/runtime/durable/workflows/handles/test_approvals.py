@@ -140,7 +140,25 @@ async def test_an_answer_that_is_sent_again_does_not_approve_the_next_round() ->
         run = await start(c.ref(Order, 1).monthly, 1)
         for _ in range(2):
             await asyncio.sleep(5)
-            await run._ask("approve", "pay", None, None, "one token")
+            await run._ask("approve", "pay", None, None, "one token", None)
+        assert [one.request for one in await listed(c)] == [2]
+        await run.deny("pay")
+        assert await run.result() == 2
+
+
+@pytest.mark.parametrize("source", ["node", "run", "time"])
+@simulated
+async def test_a_second_click_does_not_answer_the_next_round(source: str) -> None:
+    async with cluster(1) as c:
+        run = await start(c.ref(Order, 1).monthly, 1)
+        await asyncio.sleep(5)
+        [shown] = await listed(c) if source == "node" else await run.approvals()
+        handle, asked = (run, shown.asked) if source == "time" else (shown.run, None)
+        for _ in range(2):
+            await handle.approve("pay", asked=asked)
+            await asyncio.sleep(5)
+        with pytest.raises(ApprovalClosed, match="another of the same name"):
+            await handle.deny("pay", asked=asked)
         assert [one.request for one in await listed(c)] == [2]
         await run.deny("pay")
         assert await run.result() == 2
@@ -173,6 +191,20 @@ async def test_what_is_too_large_is_refused() -> None:
             with pytest.raises(WrongArguments):
                 await run.approve("refund", **options)
         assert len(await run.approvals()) == 1
+
+
+@simulated(tls=True)
+async def test_the_steps_of_a_client_leave_out_what_is_not_exposed() -> None:
+    async with cluster(2) as c:
+        client = await c.client(credential=credential("ann"))
+        for key, expose in enumerate((False, True)):
+            run = await start(using(c.ref(Order, key), idempotency_key="r").refund, 1, expose)
+            of_client = RunHandle(client.ref(Order, key).refund, "r")
+            for _ in ("waiting", "ended"):
+                await asyncio.sleep(5)
+                assert [step.name for step in await run.steps()] == ["refund"]
+                assert [step.name for step in await of_client.steps()] == ["refund"] * expose
+                await run.approve("refund")
 
 
 @simulated(tls=True)
