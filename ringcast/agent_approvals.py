@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, NamedTuple
 
 from . import Decision
-from .agent_events import Events, emit
-from .agent_steps import NAME_MAX, check_cancellation
+from .actors.approvals import APPROVAL_BYTES_MAX, ForMembers
+from .agent_events import Events, OutputOptions, emit
+from .agent_steps import NAME_MAX, check_cancellation, history, is_recorded
+from .logger import get_logger
 from .types import CurrentRun
-
-ANNOUNCEMENT = " announce"
-"""Ends the name of the step that tells followers of waiting approvals."""
 
 
 class Question(NamedTuple):
@@ -63,34 +63,81 @@ class Approver:
         """Whether the application has asked for approvals."""
         return self.timeout is not None
 
+    @property
+    def output(self) -> OutputOptions:
+        """What the adapter's followers get."""
+        return OutputOptions(self.events, hides_arguments=self.is_on and not self.expose)
+
     async def ask(self, run: CurrentRun, questions: Sequence[Question]) -> list[Decision]:
         """Ask all questions at once, and return their decisions when each is answered or has timed out."""
         await check_cancellation(run)
-        names = [run.numbered(question.name[:NAME_MAX]) for question in questions]
-        waits: list[Any] = [
-            run.approval(name, question.request, timeout=self.timeout, expose=self.expose)
-            for name, question in zip(names, questions, strict=True)
-        ]
-        if self.events == "ag-ui":
+        waits: list[Any] = []
+        asked: dict[str, Question] = {}
+        for question in questions:
+            name = run.numbered(question.name[:NAME_MAX])
+            # Nobody may approve what they cannot see whole. A model chooses the size, so this must not fail the run.
+            if history().is_too_large_to_approve(question.request):
+                waits.append(run.step(name, _deny_as_too_large, name))
+            else:
+                waits.append(run.approval(name, question.request, timeout=self.timeout, expose=self.expose))
+                asked[name] = question
+        if self.events == "ag-ui" and asked:
             # This step begins after the approvals, so their write is ahead of any answer that a follower sends.
-            event = self._waiting_event(run, names, questions)
-            waits.append(run.step(names[0] + ANNOUNCEMENT, _announce, event))
+            # All followers see its name.
+            waits.append(run.step(f"announce {_opaque(next(iter(asked)))}", _announce, self._waiting_item(run, asked)))
         outcomes = await asyncio.gather(*waits)
         return outcomes[: len(questions)]
 
-    def _waiting_event(self, run: CurrentRun, names: list[str], questions: Sequence[Question]) -> dict[str, Any]:
-        """Return the event by which AG-UI says that an agent waits. An interrupt's id is the name of its approval."""
+    def _waiting_item(self, run: CurrentRun, asked: dict[str, Question]) -> object:
+        """Return the item that tells followers of approvals. An interrupt's id is the name of its approval."""
         interrupts: list[dict[str, Any]] = []
-        for name, question in zip(names, questions, strict=True):
+        for name, question in asked.items():
             if question.call_id is not None:
                 interrupts.append({"id": name, "reason": "tool_call", "toolCallId": question.call_id})
-            elif self.expose and isinstance(question.request, str):  # followers may be clients
+            elif isinstance(question.request, str):
                 interrupts.append({"id": name, "reason": "confirmation", "message": question.request})
             else:
                 interrupts.append({"id": name, "reason": "confirmation"})
-        outcome = {"type": "interrupt", "interrupts": interrupts}
-        return {"type": "RUN_FINISHED", "threadId": str(run.context.key), "runId": run.id, "outcome": outcome}
+        if self.expose:
+            return _waiting_event(run, interrupts)
+        # The others learn that the agent waits, but not for what.
+        nameless = [{"id": _opaque(name), "reason": "confirmation"} for name in asked]
+        return ForMembers(_waiting_event(run, interrupts), _waiting_event(run, nameless))
 
 
-async def _announce(event: dict[str, Any]) -> None:
-    emit(event)
+async def require_approvals_option(agent: str, name: str) -> None:
+    """For an adapter without ``approvals=``, block the run if an earlier deployment has asked for the approval `name`.
+
+    Without the option, the library would hand the question to the handler, which does not expect it.
+    """
+    if is_recorded(name):
+        await history().block(
+            f"its agent {agent!r} has asked for an approval, and the deployed adapter has no approvals=, so the answer "
+            f"would be lost. Keep approvals= until the runs that have asked for one have ended"
+        )
+
+
+def _waiting_event(run: CurrentRun, interrupts: list[dict[str, Any]]) -> dict[str, Any]:
+    """Return the event by which AG-UI says that an agent waits."""
+    outcome = {"type": "interrupt", "interrupts": interrupts}
+    return {"type": "RUN_FINISHED", "threadId": str(run.context.key), "runId": run.id, "outcome": outcome}
+
+
+def _opaque(name: str) -> str:
+    """Return an id for an approval that does not show its name."""
+    return hashlib.sha256(ascii(name).encode()).hexdigest()[:16]
+
+
+async def _announce(item: object) -> None:
+    emit(item)
+
+
+async def _deny_as_too_large(name: str) -> Decision:
+    get_logger("ringcast").warning(
+        "an approval is denied, because its request is too large to be shown", step=name, limit=APPROVAL_BYTES_MAX
+    )
+    reason = (
+        f"The tool call was denied, because it needs an approval, and its arguments take more than the "
+        f"{APPROVAL_BYTES_MAX:,} bytes that an approver can be shown."
+    )
+    return Decision(approved=False, value=reason)

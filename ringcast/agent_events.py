@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from typing import Literal, NamedTuple, TypeAlias
 
 from . import current_run
+from .actors.approvals import ForMembers
 
 Events: TypeAlias = Literal["text", "ag-ui"]
 """The option ``events`` of an adapter."""
@@ -50,9 +51,21 @@ def as_text(value: object) -> str:
         return str(value)
 
 
-def output_for(events: Events) -> Output:
-    """Return a new output for the try of a step that is running."""
-    return AgUiOutput() if events == "ag-ui" else Output()
+class OutputOptions(NamedTuple):
+    """What the followers of an adapter get.
+
+    Attributes:
+        events: The adapter's option of that name.
+        hides_arguments: Whether only full members get the arguments of tool calls. They are the request of an approval
+            that others must not see, and whether a call needs one may not be known until its tool runs.
+    """
+
+    events: Events
+    hides_arguments: bool
+
+    def new_output(self) -> Output:
+        """Return a new output for the try of a step that is running."""
+        return AgUiOutput(hides_arguments=self.hides_arguments) if self.events == "ag-ui" else Output()
 
 
 class Output:
@@ -103,9 +116,10 @@ class Output:
 class AgUiOutput(Output):
     """Emits the events of AG-UI. Each names its message, so nothing is held back."""
 
-    def __init__(self) -> None:
-        """Start with no message."""
+    def __init__(self, *, hides_arguments: bool = False) -> None:
+        """Start with no message. `OutputOptions` explains `hides_arguments`."""
         super().__init__()
+        self._hides_arguments = hides_arguments
         run = current_run()
         self._step_id = None if run is None else run.step_id
         self._count = 0
@@ -136,7 +150,8 @@ class AgUiOutput(Output):
         for call in calls:
             start = {"type": "TOOL_CALL_START", "toolCallId": call.id, "toolCallName": call.name}
             emit(start | {"parentMessageId": message_id})
-            emit({"type": "TOOL_CALL_ARGS", "toolCallId": call.id, "delta": as_text(call.arguments or {})})
+            arguments = {"type": "TOOL_CALL_ARGS", "toolCallId": call.id, "delta": as_text(call.arguments or {})}
+            emit(ForMembers(arguments, arguments | {"delta": "{}"}) if self._hides_arguments else arguments)
             emit({"type": "TOOL_CALL_END", "toolCallId": call.id})
 
     def result(self, call_id: str, content: object) -> None:

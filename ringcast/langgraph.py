@@ -18,9 +18,10 @@ from functools import partial
 from typing import Any, Literal, NamedTuple, TypeAlias, cast
 
 from . import DurableActor, Retry, current_run, handler, named, stored_dict
-from .agent_approvals import Approver, Question
+from .agent_approvals import Approver, Question, require_approvals_option
 from .agent_events import check_events
-from .agent_steps import MODEL_STEPS, between_steps, erase_actor, history, next_name, refs_of, take_step
+from .agent_steps import MODEL_STEPS, between_steps, erase_actor, history, lost_tool, next_name, refs_of, take_step
+from .logger import get_logger
 from .types import CurrentRun, Refs, StepKeywords
 
 try:
@@ -29,13 +30,14 @@ try:
     from langgraph.checkpoint.serde.base import SerializerProtocol
     from langgraph.checkpoint.serde.types import ERROR, RESUME
     from langgraph.config import get_config
-    from langgraph.errors import GraphRecursionError
+    from langgraph.errors import GraphRecursionError, is_invalid_resume
     from langgraph.pregel import Pregel
     from langgraph.types import Command, Send
 
-    from .langgraph_approvals import resume_value, with_tool_calls_in_order
+    from .langgraph_approvals import resume_value
     from .langgraph_output import run_superstep
     from .langgraph_threads import lost_node, lost_node_reason, with_open_calls_closed
+    from .langgraph_tools import LostToolError, node_namespace, separate_tool_calls
 except ImportError as error:
     raise ImportError("ringcast.langgraph needs LangGraph: pip install 'ringcast[langgraph]'") from error
 
@@ -51,6 +53,9 @@ _Typed: TypeAlias = tuple[str, bytes]
 
 _Write: TypeAlias = tuple[str, str, int, str, _Typed]
 """A task's path and id, and the index, the channel and the value of one of its writes."""
+
+_Superstep: TypeAlias = Callable[[object, "RunnableConfig"], Awaitable[None]]
+"""Runs a graph with some input until its next checkpoint."""
 
 _ask = Retry(attempts=12, idempotent=True)
 """Outlasts the loss of a thread's node, so that a finished call of the graph is not made again for that."""
@@ -328,7 +333,7 @@ def idempotency_key(tool_call_id: str = "") -> str:
         RuntimeError: Outside a graph's node.
     """
     task = get_config().get("configurable", {})
-    names = str(task.get("thread_id")), task["checkpoint_ns"], tool_call_id
+    names = str(task.get("thread_id")), node_namespace(task["checkpoint_ns"]), tool_call_id
     return hashlib.sha256(ascii(names).encode()).hexdigest()[:32]
 
 
@@ -353,11 +358,10 @@ async def invoke(
         context: The graph's runtime context.
         nodes: Step options by a node's name, such as ``{"tools": {"once": True}}``. By default a step gets five tries
             for an overload or a lost connection, and one with ``once`` a single try.
-        stream: Whether the graph's models stream their answers, so that followers get the text as it comes. Some count
-            their tokens in a stream only if they are told to, such as ``ChatOpenAI(base_url=…, stream_usage=True)``.
+        stream: Whether the graph's models stream their answers, so that followers get the text as it comes.
         approvals: Makes each ``interrupt`` an approval of the run, which waits for at most this long. If approved,
             ``interrupt`` returns the answer's value, or True without one. If denied or timed out, it returns False.
-            A ``ToolNode`` then makes its calls one after another, so that none takes the answer of another.
+            The calls of a ``ToolNode`` then wait side by side, and one that has ended is not made again.
         expose_approvals: Lets clients and the gateway's users see and answer those, also the one who started the run.
         events: What followers get: pieces of ``"text"``, or the events of the ``"ag-ui"`` protocol.
 
@@ -382,20 +386,42 @@ async def invoke(
                 "compile it without, and keep its memory in the outer graph's state"
             )
 
+    superstep: _Superstep = partial(run_superstep, graph, context=context, stream=stream, output=approver.output)
     if approver.is_on:
-        graph = with_tool_calls_in_order(graph)
-    superstep = partial(run_superstep, graph, context=context, stream=stream, events=events)
+        superstep = partial(_superstep_with_approvals, superstep)
+    denied: set[str] = set()
     while True:
         invocation = _Invocation(run, graph, config, nodes or {}, superstep)
         result, is_interrupted = await invocation.until_stop(input)
-        if not (is_interrupted and approver.is_on):
+        if not is_interrupted:
             return result
-        interrupts = {one.id: one.value for one in result["__interrupt__"]}
-        questions = [Question(f"{invocation.name}: interrupt", request) for request in interrupts.values()]
-        decisions = await approver.ask(run, questions)
+        name = f"{invocation.name}: interrupt"
+        if not approver.is_on:
+            await require_approvals_option(graph.get_name(), name)
+            return result
+        # An interrupt is still there after its answer if its `response_schema` has rejected that. A wrong value can be
+        # corrected, so it is asked for again. A denial is final.
+        interrupts = {one.id: one.value for one in result["__interrupt__"] if one.id not in denied}
+        if not interrupts:
+            return result
+        decisions = await approver.ask(run, [Question(name, request) for request in interrupts.values()])
+        denied |= {id for id, decision in zip(interrupts, decisions, strict=True) if not decision.approved}
         answers = map(resume_value, interrupts.values(), decisions)
         input = Command(resume=dict(zip(interrupts, answers, strict=True)))
         config = invocation.newest
+
+
+async def _superstep_with_approvals(superstep: _Superstep, input: object, config: RunnableConfig) -> None:
+    """Run a superstep of a graph whose interrupts are approvals. An answer that does not fit leaves its one open."""
+    with separate_tool_calls():
+        try:
+            await superstep(input, config)
+        except Exception as error:
+            if not is_invalid_resume(error):
+                raise
+            get_logger("ringcast").warning("an interrupt's response_schema has rejected its answer", error=str(error))
+            # A task that has failed still shows the interrupts of before the answers. This brings them up to date.
+            await superstep(None, config)
 
 
 class _Invocation:
@@ -412,7 +438,7 @@ class _Invocation:
         graph: Any,
         config: RunnableConfig,
         nodes: Mapping[str, StepKeywords],
-        superstep: Callable[[object, RunnableConfig], Awaitable[None]],
+        superstep: _Superstep,
     ) -> None:
         self.name = run.numbered(graph.get_name())
         # Even a checkpoint_id of None would hide what the nodes of an unfinished superstep have done.
@@ -503,7 +529,10 @@ class _Invocation:
                 input = None if answer is None else Command(resume=answer)
         elif input is not None and now.next and not self._chosen_checkpoint:
             input = await with_open_calls_closed(self._graph, self.newest, input)
-        await self._superstep(cast("object", input), config)
+        try:
+            await self._superstep(cast("object", input), config)
+        except LostToolError as error:
+            await self._history.block(lost_tool(self._graph.get_name(), error.args[0]))
         return tuple(await self._position(self.newest))
 
     async def _result(self) -> _Typed:

@@ -3,32 +3,41 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Iterator
 from typing import Any, cast
+from uuid import UUID
 
 from langchain_core.callbacks import BaseCallbackHandler
 from langchain_core.messages import AIMessage, AIMessageChunk, BaseMessage, ToolMessage
 from langchain_core.runnables import RunnableConfig
 
-from .agent_events import Events, Output, ToolCall, output_for
+from .agent_cancellation import CancellationWatch
+from .agent_events import Output, OutputOptions, ToolCall
+from .langgraph_tools import TASK_PREFIX
+from .langgraph_usage import counting_tokens, extend_chat_openai
 
 
 async def run_superstep(
-    graph: Any, input: object, config: RunnableConfig, *, context: object, stream: bool, events: Events
+    graph: Any, input: object, config: RunnableConfig, *, context: object, stream: bool, output: OutputOptions
 ) -> None:
     """Run a graph until its next checkpoint, inside a step. With `stream`, its models stream their answers."""
     options: dict[str, Any] = {"context": context, "interrupt_before": "*", "durability": "sync"}
-    messages = _Messages(output_for(events))
+    messages = _Messages(output.new_output())
+    graph = graph.with_config(callbacks=[_ModelCalls()])
     if stream:
-        graph = graph.with_config(callbacks=[_RepeatsCancellation()])
-        async for _, (message, _) in graph.astream(input, config, stream_mode="messages", subgraphs=True, **options):
-            messages.add(message)
-    elif events == "ag-ui":
+        with counting_tokens():
+            chunks = graph.astream(input, config, stream_mode="messages", subgraphs=True, **options)
+            async for _, (message, _) in chunks:
+                messages.add(message)
+    elif output.events == "ag-ui":
         # The mode "messages" would make the models stream. An update may repeat messages that the thread has already.
         state = await graph.aget_state(config)
         known = {message.id for message in _messages_in(state.values)} - {None}
         async for update in graph.astream(input, config, stream_mode="updates", **options):
-            for message in _messages_in(update):
+            # The node of a tool call's task will repeat its result.
+            of_nodes = [value for name, value in update.items() if not name.startswith(TASK_PREFIX)]
+            for message in _messages_in(of_nodes):
                 if message.id not in known:
                     messages.add(message)
     else:
@@ -36,10 +45,10 @@ async def run_superstep(
     messages.close()
 
 
-class _RepeatsCancellation(BaseCallbackHandler):
-    """Ends a model's stream at its next token, if the task that has made this handler was cancelled meanwhile.
+class _ModelCalls(BaseCallbackHandler):
+    """Ends the model calls of a superstep once the task that has made this handler is cancelled.
 
-    The HTTP client may swallow a cancellation that comes as it connects. LangGraph then waits for the whole answer.
+    LangGraph cancels each node only once, and then waits for it.
     """
 
     run_inline = True
@@ -49,11 +58,23 @@ class _RepeatsCancellation(BaseCallbackHandler):
         assert task is not None
         self._task = task
         self._cancellations = task.cancelling()
+        self._watches: dict[UUID, CancellationWatch] = {}
 
-    def on_chat_model_start(self, *args: Any, **kwargs: Any) -> None:
-        """Do nothing. Without this method, LangChain would write all messages as one text for ``on_llm_start``."""
+    def on_chat_model_start(self, *args: Any, run_id: UUID, **kwargs: Any) -> None:
+        extend_chat_openai()  # The node may have imported it only just now.
+        with contextlib.suppress(RuntimeError):  # The node is a plain function, and runs in a thread.
+            self._watches[run_id] = CancellationWatch()
+
+    def on_llm_end(self, *args: Any, run_id: UUID, **kwargs: Any) -> None:
+        watch = self._watches.pop(run_id, None)
+        if watch is not None:
+            watch.stop()
+
+    def on_llm_error(self, *args: Any, run_id: UUID, **kwargs: Any) -> None:
+        self.on_llm_end(run_id=run_id)
 
     def on_llm_new_token(self, *args: Any, **kwargs: Any) -> None:
+        """End a stream at its next token. That also reaches one in a thread."""
         if self._task.cancelling() > self._cancellations:
             raise asyncio.CancelledError
 

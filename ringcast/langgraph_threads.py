@@ -9,6 +9,8 @@ from langchain_core.runnables import RunnableConfig
 from langgraph.channels import BinaryOperatorAggregate, DeltaChannel
 from langgraph.types import Send, StateSnapshot
 
+from .langgraph_tools import finished_calls
+
 _TRIGGER = "branch:to:"
 """Followed by a node's name, the channel that makes the node run next."""
 
@@ -83,7 +85,9 @@ async def with_open_calls_closed(graph: Any, config: RunnableConfig, input: Any)
             continue
         if any(isinstance(message, RemoveMessage | ToolMessage) for message in given):
             continue  # the application repairs the thread itself
-        finished = {one.tool_call_id: one for one in with_writes.values[key] if isinstance(one, ToolMessage)}
+        saved = await graph.checkpointer.aget_tuple(config)
+        ended = [*with_writes.values[key], *finished_calls(saved.pending_writes or ())]
+        finished = {one.tool_call_id: one for one in ended if isinstance(one, ToolMessage)}
         results = [
             finished.get(call["id"])
             or ToolMessage(CANCELLED, tool_call_id=call["id"], name=call["name"], status="error")

@@ -11,6 +11,7 @@ import copy
 import json
 import uuid
 import weakref
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Mapping
 from contextvars import ContextVar
 from datetime import timedelta
@@ -18,9 +19,10 @@ from functools import cache, cached_property, partial
 from typing import Any, Literal, TypeVar, cast
 
 from . import Decision, DurableActor, Retry, RunCancelled, StepInterrupted, handler, stored_dict, using
-from .agent_approvals import Approver, denial_text, tool_question
+from .agent_approvals import Approver, denial_text, require_approvals_option, tool_question
+from .agent_cancellation import watched
 from .agent_errors import CUT_STREAM
-from .agent_events import Events, Output, ToolCall, check_events, output_for
+from .agent_events import Events, Output, ToolCall, check_events
 from .agent_steps import (
     MODEL_STEPS,
     between_steps,
@@ -214,11 +216,14 @@ class _ToolCalls:
         """The agent and the output item of each call, by `_prefix` and the call's id."""
         self.unreported: set[tuple[str, str]] = set()
         """The keys of those whose results no step has emitted."""
+        self.counts: Counter[str] = Counter()
+        """How many calls have had each `_call_name`."""
 
     def add(self, agent: agents.Agent[Any], item: Any) -> None:
         key = (_prefix.get(), item.call_id)
         self.asked[key] = (agent, item)
         self.unreported.add(key)
+        self.counts[_call_name(agent.name, item.call_id)] += 1
 
     def take_unreported(self, input: Any) -> list[tuple[str, object]]:
         """Return the results in a model's input that no step has emitted, such as denials, by their calls' ids."""
@@ -241,11 +246,28 @@ def _call_name(agent: str, call_id: str) -> str:
     return f"{_prefix.get()}{agent} {call_id}"
 
 
-async def _require_tool(agent: str, call: Any, tools: set[str]) -> None:
-    """Block the run if the history has a call, or its approval, and a deployment has renamed or removed the tool."""
+def _has_begun(call_name: str, tool: str) -> bool:
+    """Return whether an earlier execution has begun a call. That of a tool which is no step has left a mark."""
+    return is_recorded(f"{call_name}: tool {tool}") or history().has_mark(_mark_of(call_name, tool))
+
+
+def _mark_of(call_name: str, tool: str) -> str:
+    """Return the mark of a call that is no step. A provider may use an id again, so the mark has a number."""
+    return f"{call_name}: tool {tool} #{_tool_calls().counts[call_name]}"
+
+
+async def _require_tool(agent: str, call: Any, tool: agents.Tool | None, approver: Approver) -> None:
+    """Block the run if the history has a call or its approval, and a deployment has made that unreachable.
+
+    `tool` is the deployed tool of the call's name, if there is one.
+    """
     name = _call_name(agent, call.call_id)
-    if call.name not in tools and any(is_recorded(f"{name}: {what} {call.name}") for what in ("tool", "approve")):
-        await history().block(lost_tool(agent, call.name))
+    approval = f"{name}: approve {call.name}"
+    if tool is None:
+        if _has_begun(name, call.name) or is_recorded(approval):
+            await history().block(lost_tool(agent, call.name))
+    elif not approver.is_on and getattr(tool, "needs_approval", False) is not False:
+        await require_approvals_option(agent, approval)
 
 
 class _Tool:
@@ -270,7 +292,7 @@ class _Tool:
 
         async def call_and_emit() -> Any:
             result = await call()
-            output_for(self._wrapper.events).result(call_id, result)
+            self._wrapper.approver.output.new_output().result(call_id, result)
             return result
 
         with run.self_contained(), _letting_through():
@@ -279,7 +301,9 @@ class _Tool:
                 decision = await self._ask(run, call_id, arguments)
                 if not decision.approved:
                     return denial_text(decision)
-            if self._options is not False:
+            if self._options is False:
+                history().mark(_mark_of(name, self._tool.name))
+            else:
                 _tool_calls().unreported.discard((_prefix.get(), call_id))
             token = _prefix.set(f"{name}/")
             try:
@@ -307,7 +331,7 @@ class _Tool:
             return is_needed
 
         name = _call_name(self._agent, call_id)
-        has_run = is_recorded(f"{name}: tool {tool.name}")  # before a deployment made it need approval
+        has_run = _has_begun(name, tool.name)  # before a deployment made it need approval
         if not is_recorded(f"{name}: approve {tool.name}") and (has_run or not is_needed):
             return False
         with run.self_contained(), _letting_through():
@@ -442,10 +466,10 @@ class _Model(agents.Model):
         unreported = calls.take_unreported(call["input"]) if self._wrapper.events == "ag-ui" else []
 
         async def one_try() -> T:
-            output = output_for(self._wrapper.events)
+            output = self._wrapper.approver.output.new_output()
             for call_id, content in unreported:
                 output.result(call_id, content)
-            response = await respond(output)
+            response = await watched(partial(respond, output))
             asked = [item for item in items_of(response) if item.type == "function_call"]
             output.end(calls=[ToolCall(item.call_id, item.name, item.arguments) for item in asked])
             return response
@@ -453,11 +477,11 @@ class _Model(agents.Model):
         with run.self_contained():
             name = f"{_prefix.get()}{self._agent.name}: model"
             response = await take_step(run, name, one_try, **self._wrapper.model_steps)
-        tools = {tool.name for tool in call["tools"]}
+        tools = {tool.name: tool for tool in call["tools"]}
         for item in items_of(response):
             if item.type == "function_call":
                 calls.add(self._agent, item)
-                await _require_tool(self._agent.name, item, tools)
+                await _require_tool(self._agent.name, item, tools.get(item.name), self._wrapper.approver)
         return response
 
     async def _streamed(self, call: dict[str, Any], output: Output) -> list[TResponseStreamEvent]:

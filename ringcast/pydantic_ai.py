@@ -18,9 +18,10 @@ from functools import partial
 from typing import Any, ClassVar, Literal, cast
 
 from . import current_run
-from .agent_approvals import ANNOUNCEMENT, Approver, Question, denial_text, tool_question
+from .agent_approvals import Approver, Question, denial_text, require_approvals_option, tool_question
+from .agent_cancellation import watched
 from .agent_errors import RETRY_AFTER_MAX, is_transient
-from .agent_events import Events, Output, ToolCall, check_events, output_for
+from .agent_events import Events, Output, ToolCall, check_events
 from .agent_steps import (
     MODEL_STEPS,
     between_steps,
@@ -39,6 +40,7 @@ try:
         DeferredToolRequests,
         DeferredToolResults,
         RunContext,
+        ToolDefinition,
         ToolDenied,
         durable_exec,
         exceptions,
@@ -57,7 +59,7 @@ except ImportError as error:
 
 __all__ = ["RingcastDurability", "fail_external_event", "resolve_external_event"]
 
-_TOOL_RECORD = re.compile(r"[^ ]+: (?:tool|approve) (?P<tool>[^ ]+)")
+_TOOL_RECORD = re.compile(r"[^ ]+: (?P<what>tool|approve) (?P<tool>[^ ]+)")
 """What follows the name of an agent run and a space, in the name of a tool's step or of its approval."""
 
 
@@ -72,6 +74,10 @@ class _AgentRun:
         recorded_calls: The place in the history, the name and the tool of each recorded tool call and approval that is
             yet to be checked, oldest first.
         reported: The ids of the tool calls since the last model call whose steps have emitted their results.
+        has_approvals: Whether the history has an approval of this agent run.
+        model_step: The name of the step of its latest model call.
+        marked_calls: The tool of each call of that answer that is no step, has begun in an earlier execution, and has
+            not begun in this one yet, by the call's mark.
     """
 
     agent: str
@@ -79,13 +85,32 @@ class _AgentRun:
     is_judged: bool
     recorded_calls: deque[tuple[float, str, str]] = field(default_factory=deque[tuple[float, str, str]])
     reported: set[str] = field(default_factory=set[str])
+    has_approvals: bool = False
+    model_step: str = ""
+    marked_calls: dict[str, str] = field(default_factory=dict[str, str])
+
+    @property
+    def is_inside_tool(self) -> bool:
+        """Whether the running code is that of one of its tools, which may ask the agent's model too."""
+        return _prefix.get() != self.prefix
+
+    def mark_of(self, call_id: str, tool: str) -> str:
+        """Return the mark that a call of the latest answer leaves in the history if it is no step."""
+        return f"{self.model_step} {call_id}: tool {tool}"
+
+    def note_answer(self, step: str, calls: list[ToolCall]) -> None:
+        """Take note of the tool `calls` that the model has asked for in a `step`."""
+        self.model_step = step
+        marks = {self.mark_of(call.id, call.name): call.name for call in calls}
+        self.marked_calls = {mark: tool for mark, tool in marks.items() if history().has_mark(mark)}
 
     def load_recorded_calls(self) -> None:
         found: list[tuple[float, str, str]] = []
         for record in history().unreached(f"{self.prefix} "):
             match = _TOOL_RECORD.match(record.name, len(self.prefix) + 1)
-            if match is not None and not record.name.endswith(ANNOUNCEMENT):
+            if match is not None:
                 found.append((record.order, record.name, match["tool"]))
+                self.has_approvals |= match["what"] == "approve"
         self.recorded_calls.extend(sorted(found))
 
     async def require_recorded_calls(self, before: float) -> None:
@@ -94,6 +119,9 @@ class _AgentRun:
         pydantic-ai looks a tool up and checks its arguments between steps. If a deployment makes that fail, the call
         never reaches its record. The model would be told that it has failed, and would make it again.
         """
+        if not self.is_inside_tool:
+            for tool in self.marked_calls.values():
+                await history().block(lost_tool(self.agent, tool))
         while self.recorded_calls and self.recorded_calls[0][0] < before:
             _, name, tool = self.recorded_calls.popleft()
             if not history().is_reached(name):
@@ -219,6 +247,12 @@ class RingcastDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
             return await super().wrap_tool_execute(ctx, **call)
         await check_cancellation(run)
         part: messages.ToolCallPart = call["call"]
+        agent_run = _agent_run.get()
+        if agent_run is not None:
+            mark = agent_run.mark_of(part.tool_call_id, part.tool_name)
+            agent_run.marked_calls.pop(mark, None)
+            if not _is_step(call["tool_def"]):
+                history().mark(mark)
         call_token = _tool_call.set(_question(ctx, part))
         # Calls side by side may get here in any order, so their numbers would not tell them apart.
         prefix_token = _prefix.set(f"{_prefix.get()} {part.tool_call_id}")
@@ -232,20 +266,29 @@ class RingcastDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
 
     def _handles_deferred_tool_calls(self, ctx: RunContext[AgentDepsT]) -> bool:
         """Without approvals, ``run_stream`` must end at a deferred call, as it does for an agent without a handler."""
-        return self._approver.is_on and self.in_durable_context
+        agent_run = _agent_run.get()
+        had_approvals = agent_run is not None and agent_run.has_approvals  # before a deployment removed the option
+        return (self._approver.is_on or had_approvals) and self.in_durable_context
 
     async def handle_deferred_tool_calls(
         self, ctx: RunContext[AgentDepsT], *, requests: DeferredToolRequests
     ) -> DeferredToolResults | None:
         """With ``approvals=``, ask for an approval of each call that needs one, and wait for all answers."""
         run = between_steps()
-        if run is None or not self._approver.is_on or not requests.approvals:
+        if run is None or not requests.approvals:
             return None
+        if not self._approver.is_on:
+            for part in requests.approvals:
+                await require_approvals_option(self.name, _question(ctx, part).name)
+            return None
+        agent_run = _agent_run.get()
         results = DeferredToolResults()
         questions: list[Question] = []
         for part in requests.approvals:
             question = _question(ctx, part)
             has_run = is_recorded(f"{_prefix.get()} {part.tool_call_id}: tool {part.tool_name}")
+            if agent_run is not None:
+                has_run |= agent_run.mark_of(part.tool_call_id, part.tool_name) in agent_run.marked_calls
             if has_run and not is_recorded(question.name):
                 results.approvals[part.tool_call_id] = True  # it needed no approval before a deployment
             else:
@@ -254,7 +297,6 @@ class RingcastDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
         for question, decision in zip(questions, decisions, strict=True):
             assert question.call_id is not None
             results.approvals[question.call_id] = decision.approved or ToolDenied(denial_text(decision))
-        agent_run = _agent_run.get()
         if agent_run is not None:
             # A provider may have used the same ids in the round before, and a denial has no step to emit it.
             agent_run.reported -= {part.tool_call_id for part in requests.approvals}
@@ -292,6 +334,11 @@ def _run() -> CurrentRun:
     run = between_steps()
     assert run is not None, "pydantic-ai calls this only in a durable context"
     return run
+
+
+def _is_step(tool: ToolDefinition) -> bool:
+    """Return whether the calls of a tool are steps."""
+    return tool.durable is not False and (tool.metadata or {}).get("ringcast") is not False
 
 
 def _question(ctx: RunContext[Any], call: messages.ToolCallPart) -> Question:
@@ -351,9 +398,13 @@ class _Steps(durable_exec.JournalCallableOperationBackend[StepKeywords]):
                 case durable_exec.ModelRequestId():
                     step = f"{prefix}: model"
                     await check_cancellation(run)
-                    await agent_run.require_recorded_calls(before=history().order_of(next_name(step)))
+                    numbered_step = next_name(step)
+                    await agent_run.require_recorded_calls(before=history().order_of(numbered_step))
                     unreported = _unreported_results(agent_run, cache_key[1]) if self._events == "ag-ui" else []
-                    return await take_step(run, step, partial(self._ask_model, agent_run, call, unreported), **config)
+                    answer = await take_step(run, step, partial(self._ask_model, agent_run, call, unreported), **config)
+                    if not agent_run.is_inside_tool:
+                        agent_run.note_answer(numbered_step, _tool_calls_in(answer))
+                    return answer
                 case durable_exec.ToolsetCallToolId():
                     step = f"{prefix}: tool {cache_key[0]}"
                     question = _tool_call.get()
@@ -382,29 +433,39 @@ class _Steps(durable_exec.JournalCallableOperationBackend[StepKeywords]):
         self, agent_run: _AgentRun, call: Callable[[], Awaitable[Any]], unreported: list[tuple[str, object]]
     ) -> object:
         """Be one try of a model's step: make the call, and emit what followers get of it."""
-        output = output_for(self._events)
+        output = self._approver.output.new_output()
         for call_id, content in unreported:
             output.result(call_id, content)
         token = _output.set(output)
         try:
-            payload = await call()
+            payload = await watched(call)
         finally:
             _output.reset(token)
 
-        parts: list[dict[str, Any]] = payload.get("response", payload).get("parts", [])
         wants_text = self._events == "ag-ui" or (self._emits and agent_run.is_judged)
         if wants_text and not output.has_text:  # it was not streamed
-            output.text("".join(part["content"] for part in parts if part["part_kind"] == "text"))
-        calls = [part for part in parts if part["part_kind"] == "tool-call"]
-        output.end(calls=[ToolCall(part["tool_call_id"], part["tool_name"], part["args"]) for part in calls])
+            output.text("".join(part["content"] for part in _parts_in(payload) if part["part_kind"] == "text"))
+        output.end(calls=_tool_calls_in(payload))
         return payload
 
     async def _call_tool(self, call: Callable[[], Awaitable[object]], call_id: str) -> object:
         """Be one try of a tool's step: make the call, and emit its result."""
         payload = await call()
         for result in _tool_result(payload):
-            output_for(self._events).result(call_id, result)
+            self._approver.output.new_output().result(call_id, result)
         return payload
+
+
+def _parts_in(payload: Any) -> list[dict[str, Any]]:
+    """Return the parts of the response in the record of a model call."""
+    parts: list[dict[str, Any]] = payload.get("response", payload).get("parts", [])
+    return parts
+
+
+def _tool_calls_in(payload: Any) -> list[ToolCall]:
+    """Return the tool calls in the record of a model call."""
+    calls = [part for part in _parts_in(payload) if part["part_kind"] == "tool-call"]
+    return [ToolCall(part["tool_call_id"], part["tool_name"], part["args"]) for part in calls]
 
 
 def _tool_result(payload: Any) -> list[object]:

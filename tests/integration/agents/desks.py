@@ -11,12 +11,15 @@ import json
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
 import agents
 import pydantic_ai
 from langchain_core.messages import AIMessage, ToolMessage
+from langchain_core.tools import tool as langchain_tool
 from langgraph.graph import START, MessagesState, StateGraph
+from langgraph.prebuilt import ToolNode, tools_condition
 from langgraph.types import Send, interrupt
 from openai.types.responses import ResponseFunctionToolCall, ResponseOutputMessage, ResponseOutputText
 from pydantic_ai.models.function import DeltaToolCall, FunctionModel
@@ -42,10 +45,12 @@ class World:
     Attributes:
         acts: The chat, the tool and the item of each call that has taken effect.
         overloads: How many of the next model calls fail.
+        are_steps: Whether the tools of pydantic-ai and the Agents SDK are steps. If not, each takes a step itself.
     """
 
     acts: list[tuple[str, str, str]] = field(default_factory=list[tuple[str, str, str]])
     overloads: int = 0
+    are_steps: bool = True
     answer: Any = None
     options: dict[str, Any] = field(default_factory=dict[str, Any])
 
@@ -54,11 +59,17 @@ world = World()
 
 
 def deploy(library: str, change: str = "", **options: Any) -> None:
-    """Deploy a library's desk. A `change` renames a tool, gives it a parameter, or moves the approval."""
+    """Deploy a library's desk. A `change` renames a tool, gives it a parameter, or moves or ends approvals."""
     world.options = options or world.options
-    world.answer = {"pydantic_ai": _pydantic_ai, "openai_agents": _openai_agents, "langgraph": _langgraph}[library](
-        change, {"approvals": APPROVAL_TIMEOUT, **world.options}
-    )
+    builders = {
+        "pydantic_ai": _pydantic_ai,
+        "openai_agents": _openai_agents,
+        "langgraph": _langgraph,
+        "tool_node": _tool_node,
+        "called_tool_node": partial(_tool_node, is_called=True),
+    }
+    approvals = None if change == "no approvals" else APPROVAL_TIMEOUT
+    world.answer = builders[library](change, {"approvals": approvals, **world.options})
 
 
 class Desk(DurableActor[int], name="agents.Desk", expose=True):
@@ -72,6 +83,20 @@ def _act(tool: str, item: str) -> str:
     assert run is not None
     world.acts.append((run.context.key, tool, item))
     return f"{item} done"
+
+
+async def _act_in_step(tool: str, item: str) -> str:
+    async def act() -> str:
+        return _act(tool, item)
+
+    run = current_run()
+    assert run is not None
+    return await (act() if world.are_steps else run.step(run.numbered(f"{tool} {item}"), act))
+
+
+def _arguments(item: str) -> dict[str, str]:
+    """Return the arguments of a call. Those for the item ``L`` are too large for an approval."""
+    return {"item": item * 70_000 if item == "L" else item}
 
 
 async def _think(prompt: str, results: dict[str, str], count: int) -> tuple[list[tuple[str, str, str]], str]:
@@ -96,13 +121,13 @@ def _tools(change: str) -> list[tuple[str, Any, bool]]:
     """Return the name and the function of each tool, and whether it needs approval."""
 
     async def order(item: str) -> str:
-        return _act("order", item)
+        return await _act_in_step("order", item)
 
     async def order_in_colour(item: str, colour: str) -> str:
-        return _act("order", item)
+        return await _act_in_step("order", item)
 
     async def refund(item: str) -> str:
-        return _act("refund", item)
+        return await _act_in_step("refund", item)
 
     ordering = order_in_colour if change == "parameter" else order
     return [
@@ -116,10 +141,13 @@ def _pydantic_ai(change: str, options: dict[str, Any]) -> Answer:
         parts = [part for message in messages for part in message.parts]
         results = {one.tool_call_id: str(one.content) for one in parts if isinstance(one, pydantic_ai.ToolReturnPart)}
         calls, text = await _think(parts[0].content, results, len(messages))
-        deltas = [DeltaToolCall(tool, json.dumps({"item": item}), tool_call_id=id) for id, tool, item in calls]
+        deltas = [DeltaToolCall(tool, json.dumps(_arguments(item)), tool_call_id=id) for id, tool, item in calls]
         yield dict(enumerate(deltas)) or text
 
-    tools = [pydantic_ai.Tool[Any](call, name=name, requires_approval=needs) for name, call, needs in _tools(change)]
+    tools = [
+        pydantic_ai.Tool[Any](call, name=name, requires_approval=needs, durable=world.are_steps)
+        for name, call, needs in _tools(change)
+    ]
     capabilities = [RingcastDurability[Any](**options)]
     agent = pydantic_ai.Agent(FunctionModel(stream_function=model), name="desk", tools=tools, capabilities=capabilities)
 
@@ -135,7 +163,9 @@ class _Model(agents.Model):
         results = {item["call_id"]: item["output"] for item in items if "output" in item}
         calls, text = await _think(items[0]["content"], results, len(items))
         output: list[Any] = [
-            ResponseFunctionToolCall(type="function_call", call_id=id, name=tool, arguments=json.dumps({"item": item}))
+            ResponseFunctionToolCall(
+                type="function_call", call_id=id, name=tool, arguments=json.dumps(_arguments(item))
+            )
             for id, tool, item in calls
         ]
         content: Any = [ResponseOutputText(type="output_text", text=text, annotations=[])]
@@ -150,7 +180,8 @@ def _openai_agents(change: str, options: dict[str, Any]) -> Answer:
     tools: Any = [
         agents.function_tool(call, name_override=name, needs_approval=needs) for name, call, needs in _tools(change)
     ]
-    agent = durable(agents.Agent[Any]("desk", model=_Model(), tools=tools), **options)
+    steps: Any = {} if world.are_steps else {tool.name: False for tool in tools}
+    agent = durable(agents.Agent[Any]("desk", model=_Model(), tools=tools), tools=steps, **options)
 
     async def answer(_: str, prompt: str) -> str:
         return str((await agents.Runner.run(agent, prompt)).final_output)
@@ -158,19 +189,20 @@ def _openai_agents(change: str, options: dict[str, Any]) -> Answer:
     return answer
 
 
+async def _think_in_graph(state: Any) -> Any:
+    messages = state["messages"]
+    results = {one.tool_call_id: str(one.content) for one in messages if isinstance(one, ToolMessage)}
+    asked = {call["id"] for one in messages if isinstance(one, AIMessage) for call in one.tool_calls}
+    assert asked == results.keys(), "a provider answers 400 to a call without a result"
+    prompt = [one.content for one in messages if one.type == "human"][-1]
+    calls, text = await _think(prompt, results, len(messages))
+    wanted = [{"id": id, "name": tool, "args": _arguments(item)} for id, tool, item in calls]
+    return {"messages": [AIMessage(text, tool_calls=wanted)]}
+
+
 def _langgraph(change: str, options: dict[str, Any]) -> Answer:
     """Each tool is a node. Only renaming matters here, because LangGraph does not judge a finished node again."""
     names = dict(zip(("order", "refund"), (name for name, _, _ in _tools(change)), strict=True))
-
-    async def think(state: Any) -> Any:
-        messages = state["messages"]
-        results = {one.tool_call_id: str(one.content) for one in messages if isinstance(one, ToolMessage)}
-        asked = {call["id"] for one in messages if isinstance(one, AIMessage) for call in one.tool_calls}
-        assert asked == results.keys(), "a provider answers 400 to a call without a result"
-        prompt = [one.content for one in messages if one.type == "human"][-1]
-        calls, text = await _think(prompt, results, len(messages))
-        wanted = [{"id": id, "name": tool, "args": {"item": item}} for id, tool, item in calls]
-        return {"messages": [AIMessage(text, tool_calls=wanted)]}
 
     async def use(call: Any) -> Any:
         may = call["name"] == "order" or interrupt({"tool": "refund", "arguments": call["args"]})
@@ -181,9 +213,38 @@ def _langgraph(change: str, options: dict[str, Any]) -> Answer:
         return [Send(names[call["name"]], call) for call in state["messages"][-1].tool_calls]
 
     builder: Any = StateGraph(MessagesState)
-    builder.add_node(think).add_edge(START, "think").add_conditional_edges("think", route)
+    builder.add_node("think", _think_in_graph).add_edge(START, "think").add_conditional_edges("think", route)
     for name in names.values():
         builder.add_node(name, use).add_edge(name, "think")
+    return _answer_with(builder, options)
+
+
+def _tool_node(change: str, options: dict[str, Any], *, is_called: bool = False) -> Answer:
+    """All tools are in one ``ToolNode``. If it `is_called`, it is in a graph that the function of a node calls."""
+    names = [name for name, _, _ in _tools(change)]
+
+    async def order(item: str) -> str:
+        """Order."""
+        return _act("order", item)
+
+    async def refund(item: str) -> str:
+        """Refund."""
+        return _act("refund", item) if interrupt({"tool": "refund", "arguments": {"item": item}}) else "denied"
+
+    tools: Any = ToolNode([langchain_tool(names[0])(order), langchain_tool(names[1])(refund)])
+    inner: Any = StateGraph(MessagesState)
+    called = inner.add_node("tools", tools).add_edge(START, "tools").compile()
+
+    async def call_graph(state: Any) -> Any:
+        return await called.ainvoke(state)
+
+    builder: Any = StateGraph(MessagesState)
+    builder.add_node("think", _think_in_graph).add_edge(START, "think").add_conditional_edges("think", tools_condition)
+    builder.add_node("tools", call_graph if is_called else tools).add_edge("tools", "think")
+    return _answer_with(builder, options)
+
+
+def _answer_with(builder: Any, options: dict[str, Any]) -> Answer:
     graph = builder.compile(checkpointer=RingcastSaver())
 
     async def answer(key: str, prompt: str) -> str:

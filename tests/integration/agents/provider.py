@@ -54,6 +54,8 @@ class Provider:
         replayed: The events that the path ``/replay`` sends.
         holds: Prompts whose next answer stops after two words, until `released` is set.
         pace: Seconds between two words.
+        is_silent: Whether it sends no answer at all until `released` is set.
+        refuses_stream_options: Whether it answers 400 to a request that asks for a stream's token counts.
     """
 
     url: str = ""
@@ -65,6 +67,8 @@ class Provider:
     holds: set[str] = field(default_factory=set[str])
     released: threading.Event = field(default_factory=threading.Event)
     pace: float = 0.0
+    is_silent: bool = False
+    refuses_stream_options: bool = False
 
     def rounds(self, prompt: str) -> list[int]:
         return [request.round for request in self.requests if request.prompt == prompt]
@@ -104,6 +108,11 @@ class _Handler(BaseHTTPRequestHandler):
         questions = sum(item.get("role") == "user" for item in items)
         status, headers = provider.failures.pop(0) if provider.failures else (200, {})
         provider.requests.append(Request(prompt, number, questions, bool(body.get("stream")), time.monotonic()))
+        if provider.is_silent:
+            provider.released.wait(300)
+        if provider.refuses_stream_options and "stream_options" in body:
+            self._send(400, {"error": {"message": "Unrecognized request argument supplied: stream_options"}}, {})
+            return
         if status >= 400:
             self._send(status, {"error": {"message": f"scripted {status}", "type": "error", "code": None}}, headers)
             return
@@ -117,6 +126,8 @@ class _Handler(BaseHTTPRequestHandler):
         ]
         form = _completion if "messages" in body else _response
         whole, events = form(calls, answer, self._words(prompt, answer, is_cut=status == 0))
+        if "messages" in body and not body.get("stream_options", {}).get("include_usage"):
+            events = (event for event in events if isinstance(event, str) or "usage" not in event)
         if body.get("stream") and provider.stream_errors:
             events = iter([*itertools.islice(events, 3), _stream_error(whole, *provider.stream_errors.pop(0))])
         with contextlib.suppress(ConnectionError):

@@ -19,17 +19,22 @@ from ringcast import ApprovalClosed, RunHandle, ag_ui, start, using
 from ringcast.testing import cluster, simulated
 from tests.integration.agents.chats import LIBRARIES
 from tests.integration.agents.desks import APPROVAL_TIMEOUT, Desk, deploy, world
+from tests.unit.runtime.durable.workflows.chats import credential
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")]
 
-CHANGES = "", "rename order", "rename refund", "parameter", "move approval"
+CHANGES = "", "rename order", "rename refund", "parameter", "move approval", "no approvals"
+
+DESKS = *LIBRARIES, "tool_node", "called_tool_node", "pydantic_ai without steps", "openai_agents without steps"
 
 
-@pytest.fixture(params=LIBRARIES)
+@pytest.fixture(params=DESKS)
 def library(request: pytest.FixtureRequest) -> str:
     world.acts.clear()
     world.overloads = 0
-    return str(request.param)
+    name, _, variant = str(request.param).partition(" ")
+    world.are_steps = not variant
+    return name
 
 
 def handle(c: Any, key: str) -> RunHandle[str]:
@@ -73,7 +78,7 @@ async def test_each_call_acts_once_and_only_if_approved(library: str, seed: int)
                 await c.kill(0)
                 await c.start(0)
                 await c.settled()
-            change = rng.choice(["", "", "rename order", "rename refund"])
+            change = rng.choice(["", "", "rename order", "rename refund", "no approvals"])
             is_last = len(waiting) == 1
             if change and not is_last:  # the run will not ask its model before the rollback
                 await restart(c, library, change)
@@ -118,8 +123,8 @@ async def test_a_deployment_makes_no_agent_forget(library: str, change: str, is_
         blocking = {
             "pydantic_ai": {"rename order": "order", "parameter": "order", "rename refund": "refund"},
             "openai_agents": {"rename order": "order", "rename refund": "refund"},
-            "langgraph": {"rename refund": "refund"},
-        }[library]
+        }.get(library, {"rename refund": "refund"})
+        blocking["no approvals"] = "desk" if library in ("pydantic_ai", "openai_agents") else "LangGraph"
         assert await handle(c, "ann").status() == ("blocked" if change in blocking else "done")
         if change in blocking:
             assert repr(blocking[change]) in await c.node(0).run(why_blocked)
@@ -132,6 +137,51 @@ async def why_blocked(node: Any) -> str:
     [(kind, key)] = node._parts.durable.runs.failed
     [run] = node._parts.durable.runs.find(kind.cells[key]).table
     return str(run.blocked_reason)
+
+
+@simulated
+async def test_the_calls_of_one_round_wait_side_by_side(library: str) -> None:
+    deploy(library, events="ag-ui", stream=False)
+    async with cluster(1) as c:
+        run = await begin(c, "ann", "refund:a+order:b+refund:c")
+        await asyncio.sleep(30)
+        waiting = {pending.request["arguments"]["item"]: pending.name for pending in await run.approvals()}
+        assert (waiting.keys(), world.acts) == ({"a", "c"}, [("ann", "order", "b")])
+        await run.approve(waiting["c"])
+        await run.deny(waiting["a"])
+        assert (await run.result(), world.acts[1:]) == ("a:denied b:done c:done", [("ann", "refund", "c")])
+        results = [one["toolCallId"][0] async for one in ag_ui.follow(run) if one["type"] == "TOOL_CALL_RESULT"]
+        assert sorted(results) == ["a", "b", "c"]
+
+
+@simulated
+async def test_a_call_that_is_too_large_to_show_is_denied(library: str) -> None:
+    deploy(library, events="ag-ui")
+    async with cluster(1) as c:
+        run = await begin(c, "ann", "refund:L+refund:b")
+        await asyncio.sleep(30)
+        [pending] = await run.approvals()
+        await run.approve(pending.name)
+        assert (await run.result(), world.acts) == ("L:denied b:done", [("ann", "refund", "b")])
+
+
+@pytest.mark.parametrize("is_exposed", [False, True])
+@simulated(tls=True)
+async def test_a_client_that_follows_learns_only_of_exposed_requests(library: str, is_exposed: bool) -> None:
+    deploy(library, events="ag-ui", expose_approvals=is_exposed)
+    async with cluster(1) as c:
+        run = await begin(c, "ann", "refund:a")
+        await asyncio.sleep(30)
+        [pending] = await run.approvals()
+        await run.approve(pending.name)
+        of_client = handle(await c.client(credential=credential("ann")), "ann")
+        for follower, may_see in ((run, True), (of_client, is_exposed)):
+            shown = str([[event async for event in follower.follow()], await follower.steps()])
+            assert (pending.name in shown, '"item"' in shown) == (may_see, may_see)
+            events = [event async for event in ag_ui.follow(follower)]
+            for event in events:
+                TypeAdapter[Any](Event).validate_python(event)
+            assert sum("outcome" in event for event in events) == 1
 
 
 @simulated
@@ -154,6 +204,7 @@ async def test_a_chat_works_after_a_stop(library: str, force: bool) -> None:
         await asyncio.sleep(30)
         await run.cancel(children=True, force=force)
         answer = await c.ref(Desk, "ann").answer("order:c")
-        assert answer == ("a:done c:done" if library == "langgraph" else "c:done")  # only the graph has a memory
+        remembered = {"langgraph": "a:done ", "tool_node": "a:done "}.get(library, "")
+        assert answer == f"{remembered}c:done"
         assert (await run.status(), [item for _, _, item in world.acts]) == ("cancelled", ["a", "c"])
         assert [pending async for pending in c.approvals(Desk)] == []

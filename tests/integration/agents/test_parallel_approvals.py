@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+from functools import partial
+from typing import Annotated, Any
 
 import pydantic_ai
 import pytest
-from langchain_core.messages import AIMessage
+from langchain_core.messages import AIMessage, ToolMessage
 from langgraph.graph import START, MessagesState, StateGraph
-from langgraph.prebuilt import ToolNode
-from langgraph.types import interrupt
+from langgraph.prebuilt import ToolNode, ToolRuntime
+from langgraph.types import Command, interrupt
+from pydantic import Strict
 from pydantic_ai.models.function import FunctionModel
 
-from ringcast import Decision, ag_ui, start
-from ringcast.langgraph import RingcastSaver, invoke
+from ringcast import Decision, RunHandle, ag_ui, start
+from ringcast.langgraph import RingcastSaver, idempotency_key, invoke
 from ringcast.langgraph_approvals import resume_value
 from ringcast.pydantic_ai import RingcastDurability
 from ringcast.testing import cluster, simulated
@@ -27,14 +29,14 @@ pytestmark = pytest.mark.slow
 @pytest.mark.parametrize("is_nested", [False, True])
 @simulated
 async def test_a_tool_that_overtakes_another_does_not_take_its_approval(is_nested: bool) -> None:
-    acted: set[str] = set()
+    acted: list[str] = []
     delays = {"small": [0, 2, 2], "large": [1, 1, 1]}
 
     async def pay(amount: str) -> str:
         """Pay."""
         await asyncio.sleep(delays[amount].pop(0))
         if interrupt(amount):
-            acted.add(amount)
+            acted.append(amount)
         return amount
 
     builder: Any = StateGraph(MessagesState)
@@ -52,12 +54,103 @@ async def test_a_tool_that_overtakes_another_does_not_take_its_approval(is_neste
 
     async with cluster(1) as c:
         run = await begin(c, story)
-        for amount, answer in (("small", run.approve), ("large", run.deny)):
-            await asyncio.sleep(10)
-            [pending] = await run.approvals()
-            assert pending.request == amount
-            await answer(pending.name)
-        assert (await run.result(), acted) == (["small", "large"], {"small"})
+        await asyncio.sleep(10)
+        names = {pending.request: pending.name for pending in await run.approvals()}
+        await run.deny(names["large"])
+        await run.approve(names["small"])
+        assert (await run.result(), acted) == (["small", "large"], ["small"])
+
+
+def graph_of(*tools: Any) -> Any:
+    builder: Any = StateGraph(MessagesState)
+    builder.add_node("tools", ToolNode(tools)).add_edge(START, "tools")
+    builder.add_node("other", lambda _: {"messages": ["other"]})
+    return builder.compile(RingcastSaver())
+
+
+async def call_tools(graph: Any, names: str, **options: Any) -> list[str]:
+    """Call each named tool once, and return the texts of the new messages, followed by the open interrupts."""
+    calls: Any = [{"id": f"call {place}", "name": name, "args": {}} for place, name in enumerate(names.split())]
+    input = {"messages": [AIMessage("", tool_calls=calls)]}
+    result = await invoke(graph, input, {"configurable": {"thread_id": names}}, **{"approvals": 600, **options})
+    return [one.content for one in result["messages"][1:]] + [one.value for one in result.get("__interrupt__", ())]
+
+
+async def answer_all(run: RunHandle[Any], **values: object) -> None:
+    """Check that exactly these requests wait. Approve each with its value, or deny it if that is False."""
+    await asyncio.sleep(30)
+    waiting = await run.approvals()
+    assert sorted(pending.request for pending in waiting) == sorted(values)
+    for pending in waiting:
+        value = values[pending.request]
+        await (run.deny(pending.name) if value is False else run.approve(pending.name, value))
+
+
+@simulated
+async def test_a_second_question_does_not_take_the_first_answer_when_the_step_is_tried_again() -> None:
+    failures = [ConnectionError("overloaded")]
+    keys: set[str] = set()
+
+    async def twice(runtime: ToolRuntime) -> str:
+        """Ask twice."""
+        keys.add(idempotency_key(runtime.tool_call_id or ""))
+        return f"{interrupt('first')} {interrupt('second')}"
+
+    async def flaky() -> str:
+        """Fail once, after the other tool has asked again."""
+        answer = interrupt("flaky")
+        await asyncio.sleep(1)
+        if failures:
+            raise failures.pop()
+        return str(answer)
+
+    graph = graph_of(twice, flaky)
+    async with cluster(1) as c:
+        run = await begin(c, lambda: call_tools(graph, "twice flaky"))
+        await answer_all(run, first="one", flaky="three")
+        await answer_all(run, second="two")
+        assert (await run.result(), len(keys), failures) == (["one two", "three"], 1, [])
+
+
+@pytest.mark.parametrize("calls", ["count", "count confirm"])
+@pytest.mark.parametrize("last_answer", [7, False])
+@simulated
+async def test_an_answer_that_the_schema_rejects_does_not_fail_the_run(calls: str, last_answer: object) -> None:
+    async def count() -> str:
+        """Ask for a number."""
+        return str(interrupt("count", response_schema=Annotated[int, Strict()]))  # type: ignore[call-overload]
+
+    async def confirm() -> str:
+        """Ask for a yes."""
+        return str(interrupt("confirm"))
+
+    graph = graph_of(count, confirm)
+    others = {"confirm": True} if "confirm" in calls else {}
+    async with cluster(1, replay=True) as c:
+        run = await begin(c, lambda: call_tools(graph, calls))
+        await answer_all(run, count="many", **others)
+        await answer_all(run, count=last_answer)
+        assert await run.result() == (["7"] + ["True"] * len(others) if last_answer else ["count"])
+
+
+@pytest.mark.parametrize("approvals", [None, 600])
+@simulated
+async def test_tools_command_their_graph_as_they_do_without_approvals(approvals: float | None) -> None:
+    inner: Any = StateGraph(MessagesState)
+    inner.add_node("jump", lambda _: Command(graph=Command.PARENT, goto="other")).add_edge(START, "jump")
+
+    async def update(runtime: ToolRuntime) -> Any:
+        """Return a command."""
+        return Command(update={"messages": [ToolMessage("updated", tool_call_id=runtime.tool_call_id)]})
+
+    async def jump() -> Any:
+        """Run a graph that commands its parent."""
+        return await inner.compile().ainvoke({"messages": []})
+
+    for calls, expected in (("update update", ["updated"] * 2), ("update jump", ["other"])):
+        async with cluster(1) as c:
+            run = await begin(c, partial(call_tools, graph_of(update, jump), calls, approvals=approvals))
+            assert await run.result() == expected
 
 
 def test_the_middleware_of_langchain_is_answered_in_its_own_terms() -> None:

@@ -5,12 +5,15 @@ Both talk to a provider on the loopback. An error there is a status outside, and
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import json
 import re
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 import agents
+import openai
 import pydantic_ai
 import pytest
 from langchain_openai import ChatOpenAI
@@ -22,7 +25,7 @@ from pydantic_ai.models.fallback import FallbackModel
 from pydantic_ai.models.openai import OpenAIChatModel, OpenAIResponsesModel
 from pydantic_ai.providers.openai import OpenAIProvider
 
-from ringcast import Backoff, Node, current_run, openai_agents
+from ringcast import Backoff, Node, RunCancelled, current_run, openai_agents
 from ringcast.langgraph import RingcastSaver, invoke
 from ringcast.openai_agents import durable
 from ringcast.pydantic_ai import RingcastDurability
@@ -74,7 +77,7 @@ def with_openai_agents(client: Any, api: str, stream: bool) -> Ask:
 
 
 def with_langgraph(client: Any, api: str, stream: bool) -> Ask:
-    options: Any = {"api_key": "none", "base_url": str(client.base_url), "max_retries": 0, "stream_usage": stream}
+    options: Any = {"api_key": "none", "base_url": str(client.base_url), "max_retries": 0}
     options |= {"root_async_client": client, "async_client": client.chat.completions}
     model: Any = ChatOpenAI(model="gpt-5", use_responses_api=api == "responses", **options)
 
@@ -91,7 +94,7 @@ def with_langgraph(client: Any, api: str, stream: bool) -> Ask:
         config: Any = {"configurable": {"thread_id": "outside" if run is None else run.id}}
         result = await invoke(graph, {"messages": [prompt]}, config, stream=stream, nodes={"think": QUICKLY})
         answers = [message for message in result["messages"] if message.type == "ai"]
-        return [str(answers[-1].text), sum(message.usage_metadata["total_tokens"] for message in answers)]
+        return [str(answers[-1].text), sum((one.usage_metadata or {}).get("total_tokens", 0) for one in answers)]
 
     return ask
 
@@ -140,6 +143,37 @@ async def test_an_error_inside_a_stream_is_judged_like_its_status(
         with pytest.raises(Exception, match="scripted invalid_prompt"):
             await told(node, lambda: ask("hello"))
         assert len(provider.requests) == 1
+
+
+async def test_a_server_that_cannot_count_in_a_stream_still_answers(
+    node: Node, client: Any, provider: Provider
+) -> None:
+    provider.refuses_stream_options = True
+    ask = with_langgraph(client, "chat", True)
+    assert await told(node, lambda: ask("hello")) == ["You said: hello", 0]
+
+
+@pytest.mark.parametrize("stream", [True, False])
+async def test_a_stop_that_the_http_client_swallows_still_ends_the_call(
+    node: Node, provider: Provider, build: Any, stream: bool
+) -> None:
+    """The client loses a cancellation that comes just as it has connected. This one does so every time."""
+    provider.is_silent = True
+    is_connecting = asyncio.Event()
+
+    async def swallow_cancellation(request: object) -> None:
+        is_connecting.set()
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+
+    http_client = openai.DefaultAsyncHttpxClient(event_hooks={"request": [swallow_cancellation]})
+    async with openai.AsyncOpenAI(base_url=provider.url, api_key="none", http_client=http_client) as client:
+        ask = build(client, "chat", stream)
+        run = await begin(node, lambda: ask("hello"))
+        await asyncio.wait_for(is_connecting.wait(), 120)
+        await run.cancel()
+        with pytest.raises(RunCancelled):
+            await run.result(15)
 
 
 @pytest.mark.parametrize("judge", ["model", "capability"])

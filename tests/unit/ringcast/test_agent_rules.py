@@ -11,7 +11,7 @@ import pytest
 from ringcast import DurableActor, ag_ui, current_run, handler, start
 from ringcast.agent_approvals import Approver, Question, denial_text, tool_question
 from ringcast.agent_errors import is_transient
-from ringcast.agent_events import ToolCall, check_events, output_for
+from ringcast.agent_events import OutputOptions, ToolCall, check_events
 from ringcast.agent_steps import history, is_recorded, take_step
 from ringcast.testing import cluster, simulated
 
@@ -66,13 +66,13 @@ class Talker(DurableActor[int], name="agent rules.Talker"):
         assert run is not None
 
         async def greet() -> None:
-            output = output_for(events)
+            output = OutputOptions(events, hides_arguments=False).new_output()
             output.text("Hi.")
             output.end(calls=[ToolCall("c", "pay", {"cents": 5})])
             output.result("c", "x" * 20_000)
 
         async def side_by_side() -> None:
-            output = output_for(events)
+            output = OutputOptions(events, hides_arguments=False).new_output()
             for piece in ("a1", "b1", "c1", "a2", "b2"):
                 output.text(piece, piece[0])
             if getattr(current_run(), "try_number", 0) == 1:
