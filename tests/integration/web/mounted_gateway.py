@@ -1,4 +1,4 @@
-"""A Litestar application with a gateway, for a server to run. It leaves a file named ``left`` once its node has left."""
+"""A Litestar application with a gateway, for a server to run. It makes the file ``left`` once its node has left."""
 
 import asyncio
 import contextlib

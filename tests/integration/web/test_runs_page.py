@@ -27,6 +27,10 @@ class Import(DurableActor[int], name="page.Import"):
             await self.context.step(f"page {page}", int)
         await (self.context.step(MARKUP, refuse, tries=2) if fails else self.context.sleep(3600, name="rest"))
 
+    @handler(resumable=True)
+    async def confirm(self) -> None:
+        await self.context.approval(MARKUP, {"note": MARKUP, "rows": "1234567890" * 300}, timeout=3600)
+
 
 @pytest.mark.smoke
 async def test_runs_are_listed_by_status_and_shown_as_text() -> None:
@@ -54,4 +58,23 @@ async def test_runs_are_listed_by_status_and_shown_as_text() -> None:
             await failed.result()
         for key in range(20):
             await start(node.ref(Import, key).load, 1, False)
+        await asyncio.to_thread(look)
+
+
+async def test_an_approval_is_shown_as_text_and_fits_the_page() -> None:
+    address = f"127.0.0.1:{free_port()}"
+
+    def look() -> None:
+        with browser_page() as page:
+            page.goto(f"http://{address}/")
+            page.click("#runs td a")
+            line = page.wait_for_selector("#run p:has-text('The approval')")
+            assert (line.inner_text().count(MARKUP), page.locator("img").count()) == (2, 0)
+            assert page.evaluate("document.documentElement.scrollWidth <= window.innerWidth")
+
+    config = NodeConfig(task_slots=0, drain_timeout=0.5)
+    async with Node(cluster=new_cluster(), discovery=[], store="memory:", http=address, config=config) as node:
+        run = await start(node.ref(Import, "a").confirm)
+        while not await run.approvals():  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
         await asyncio.to_thread(look)
