@@ -302,7 +302,7 @@ class _Tool:
                 if not decision.approved:
                     return denial_text(decision)
             if self._options is False:
-                history().mark(_mark_of(name, self._tool.name))
+                await self._mark_call(name, arguments)
             else:
                 _tool_calls().unreported.discard((_prefix.get(), call_id))
             token = _prefix.set(f"{name}/")
@@ -315,6 +315,14 @@ class _Tool:
                 return result
             finally:
                 _prefix.reset(token)
+
+    async def _mark_call(self, name: str, arguments: str) -> None:
+        """Mark a call that is no step. Block the run if it was made before, and the tool now refuses it."""
+        mark = _mark_of(name, self._tool.name)
+        if _takes_arguments(self._tool, arguments):
+            history().mark(mark)
+        elif history().has_mark(mark):
+            await history().block(lost_tool(self._agent, self._tool.name))
 
     async def needs_approval(
         self, context: agents.RunContextWrapper[Any], parsed: dict[str, Any], call_id: str
@@ -355,6 +363,14 @@ class _Tool:
         question = tool_question(name, self._tool.name, json.loads(arguments or "{}"), call_id)
         [decision] = await self._wrapper.approver.ask(run, [question])
         return decision
+
+
+def _takes_arguments(tool: agents.FunctionTool, arguments: str) -> bool:
+    """Return whether a tool accepts the arguments of a call. Only one from ``function_tool`` can tell beforehand."""
+    prepare = getattr(tool.on_invoke_tool, "prepare_arguments", None)
+    prepared = None if prepare is None else prepare(arguments, tool.name)
+    # For wrong arguments the SDK returns no values. A tool without parameters has none either, but those are unchanged.
+    return prepared is None or bool(prepared.args or prepared.kwargs or prepared.unchanged)
 
 
 @contextlib.contextmanager

@@ -247,20 +247,36 @@ class RingcastDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
             return await super().wrap_tool_execute(ctx, **call)
         await check_cancellation(run)
         part: messages.ToolCallPart = call["call"]
+        question = _question(ctx, part)
+        execute = partial(super().wrap_tool_execute, ctx, **call)
         agent_run = _agent_run.get()
         if agent_run is not None:
             mark = agent_run.mark_of(part.tool_call_id, part.tool_name)
             agent_run.marked_calls.pop(mark, None)
             if not _is_step(call["tool_def"]):
-                history().mark(mark)
-        call_token = _tool_call.set(_question(ctx, part))
+                execute = partial(self._execute_between_steps, execute, question, mark, ctx.tool_call_approved)
+        call_token = _tool_call.set(question)
         # Calls side by side may get here in any order, so their numbers would not tell them apart.
         prefix_token = _prefix.set(f"{_prefix.get()} {part.tool_call_id}")
         try:
-            return await super().wrap_tool_execute(ctx, **call)
+            return await execute()
         finally:
             _tool_call.reset(call_token)
             _prefix.reset(prefix_token)
+
+    async def _execute_between_steps(
+        self, execute: Callable[[], Awaitable[Any]], question: Question, mark: str, is_approved: bool
+    ) -> Any:
+        """Execute a tool that is no step, and leave the call's `mark` in the history."""
+        asks_itself = f"{mark} asks for approval"
+        if not is_approved and is_recorded(question.name) and not history().has_mark(asks_itself):
+            await _await_earlier_approval(self._approver, question)
+        history().mark(mark)
+        try:
+            return await execute()
+        except exceptions.ApprovalRequired:
+            history().mark(asks_itself)
+            raise
 
     # ---- approvals ----
 
@@ -336,6 +352,18 @@ def _run() -> CurrentRun:
     return run
 
 
+async def _await_earlier_approval(approver: Approver, question: Question) -> None:
+    """Wait for a call's approval that a deployment has taken off its tool. Somebody was asked, and may say no."""
+    [decision] = await approver.ask(_run(), [question])
+    if not decision.approved:
+        raise exceptions.SkipToolExecution(denial_text(decision))
+
+
+def _is_recorded_before(first: str, second: str) -> bool:
+    """Return whether the history has the next step of the name `first`, and before any of the name `second`."""
+    return history().order_of(next_name(first)) < history().order_of(next_name(second))
+
+
 def _is_step(tool: ToolDefinition) -> bool:
     """Return whether the calls of a tool are steps."""
     return tool.durable is not False and (tool.metadata or {}).get("ringcast") is not False
@@ -409,8 +437,9 @@ class _Steps(durable_exec.JournalCallableOperationBackend[StepKeywords]):
                     step = f"{prefix}: tool {cache_key[0]}"
                     question = _tool_call.get()
                     call_id = "" if question is None else str(question.call_id)
-                    if question is not None:
-                        await self._await_earlier_approval(run, question, step)
+                    # A tool that raises `ApprovalRequired` itself has a step before its approval.
+                    if question is not None and _is_recorded_before(question.name, step):
+                        await _await_earlier_approval(self._approver, question)
                     payload = await take_step(run, step, partial(self._call_tool, call, call_id), **config)
                     if _tool_result(payload):
                         agent_run.reported.add(call_id)
@@ -420,14 +449,6 @@ class _Steps(durable_exec.JournalCallableOperationBackend[StepKeywords]):
                     return await take_step(run, f"{prefix}: {what}", call, **config)
         finally:
             durable_exec.record_durable_unit(executed=has_run)
-
-    async def _await_earlier_approval(self, run: CurrentRun, question: Question, step: str) -> None:
-        """Wait for a call's approval that a deployment has taken off its tool. Somebody was asked, and may say no."""
-        # A tool that raises `ApprovalRequired` itself has a step before its approval, which is not this case.
-        if history().order_of(next_name(question.name)) < history().order_of(next_name(step)):
-            [decision] = await self._approver.ask(run, [question])
-            if not decision.approved:
-                raise exceptions.SkipToolExecution(denial_text(decision))
 
     async def _ask_model(
         self, agent_run: _AgentRun, call: Callable[[], Awaitable[Any]], unreported: list[tuple[str, object]]

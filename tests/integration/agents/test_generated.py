@@ -124,6 +124,8 @@ async def test_a_deployment_makes_no_agent_forget(library: str, change: str, is_
             "pydantic_ai": {"rename order": "order", "parameter": "order", "rename refund": "refund"},
             "openai_agents": {"rename order": "order", "rename refund": "refund"},
         }.get(library, {"rename refund": "refund"})
+        if not world.are_steps:  # Such a tool runs again in each replay, and so checks its arguments again.
+            blocking["parameter"] = "order"
         blocking["no approvals"] = "desk" if library in ("pydantic_ai", "openai_agents") else "LangGraph"
         assert await handle(c, "ann").status() == ("blocked" if change in blocking else "done")
         if change in blocking:
@@ -141,7 +143,7 @@ async def why_blocked(node: Any) -> str:
 
 @simulated
 async def test_the_calls_of_one_round_wait_side_by_side(library: str) -> None:
-    deploy(library, events="ag-ui", stream=False)
+    deploy(library, events="ag-ui", stream=library != "tool_node")
     async with cluster(1) as c:
         run = await begin(c, "ann", "refund:a+order:b+refund:c")
         await asyncio.sleep(30)

@@ -153,6 +153,28 @@ async def test_tools_command_their_graph_as_they_do_without_approvals(approvals:
             assert await run.result() == expected
 
 
+@pytest.mark.parametrize("is_step", [True, False])
+@simulated
+async def test_a_tool_that_asks_for_its_own_approval_is_asked_about_once(is_step: bool) -> None:
+    agent = pydantic_ai.Agent("test", name="a", capabilities=[RingcastDurability(approvals=600)])
+
+    @agent.tool(durable=is_step)
+    async def pay(ctx: pydantic_ai.RunContext[Any]) -> str:
+        if not ctx.tool_call_approved:
+            raise pydantic_ai.ApprovalRequired
+        return "paid"
+
+    async def story() -> str:
+        return (await agent.run("go")).output
+
+    async with cluster(1, replay=True) as c:
+        run = await begin(c, story)
+        await asyncio.sleep(30)
+        [pending] = await run.approvals()
+        await run.approve(pending.name)
+        assert "paid" in await run.result(60)
+
+
 def test_the_middleware_of_langchain_is_answered_in_its_own_terms() -> None:
     batch: Any = {"action_requests": [{"name": "a"}, {"name": "b"}], "review_configs": []}
     single: Any = {"type": "tool_approval", "tool_call_id": "1", "name": "a", "args": {}, "description": ""}
