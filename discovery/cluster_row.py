@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 from .address import join_address, split_address
-from .member import Member, View
+from .member import Member, View, once_per_view
 
 __all__ = [
     "DECIDER",
@@ -160,6 +160,7 @@ def first_number(highest: int) -> int:
     return highest + MARGIN if highest else 1
 
 
+@once_per_view
 def is_decided_by_store(view: View) -> bool:
     """Return whether all members ask that the store decide."""
     return all(DECIDER in member.features for member in view.members)

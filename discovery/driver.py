@@ -41,8 +41,10 @@ from .messages.effects import (
     Record,
     SelfFence,
     Send,
+    SendDirect,
     SendUdp,
     StandBy,
+    TryConnect,
     Warn,
 )
 from .messages.membership import Envelope, Exchange, Message, Refused
@@ -62,7 +64,7 @@ from .transport.knock import Knocks, knock, knocker, token_in
 from .transport.link import Ending, Link
 from .transport.links import Links
 from .transport.listener import Port
-from .transport.networks import reached_only_at, reported_host, shared_host
+from .transport.networks import accepts_connection, reached_only_at, reported_host, shared_host
 from .transport.seal import Seal, Unopened
 from .transport.sockets import Bound, present_host
 from .transport.stranger_log import StrangerLog
@@ -246,6 +248,10 @@ class Driver:
         """Continue the handoff after the last activation of a draining partition has ended."""
         self._do(Participant.emptied)
 
+    def dial_failed(self, address: str) -> None:
+        """Check the path to a member's address, to which the runtime has failed to connect."""
+        self._do(lambda participant, now: participant.dial_failed(address, now))
+
     def release(self) -> None:
         """Give up the lease permanently. The `on_departed` callback follows."""
         self._do(Participant.release)
@@ -343,6 +349,10 @@ class Driver:
         host = await reached_only_at(row, (*self._setup.hosts, split_address(self._me.address)[0]))
         if host is not None and self.view is None:
             self.change(lambda member: replace(member, features={**member.features, REACHES: host}))
+
+    async def _try_connect(self, address: str) -> None:
+        if await accepts_connection(address, self._profile.lease):
+            self._do(lambda participant, now: participant.accepted(address))
 
     def _check_certificate(self) -> None:
         """Mark this node as leaving while its certificate is expired.
@@ -543,6 +553,10 @@ class Driver:
                         self._links.forget_alias(address)
                     via = answering if answering is not None and answering.peer == address else None
                     self._links.send(address, self._packed(message, claims), via)
+                case SendDirect(address, message):
+                    self._links.send_direct(address, self._packed(message, ()))
+                case TryConnect(address):
+                    self._spawn(self._try_connect(address))
                 case InstallView(view):
                     # Connect now: a member's death cannot be proved without a connection that was open before.
                     self._open_watches()

@@ -16,9 +16,10 @@ References:
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import TypeAlias
+from functools import wraps
+from typing import Any, TypeAlias, TypeVar
 
 from ..security.signed_id import is_own_id
 
@@ -45,9 +46,12 @@ __all__ = [
     "View",
     "ViewChanged",
     "founded_at",
+    "once_per_view",
     "provider_feature",
     "store_of",
 ]
+
+T = TypeVar("T")
 
 FEATURE = "ringcast:"
 """The prefix under which features travel as labels, which nodes of release 0.1 pass on unchanged."""
@@ -172,8 +176,34 @@ def store_of(members: Iterable[Member]) -> str:
     return next((member.store for member in members if member.store), "")
 
 
+class _WithResults:
+    """Gives a view a place for the results of `once_per_view`. It is no field, so it is not compared or copied."""
+
+    __slots__ = ("_results",)
+
+
+def once_per_view(function: Callable[[View], T]) -> Callable[[View], T]:
+    """Decorate a pure function of a view, so that each view keeps its result.
+
+    A voter gets a message from every member in each round. It must not look at all members for each message.
+    """
+
+    @wraps(function)
+    def cached(view: View) -> T:
+        results: dict[object, Any] | None = getattr(view, "_results", None)
+        if results is None:
+            results = {}
+            object.__setattr__(view, "_results", results)
+        if function not in results:
+            results[function] = function(view)
+        result: T = results[function]
+        return result
+
+    return cached
+
+
 @dataclass(frozen=True, slots=True)
-class View:
+class View(_WithResults):
     """An agreed, numbered list of the cluster's members.
 
     Attributes:
@@ -197,7 +227,12 @@ class View:
 
     def member(self, node_id: str) -> Member | None:
         """Return the member with this id, or None."""
-        return next((member for member in self.members if member.id == node_id), None)
+        return _members_by_id(self).get(node_id)
+
+
+@once_per_view
+def _members_by_id(view: View) -> dict[str, Member]:
+    return {member.id: member for member in reversed(view.members)}
 
 
 @dataclass(frozen=True, slots=True)

@@ -38,6 +38,7 @@ from .partitions.handoff import Open, Shares
 from .partitions.table import Share
 from .partitions.versions import HOSTING
 from .profile import Profile
+from .reachability import PATHS, Paths
 from .sources.siblings import with_siblings
 from .sources.source import Source
 from .storage.archive import Archive
@@ -120,15 +121,15 @@ class Membership:
             may_found: Whether this node may found a cluster.
             trusts_refusal: Whether refused connections count as proof of a member's death.
             config_digest: Digest of the settings that must be equal on all members.
-            features: See `Member.features`; `MACHINE` and `FORMER` are added to them. Those for which the labels
-                leave no room are omitted.
+            features: See `Member.features`; `MACHINE`, `FORMER` and `PATHS` are added to them. Those for which the
+                labels leave no room are omitted.
 
         Raises:
             ConfigError: If the node id is empty or too long.
         """
         if not 0 < len(trust.node_id.encode()) <= ID_BYTES_MAX:
             raise ConfigError(f"a node's id takes 1 to {ID_BYTES_MAX} bytes, not {trust.node_id!r}")
-        features = {**features, MACHINE: machine_name(), FORMER: ""} if features else {}
+        features = {**features, MACHINE: machine_name(), FORMER: "", PATHS: Paths.CHECKED.value} if features else {}
         self._record = Member(
             trust.node_id,
             address="",
@@ -211,9 +212,9 @@ class Membership:
 
     @property
     def waits_for_row(self) -> str:
-        """The reason why this node waits, if it concerns the cluster's row in the store; otherwise empty."""
+        """The reason why this node waits, if it concerns the store's row or a broken path; otherwise empty."""
         reason = self._driver.waiting_reason if self._driver is not None else None
-        return reason.waits_for if reason is not None and reason.is_for_row else ""
+        return reason.waits_for if reason is not None and (reason.is_for_row or reason.is_for_path) else ""
 
     def stats(self) -> dict[str, int | float]:
         """Return the membership counters by name. They are at most a quarter of a second old."""
@@ -289,6 +290,10 @@ class Membership:
     def emptied(self) -> None:
         """Report that the last activation of a draining partition has ended. Thread-safe."""
         self._on_driver(Driver.emptied)
+
+    def dial_failed(self, address: str) -> None:
+        """Report that a connection to a member's address has failed, so that the path is checked. Thread-safe."""
+        self._on_driver(Driver.dial_failed, address)
 
     def dissolve(self, why: str) -> None:
         """Abandon the current generation, even if it can still decide views, and start over. Thread-safe.

@@ -17,15 +17,18 @@ from .agreement.agreement import Agreement
 from .agreement.continuing import continues
 from .agreement.death_proofs import is_same_process
 from .agreement.duplicate_id import DuplicateId
+from .agreement.entry_check import Entry, EntryCheck
 from .agreement.id_conflicts import IdConflicts
 from .agreement.joining import Founding
+from .agreement.path_watch import PathWatch
 from .agreement.quorum import callers_of, voters_of
-from .agreement.waiting_reason import WaitingReason
+from .agreement.waiting_reason import WaitingReason, format_members
 from .cluster_row import Row
 from .member import FORMER, Identity, Member, MemberLost, MemberSuspected, View
-from .messages.agreement import Apply, Charter, Hello, Meet
+from .messages.agreement import Apply, Charter, Decided, Hello, Meet, Renew
 from .messages.claims import Claim, Status
 from .messages.effects import (
+    AddressFault,
     Changed,
     Dial,
     Effect,
@@ -36,12 +39,25 @@ from .messages.effects import (
     Record,
     SelfFence,
     Send,
+    SendDirect,
+    StandBy,
     Warn,
 )
-from .messages.membership import DatagramMessage, Envelope, Exchange, Message, Refused
+from .messages.membership import (
+    DatagramMessage,
+    DialBack,
+    DialledBack,
+    Envelope,
+    Exchange,
+    Gossip,
+    Message,
+    Ping,
+    Refused,
+)
 from .partitions.handoff import Drained, DrainedSeen, Handoff, HandoffEffect, Shares, Tell
 from .partitions.table import Share
 from .profile import Profile
+from .reachability import PATHS, Paths, with_paths, without_keys
 from .sources.address_faults import AddressFaults
 from .sources.contacts import Contacts
 from .swim.swim import Swim
@@ -49,6 +65,15 @@ from .swim.swim import Swim
 __all__ = ["Participant"]
 
 _SWIM_ONLY = DatagramMessage | Exchange | Refused
+
+_REQUESTS = Ping | Renew | Drained
+"""The messages whose answer shows that a path works."""
+
+_STUCK_LEASES = 3
+"""Lease durations after which a hand-off that lacks a report is logged."""
+
+_NAMED_MAX = 5
+"""The most members that such a line names."""
 
 
 class Participant:
@@ -84,6 +109,14 @@ class Participant:
         self._contacts = Contacts("" if doubts_address else me.address, profile, rng, is_eager=continues(me))
         has_named_peers = founding is not None and founding.has_named_peers
         self._address_faults = AddressFaults(me.address, profile, has_named_peers=has_named_peers)
+        self._profile = profile
+        self._entry = EntryCheck(me, profile, self._swim.is_alive)
+        self._paths = PathWatch(profile)
+        self._whole_record: Member | None = None
+        """This node's record with all that it would host, while it takes part without keys."""
+        self._has_stood_by = False
+        self._stuck_at = float("inf")
+        """When the hand-off of the current view counts as stuck."""
         self._who = me.identity
         self._duplicate = DuplicateId(profile)
         self._runs = {me.incarnation}
@@ -96,7 +129,8 @@ class Participant:
     @property
     def me(self) -> Member:
         """This node's latest member record, which the view may not contain yet."""
-        return self._agreement.me
+        me, whole = self._agreement.me, self._whole_record
+        return me if whole is None else replace(whole, incarnation=me.incarnation)
 
     @property
     def view(self) -> View | None:
@@ -115,7 +149,10 @@ class Participant:
 
     def waiting_reason(self, now: float) -> WaitingReason:
         """Return the last known view and, if this node is not serving, the reason."""
-        return self._agreement.waiting_reason(now)
+        found = self._agreement.waiting_reason(now)
+        if self._entry.state is Entry.BLOCKED:
+            return WaitingReason(found.view, self._entry.reason(self.me), is_for_path=True)
+        return found
 
     @property
     def watched(self) -> list[Member]:
@@ -160,7 +197,12 @@ class Participant:
         effects = faults + self._swim.receive(envelope, now, by_tcp=by_tcp)
         if not isinstance(message, _SWIM_ONLY):
             effects += self._dispatch(message, sender, now)
-        return self._route(effects, now)
+        if by_tcp:
+            self._paths.heard(sender.identity)
+        outward = self._route(effects, now)
+        if by_tcp and self._entry.state is not Entry.PASSED:
+            outward += self._learn_paths(message, sender, dialled, now)
+        return outward
 
     def objection(self, envelope: Envelope, key: bytes, now: float) -> list[Effect] | None:
         """Check whether a peer that authenticated with `key` may send as the envelope's sender.
@@ -236,6 +278,16 @@ class Participant:
         """Handle the loss of an authenticated connection with a run."""
         return self._route(self._swim.disconnected(identity, now), now)
 
+    def accepted(self, address: str) -> list[Effect]:
+        """Handle the success of `TryConnect`."""
+        self._paths.accepted(address)
+        return []
+
+    def dial_failed(self, address: str, now: float) -> list[Effect]:
+        """Handle the runtime's failure to connect to a member's address."""
+        self._paths.failed(address, now)
+        return []
+
     def send_failed(self) -> None:
         """Record that this machine failed to send a datagram."""
         self._swim.send_failed()
@@ -266,7 +318,7 @@ class Participant:
 
     def change(self, me: Member, now: float) -> list[Effect]:
         """Update this node's member record, keeping its incarnation."""
-        return self._route(self._agreement.change(me, now), now)
+        return self._route(self._publish(me, now), now)
 
     def move(self, address: str, now: float) -> list[Effect]:
         """Advertise another address. Peers know a run by its address, so a node that has peers begins a new run.
@@ -282,7 +334,7 @@ class Participant:
         self._swim.me = replace(self._swim.me, address=address)
         self._contacts.move(address)
         self._address_faults.move(address)
-        effects = self._agreement.change(replace(me, address=address, features={**me.features, FORMER: former}), now)
+        effects = self._publish(replace(me, address=address, features={**me.features, FORMER: former}), now)
         if len(members) > 1 or self._swim.alive():
             effects += self._agreement.start_over(f"its address has changed from {me.address} to {address}", now)
         return self._route(effects, now)
@@ -320,7 +372,9 @@ class Participant:
             return []
         effects = self._route([*self._supersede_reported_run(now), *self._duplicate.tick(now)], now)
         effects += self._route(self._swim.tick(now), now)
+        effects += self._check_entry(now)
         effects += self._route(self._agreement.tick(now), now)
+        effects += self._route([*self._paths.tick(now), *self._warn_if_stuck(now)], now)
         effects += self._route(self._handoff.tick(now), now)
         if self._address_faults.is_due(now):
             unreached = [one for one in self.watched if not self._agreement.death_proofs.is_connected(one.identity)]
@@ -337,6 +391,8 @@ class Participant:
             self._agreement.next_deadline(now),
             self._handoff.next_deadline(),
             self._contacts.next_deadline(),
+            self._entry.next_deadline(),
+            self._paths.next_deadline(),
         )
 
     def stats(self) -> dict[str, int | float]:
@@ -358,6 +414,73 @@ class Participant:
             "forks": generation_state.forks if generation_state is not None else 0,
             "proven_dead": len(self._agreement.death_proofs.proven),
         }
+
+    # Paths to and from the other members
+
+    def _learn_paths(self, message: Message, sender: Claim, dialled: str | None, now: float) -> list[Effect]:
+        """Tell the entry check what a message that came over TCP shows."""
+        if dialled == sender.address:
+            self._entry.dialled(sender.identity)
+        if message == DialledBack(self.me.address):
+            self._entry.dialled_by(sender.identity)
+        if isinstance(message, Decided) and message.views and self._is_joining(message.generation):
+            self._entry.saw(message.views[-1], now)
+        return self._check_entry(now)
+
+    def _check_entry(self, now: float) -> list[Effect]:
+        """Advance the entry check, and apply with the record that its state allows."""
+        entry, before = self._entry, self._entry.state
+        if entry.view is not None and entry.view.lineage != self._agreement.generation:
+            entry = self._entry = EntryCheck(self.me, self._profile, self._swim.is_alive)  # it has given that one up
+        effects = entry.advance(self.me, now)
+        if entry.state is not before:
+            effects += self._publish(self.me, now)
+            self._agreement.apply_again(now)
+            if entry.state is Entry.BLOCKED and self.view is None:
+                effects.append(StandBy())
+            if entry.state is Entry.UNREACHED:
+                what = f"this node takes part without hosting actors, and waits for {entry.reason(self.me)}"
+                effects.append(AddressFault(what, self.me.address))
+        return self._route(effects, now)
+
+    def _publish(self, me: Member, now: float) -> list[Effect]:
+        """Give the agreement this node's record, without its keys while a member has not reached it."""
+        is_unreached = self._entry.state is Entry.UNREACHED
+        self._whole_record = me if is_unreached else None
+        return self._agreement.change(without_keys(me) if is_unreached else me, now)
+
+    def _as_unchecked(self, application: Apply) -> Apply:
+        """Return an application that asks only for the latest view, and names the one that is known."""
+        number = self._entry.view.number if self._entry.view is not None else 0
+        return replace(application, number=number, member=with_paths(application.member, Paths.UNCHECKED))
+
+    def _on_dial_back(self, request: DialBack, sender: Claim) -> list[Effect]:
+        """Answer a node that checks its paths, and connect to it or ask the member that is to do so."""
+        answer: list[Effect] = [Send(sender.address, Gossip())]
+        view = self.view
+        is_own_request = request.address == sender.address
+        if view is None or not (is_own_request or view.member(sender.id) is not None):
+            return answer
+        if request.dialler == self.me.id:
+            return [*answer, SendDirect(request.address, DialledBack(request.address))]
+        dialler = view.member(request.dialler)
+        if is_own_request and dialler is not None and PATHS in dialler.features:
+            answer.append(Send(dialler.address, request))
+        return answer
+
+    def _warn_if_stuck(self, now: float) -> list[Effect]:
+        """Name the members whose reports a hand-off has long waited for, once for each view."""
+        if now < self._stuck_at:
+            return []
+        self._stuck_at = float("inf")
+        missing = self._handoff.missing[:_NAMED_MAX]
+        if not missing:
+            return []
+        what = (
+            f"this node, {self.me.id}, cannot open its new keys, because it has no hand-off report from "
+            f"{format_members(missing)}. If that member runs, look at the network between the two"
+        )
+        return [Warn(what, missing[0].id, missing[0].address)]
 
     # Other processes with this node's id
 
@@ -404,6 +527,10 @@ class Participant:
     def _dispatch(self, message: Message, sender: Claim, now: float) -> list[Effect]:
         if isinstance(message, Drained | DrainedSeen):
             return self._as_sends(self._handoff.receive(message, sender.identity))
+        if isinstance(message, DialBack):
+            return self._on_dial_back(message, sender)
+        if isinstance(message, DialledBack):
+            return [Send(sender.address, Gossip())]  # the dialling end learns from it who has answered
         assert not isinstance(message, _SWIM_ONLY), "SWIM messages are handled by the caller"
         return self._agreement.receive(message, sender, now)
 
@@ -433,7 +560,15 @@ class Participant:
                 case Send(address, message) if address == self.me.address:
                     queue.extend(self._dispatch(message, self.sender, now))
                     queue.extend(self._handoff.excuse(self._agreement.excused))
+                case Send(address, Apply() as application) if self._is_checking(application):
+                    outward.append(Send(address, self._as_unchecked(application)))
+                case StandBy():
+                    outward += [] if self._has_stood_by else [effect]
+                    self._has_stood_by = True
                 case InstallView(view):
+                    self._entry.admitted(view, now)
+                    self._paths.install(view, self.me.id)
+                    self._stuck_at = now + _STUCK_LEASES * self._profile.lease
                     if view.number == 1:
                         self._contacts.hurry(now)
                     outward.append(effect)
@@ -443,13 +578,27 @@ class Participant:
                     self._runs.add(me.incarnation)
                     self._swim.set_incarnation(me.incarnation)
                     self._handoff.fence()
+                    self._entry = EntryCheck(me, self._profile, self._swim.is_alive)
+                    self._paths = PathWatch(self._profile)
+                    queue.extend(self._publish(self.me, now))
                     outward.append(effect)
                 case Notify(MemberLost(member)):
                     self._contacts.remember(member.address, now)
                     outward.append(effect)
                 case _:
                     outward += self._as_sends([effect])
+        for sent in outward:
+            if isinstance(sent, Send) and isinstance(sent.message, _REQUESTS):
+                self._paths.asked(sent.address, now)
         return outward
+
+    def _is_joining(self, generation: str) -> bool:
+        """Return whether this node applies to a generation from outside, and not as a member or a restarted voter."""
+        return self._agreement.generation_state is None and self._agreement.generation == generation
+
+    def _is_checking(self, application: Apply) -> bool:
+        """Return whether an application must not be granted yet."""
+        return not self._entry.may_be_admitted and self._is_joining(application.generation)
 
     def _as_sends(self, effects: Iterable[Effect | HandoffEffect]) -> list[Effect]:
         """Return the effects with each hand-off `Tell` converted to a `Send`."""

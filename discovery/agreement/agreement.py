@@ -219,6 +219,11 @@ class Agreement:
             return self._conclude(self._state.change(self.me, now), now)
         return []
 
+    def apply_again(self, now: float) -> None:
+        """Repeat this node's application at the next tick, if it is joining."""
+        if self._joiner is not None:
+            self._joiner.hurry(now)
+
     def release(self, now: float) -> list[Effect]:
         """Release the lease permanently and ask to be removed from the view. The last effect will be `Depart`."""
         if self._has_departed:

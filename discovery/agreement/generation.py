@@ -42,21 +42,25 @@ from ..messages.agreement import (
     Proof,
     Release,
     Renew,
+    RenewByDigest,
     Renewed,
     Spent,
     Unfit,
+    Unreached,
     other_store,
 )
 from ..messages.claims import Claim
 from ..messages.effects import Check, Effect, InstallView, LeaseUntil, Send, Warn
 from ..profile import Profile
+from ..reachability import PATHS, Paths, checks_paths, hosts_actors
+from .broken_paths import Evidence
 from .death_proofs import DeathProofs, is_same_process
 from .guard import is_guarded
 from .lease import LeaseRenewer, promise_seconds
 from .next_view import NextViewPlanner, fits_store
 from .proposal_turn import can_ever_decide
 from .quorum import lease_quorum, voters_of, weight_of
-from .view_log import ViewLog, digest_of
+from .view_log import ViewLog, digest_of, wire_digest_of
 from .voting import Voting
 from .waiting_reason import WaitingReason, format_members
 
@@ -105,6 +109,11 @@ class GenerationState:
         self._left: set[str] = set()
         self._moved: set[Identity] = set()
         """The members whose processes have started over at another address."""
+        self._early_renewals: dict[str, tuple[Renew, Claim]] = {}
+        """By sender: the last request under a view that this node is still fetching."""
+        self._fetch_at = now
+        self._unwanted: Identity | None = None
+        """The last member whose removal for a broken path was logged."""
         self._apply_at = now
         self._depart_by: float | None = None
 
@@ -258,7 +267,7 @@ class GenerationState:
         if not self._planner.heard(sender, now):
             return []
         effects = self._react(message, sender, now)
-        if not isinstance(message, Renew | Renewed) and self.ending is None:
+        if not isinstance(message, Renew | Renewed | Unreached) and self.ending is None:
             effects += self.voting.consider(now)
         return effects
 
@@ -298,6 +307,8 @@ class GenerationState:
                 return self._on_release(number, sender)
             case Proof(_, accused):
                 return self.voting.on_accusation(accused, sender, now)
+            case Unreached(_, hosts):
+                return self._on_unreached(hosts, sender, now)
             case Alive():
                 return self.voting.on_alive(message, now)
             case _:
@@ -307,8 +318,14 @@ class GenerationState:
         effects = self._learn(message.views, sender, now)
         if self.ending is not None:
             return effects
+        if isinstance(message, RenewByDigest) and message.number > self.view.number:
+            return self._hold_renewal(message, sender, now)
         if message.number != self.view.number:
             return effects + self._catch_up(message.number, sender)
+        if isinstance(message, RenewByDigest) and message.digest != wire_digest_of(self.view):
+            # A fork. The sender compares the two views, and so does this node when the sender's arrives.
+            mine = Decided(self.view.lineage, (self.view,))
+            return [Send(sender.address, Fetch(self.view.lineage, self.view.number - 1)), Send(sender.address, mine)]
         if not self.voting.is_voter or not self._planner.is_in_view(sender.identity):
             return effects
         if not self._can_vouch_for(sender, now):
@@ -319,6 +336,26 @@ class GenerationState:
         else:
             answer = Renewed(self.view.lineage, message.number, message.round)
         return [*effects, Send(sender.address, answer)]
+
+    def _hold_renewal(self, message: Renew, sender: Claim, now: float) -> list[Effect]:
+        """Keep a request until its view is here. All members may send one, and only one is asked for the view."""
+        self._early_renewals[sender.id] = message, sender
+        if now < self._fetch_at:
+            return []
+        self._fetch_at = now + self._profile.retry
+        return self._catch_up(message.number, sender)
+
+    def _answer_early_renewals(self, now: float) -> list[Effect]:
+        """Answer the requests that came before the view. The delay only shortens their leases."""
+        held, self._early_renewals = self._early_renewals, {}
+        self._fetch_at = now
+        effects: list[Effect] = []
+        for message, sender in held.values():
+            if message.number > self.view.number:
+                self._early_renewals[sender.id] = message, sender
+            else:
+                effects += self._on_renew(message, sender, now)
+        return effects
 
     def _can_vouch_for(self, sender: Claim, now: float) -> bool:
         """Return whether this voter's anchor outlasts a lease, if the sender would take a renewal for an anchor."""
@@ -367,6 +404,12 @@ class GenerationState:
             if is_sure and not fits_store(applicant, others):
                 return [Send(sender.address, Unfit(other_store(applicant.store, store_of(others))))]
         self.note_new_run(applicant, now)
+        if applicant.features.get(PATHS) == Paths.UNCHECKED and not self._planner.is_in_view(applicant.identity):
+            if checks_paths(self.view) and not self.log.was_member(applicant.identity):
+                return self._show_view(message, sender, now)
+        elif applicant.features.get(PATHS) == Paths.UNCHECKED:
+            # A delayed application must not replace the record with which the node was admitted.
+            return [Send(sender.address, Decided(self.view.lineage, self.log.recent()))]
         is_new = not self._planner.has_applied(applicant.identity, now)
         may_enter = self._planner.apply(applicant, now)
         if self._planner.is_in_view(applicant.identity) or not may_enter:
@@ -380,6 +423,42 @@ class GenerationState:
             # Connect to the applicant before admitting it, so that its death is provable as soon as it is a member.
             answer.append(Check(applicant.address))
         return answer
+
+    def _show_view(self, message: Apply, sender: Claim, now: float) -> list[Effect]:
+        """Answer an applicant that is still checking its paths, with the view if it lacks that."""
+        answer: list[Effect] = [Send(sender.address, self.meet(now, is_reply=True))]
+        if self.voting.is_voter and message.number != self.view.number:
+            answer.append(Send(sender.address, Decided(self.view.lineage, (self.view,))))
+        return answer
+
+    def _on_unreached(self, hosts: Iterable[Identity], sender: Claim, now: float) -> list[Effect]:
+        """Record a member's broken paths. The next tick proposes a view if one has lasted."""
+        paths, source = self._planner.broken_paths, self.view.member(sender.id)
+        if not self.has_lease(now):
+            paths.clear()
+            return []
+        if source is None or source.identity != sender.identity or not checks_paths(self.view):
+            return []
+        for node_id, incarnation in hosts:
+            host = self.view.member(node_id)
+            if host is not None and host.incarnation == incarnation and hosts_actors(host):
+                is_heard = host.id == self.me.id or self._planner.is_heard(host, now)
+                paths.report(source, host, Evidence.BOTH_HEARD if is_heard else Evidence.HOST_SILENT, now)
+        return []
+
+    def _warn_of_broken_path(self, now: float) -> list[Effect]:
+        choice = self._planner.broken_paths.choice(now)
+        if choice is None:
+            return []
+        unwanted, path = choice
+        if unwanted.identity == self._unwanted:
+            return []
+        self._unwanted = unwanted.identity
+        what = (
+            f"member {path.source.id} cannot connect to member {path.host.id}, so {unwanted.id} is to leave the view, "
+            f"and gets no keys until that path works. Look at the firewalls and routes between the two"
+        )
+        return [Warn(what, path.host.id, path.host.address)]
 
     def _is_watched_at(self, address: str) -> bool:
         """Return whether a member has this address. Reconnecting would replace the connection that proves its death."""
@@ -442,7 +521,7 @@ class GenerationState:
         self._moved &= staying
         if self.is_member:
             self.has_departed = self.is_released and len(view.members) == 1  # no other member could remove this node
-            return self._start_as_member(now)
+            return [*self._start_as_member(now), *self._answer_early_renewals(now)]
         ended = self._end_lease(now)
         held = view.member(self.me.id)
         if self._depart_by is not None:
@@ -480,7 +559,7 @@ class GenerationState:
             effects += self._renew(now)
         if now >= self._apply_at:
             effects += self._resend_request(now)
-        return effects + self.voting.tick(now)
+        return effects + self._warn_of_broken_path(now) + self.voting.tick(now)
 
     def next_deadline(self, now: float) -> float:
         """Return when `tick` must be called again at the latest."""

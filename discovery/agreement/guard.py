@@ -21,12 +21,13 @@ References:
 from __future__ import annotations
 
 from ..cluster_row import Row, follows_row, has_store, is_decided_by_store
-from ..member import View
+from ..member import View, once_per_view
 from .quorum import voters_of
 
 __all__ = ["announces_next", "is_ahead", "is_guarded"]
 
 
+@once_per_view
 def is_guarded(view: View) -> bool:
     """Return whether the rules of this module hold for a view. Earlier releases do not know them."""
     voters = voters_of(view)

@@ -188,6 +188,10 @@ class Joiner:
         self._target, self._since = None, now
         self._retry_early(now)
 
+    def hurry(self, now: float) -> None:
+        """Send the next application at once."""
+        self._retry_at = now
+
     def _retry_early(self, now: float) -> None:
         if now >= self._early_since + self._profile.retry:
             self._early_since, self._early_rounds = now, 0

@@ -21,9 +21,11 @@ References:
 from __future__ import annotations
 
 from ..member import Member, View
-from ..messages.agreement import Renew
+from ..messages.agreement import Renew, RenewByDigest
 from ..profile import Profile
+from ..reachability import PATHS
 from .quorum import lease_quorum, voters_of
+from .view_log import wire_digest_of
 
 __all__ = ["LeaseRenewer", "promise_seconds"]
 
@@ -39,8 +41,9 @@ def promise_seconds(profile: Profile) -> float:
 class LeaseRenewer:
     """Builds a member's renewal requests, and computes the lease's expiry time from the grants of each round.
 
-    A round goes to all voters every renewal interval, and immediately after a view change. The request includes the
-    view for voters that have not replied under it, because they may not have it yet.
+    A round goes to all voters every renewal interval, and immediately after a view change. A voter that has not
+    replied under the view may lack it, or have another of that number, so its request includes a hash of the view.
+    The view itself would make the voter read n views of n members. Only voters of releases up to 0.4 get that.
     """
 
     def __init__(self, profile: Profile, now: float) -> None:
@@ -84,10 +87,14 @@ class LeaseRenewer:
         self._round += 1
         self._rounds[self._round] = now, set()
         self._rounds.pop(self._round - _ROUNDS_KEPT, None)
-        return [
-            (voter, Renew(view.lineage, view.number, self._round, () if voter.id in self._informed else (view,)))
-            for voter in voters_of(view)
-        ]
+        return [(voter, self._request(view, voter)) for voter in voters_of(view)]
+
+    def _request(self, view: View, voter: Member) -> Renew:
+        if voter.id in self._informed:
+            return Renew(view.lineage, view.number, self._round)
+        if PATHS in voter.features:
+            return RenewByDigest(view.lineage, view.number, self._round, digest=wire_digest_of(view))
+        return Renew(view.lineage, view.number, self._round, (view,))
 
     def end_of(self, round_: int) -> float:
         """Return when a lease from a round under the current view would end; -inf if the round is forgotten."""

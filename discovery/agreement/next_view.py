@@ -1,7 +1,7 @@
 """Computes the members that the next view should have. No I/O.
 
 The inputs are SWIM claims, applications (to join, to change a member record, or to leave), lease releases, proofs of
-death, and the members that this voter has frozen. Four rules apply:
+death, reports of broken paths, and the members that this voter has frozen. Four rules apply:
 
 * A removed run is never readmitted, and neither is a run older than another run of its node. Applications can arrive
   very late.
@@ -23,6 +23,7 @@ from dataclasses import dataclass, replace
 from ..member import Identity, Member, View, store_of
 from ..messages.claims import Claim
 from ..profile import Profile
+from .broken_paths import BrokenPaths
 from .death_proofs import is_same_process
 from .quorum import voters_of
 from .view_log import ViewLog
@@ -57,6 +58,7 @@ class NextViewPlanner:
         """Start with the members of the log's last view, none of them suspect."""
         self.me = me
         self.released: set[Identity] = set()
+        self.broken_paths = BrokenPaths(profile)
         self._profile = profile
         self._log = log
         self._installed_at = now
@@ -78,6 +80,7 @@ class NextViewPlanner:
         members = {member.identity for member in self._log.last.members}
         self._installed_at = now
         self.released &= members
+        self.broken_paths.install(self.view)
         self._applications = {
             node_id: entry
             for node_id, entry in self._applications.items()
@@ -197,6 +200,9 @@ class NextViewPlanner:
         members = {member.id: member for member in view.members}
         out = {*gone, *self.released}
         out |= {member.identity for member in view.members if self.is_suspect(member, now)}
+        if (choice := self.broken_paths.choice(now)) is not None:
+            unwanted, _ = choice
+            out.add(unwanted.identity)
         for member in self.applicants(now):
             others = (held for held in members.values() if held.id != member.id and held.identity not in out)
             if fits_store(member, others):

@@ -32,7 +32,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from ..member import CALLER, MACHINE, ROLE, Identity, Member, View
+from ..member import CALLER, MACHINE, ROLE, Identity, Member, View, once_per_view
 from .spread import spread_voters
 
 __all__ = ["VOTERS_MAX", "callers_of", "is_full", "is_quorum", "is_small", "lease_quorum", "voters_of", "weight_of"]
@@ -40,22 +40,10 @@ __all__ = ["VOTERS_MAX", "callers_of", "is_full", "is_quorum", "is_small", "leas
 VOTERS_MAX = 7
 """Maximum number of voters. More would make decisions slower and hardly any safer."""
 
-_CACHED_MAX = 16
-_cached: dict[int, tuple[View, tuple[Member, ...]]] = {}
-"""The results of `voters_of`, by the view's `id`. An entry holds its view, so that no other object gets that `id`."""
 
-
+@once_per_view
 def voters_of(view: View) -> tuple[Member, ...]:
     """Return the members that vote on the next view, most senior first."""
-    known = _cached.get(id(view))
-    if known is None:
-        if len(_cached) >= _CACHED_MAX:
-            _cached.clear()
-        known = _cached[id(view)] = view, _choose_voters(view)
-    return known[1]
-
-
-def _choose_voters(view: View) -> tuple[Member, ...]:
     staying, callers = [member for member in view.members if not member.leaving], callers_of(view)
     hosts = [member for member in staying if member.id not in callers]
     spare = [member for member in staying if member.id in callers]
@@ -73,6 +61,7 @@ def _knows_machines(view: View) -> bool:
     return all(MACHINE in member.features for member in view.members)
 
 
+@once_per_view
 def callers_of(view: View) -> frozenset[str]:
     """Return the ids of the members that only make calls."""
     if not all(ROLE in member.features for member in view.members):
@@ -80,6 +69,7 @@ def callers_of(view: View) -> frozenset[str]:
     return frozenset(member.id for member in view.members if member.features[ROLE] == CALLER and not member.has_record)
 
 
+@once_per_view
 def weight_of(view: View) -> int:
     """Return the number of members that count when two generations merge: those that can have actors to lose.
 

@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from hashlib import blake2b
 
-from ..member import Identity, View
+from ..member import KEY_BYTES, Identity, View, once_per_view
 
-__all__ = ["VIEWS_KEPT", "ViewLog", "digest_of"]
+__all__ = ["VIEWS_KEPT", "ViewLog", "digest_of", "wire_digest_of"]
 
 VIEWS_KEPT = 128
 _SENT_MAX = 16
@@ -23,7 +23,17 @@ _SENT_MAX = 16
 
 
 def digest_of(view: View) -> bytes:
-    """Return a 16-byte hash of the whole view."""
+    """Return a 16-byte hash of the whole view. All releases order the two views of a fork by it."""
+    return blake2b(repr(_contents(view)).encode(), digest_size=16).digest()
+
+
+@once_per_view
+def wire_digest_of(view: View) -> bytes:
+    """Return a hash of the whole view that, unlike one of `repr`, does not depend on Python's version of Unicode."""
+    return blake2b(ascii(_contents(view)).encode(), digest_size=KEY_BYTES).digest()
+
+
+def _contents(view: View) -> tuple[object, ...]:
     fields = [
         (
             *(member.id, member.address, member.incarnation, member.key),
@@ -32,7 +42,7 @@ def digest_of(view: View) -> bytes:
         )
         for member in view.members
     ]
-    return blake2b(repr((view.lineage, view.number, view.lease_ms, fields)).encode(), digest_size=16).digest()
+    return view.lineage, view.number, view.lease_ms, fields
 
 
 class ViewLog:

@@ -30,11 +30,13 @@ class WaitingReason:
             contains only this node.
         waits_for: The condition for serving, with advice for the operator; empty while the node serves.
         is_for_row: Whether the condition concerns the cluster's row in the store.
+        is_for_path: Whether the node stands by because it cannot connect to a member.
     """
 
     view: View
     waits_for: str = ""
     is_for_row: bool = False
+    is_for_path: bool = False
 
 
 def format_members(members: Iterable[Member]) -> str:

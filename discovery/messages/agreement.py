@@ -35,9 +35,11 @@ __all__ = [
     "Proof",
     "Release",
     "Renew",
+    "RenewByDigest",
     "Renewed",
     "Spent",
     "Unfit",
+    "Unreached",
     "Vote",
     "other_store",
 ]
@@ -191,6 +193,13 @@ class Renew:
 
 
 @dataclass(frozen=True, slots=True)
+class RenewByDigest(Renew):
+    """A `Renew` that carries a hash of the view in place of the view. A voter that lacks the view fetches it."""
+
+    digest: bytes = b""
+
+
+@dataclass(frozen=True, slots=True)
 class Renewed:
     """Grants a renewal: the voter accepts no view without the member for slightly longer than one lease."""
 
@@ -280,6 +289,14 @@ class Fetch:
     after: int
 
 
+@dataclass(frozen=True, slots=True)
+class Unreached:
+    """Tells a voter that the sender cannot connect to these members. It is repeated for as long as that lasts."""
+
+    generation: str
+    hosts: tuple[Identity, ...]
+
+
 AgreementMessage = (
     Hello
     | Meet
@@ -299,4 +316,6 @@ AgreementMessage = (
     | Nack
     | Decided
     | Fetch
+    | RenewByDigest
+    | Unreached
 )

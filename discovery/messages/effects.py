@@ -27,8 +27,10 @@ __all__ = [
     "Record",
     "SelfFence",
     "Send",
+    "SendDirect",
     "SendUdp",
     "StandBy",
+    "TryConnect",
     "Warn",
 ]
 
@@ -50,6 +52,21 @@ class Send:
     address: str
     message: Message
     claims: tuple[Claim, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class SendDirect:
+    """Send one frame over a connection that this node has dialled at exactly this address, dialling if necessary."""
+
+    address: str
+    message: Message
+
+
+@dataclass(frozen=True, slots=True)
+class TryConnect:
+    """Open a TCP connection to the address and close it again. Report only if it was accepted."""
+
+    address: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,6 +193,8 @@ class StandBy:
 Effect = (
     SendUdp
     | Send
+    | SendDirect
+    | TryConnect
     | Dial
     | InstallView
     | Open

@@ -15,7 +15,7 @@ from ..partitions.handoff import Drained, DrainedSeen
 from ..partitions.table import PARTITIONS
 from . import agreement, membership
 from .agreement import Ballot, Charter, Denial, Vote
-from .fields import address_of, array_of, flag_of, node_id_of, number_of, pack_member, text_of, unpack_member
+from .fields import address_of, array_of, flag_of, key_of, node_id_of, number_of, pack_member, text_of, unpack_member
 from .membership import Message
 
 __all__ = ["BALLOT", "LAYOUTS", "VIEW", "VOTE", "Field", "maybe"]
@@ -103,6 +103,7 @@ _NUMBER: Field[int] = Field(_unchanged, number_of)
 _FLAG: Field[bool] = Field(_unchanged, flag_of)
 _NODE_ID: Field[str] = Field(_unchanged, node_id_of)
 _ADDRESS: Field[str] = Field(_unchanged, address_of)
+_DIGEST: Field[bytes] = Field(_unchanged, key_of)
 _MEMBER = Field(pack_member, unpack_member)
 _IDENTITY: Field[Identity] = Field(list, _read_identity)
 VIEW = Field(_write_view, _read_view)
@@ -141,6 +142,11 @@ _PARTS: dict[type[Message], tuple[Field[Any], ...]] = {
     agreement.Fetch: (_TEXT, _NUMBER),
     Drained: (_TEXT, _NUMBER, _NUMBER, _BITS),
     DrainedSeen: (_IDENTITY, _NUMBER),
+    # Releases up to 0.4 close a connection that carries one of the following. See `reachability.PATHS`.
+    agreement.RenewByDigest: (_TEXT, _NUMBER, _NUMBER, _VIEWS, _DIGEST),
+    agreement.Unreached: (_TEXT, _IDENTITIES),
+    membership.DialBack: (_TEXT, _ADDRESS),
+    membership.DialledBack: (_ADDRESS,),
 }
 
 LAYOUTS: dict[type[Message], Field[Message]] = {kind: _record(kind, *parts) for kind, parts in _PARTS.items()}

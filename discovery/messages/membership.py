@@ -15,6 +15,8 @@ from .claims import Claim
 __all__ = [
     "Ack",
     "DatagramMessage",
+    "DialBack",
+    "DialledBack",
     "Envelope",
     "Exchange",
     "Gossip",
@@ -78,10 +80,29 @@ class Refused:
     protocol: int
 
 
+@dataclass(frozen=True, slots=True)
+class DialBack:
+    """Asks the member `dialler` to connect to `address`, and to send `DialledBack` there.
+
+    Any recipient answers with `Gossip`, which is all that is asked for if `dialler` is empty. A member that is not the
+    dialler passes the request on.
+    """
+
+    dialler: str
+    address: str
+
+
+@dataclass(frozen=True, slots=True)
+class DialledBack:
+    """Says that the sender has opened the connection that carries this message, to `address`."""
+
+    address: str
+
+
 DatagramMessage = Ping | Ack | Nack | PingRequest | Gossip
 """Messages allowed over UDP. A datagram proves that some member sent it, but not which one."""
 
-Message = DatagramMessage | Exchange | Refused | AgreementMessage | Drained | DrainedSeen
+Message = DatagramMessage | Exchange | Refused | AgreementMessage | Drained | DrainedSeen | DialBack | DialledBack
 
 
 @dataclass(frozen=True, slots=True)

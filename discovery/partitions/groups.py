@@ -26,6 +26,7 @@ from collections.abc import Callable, Mapping
 from functools import lru_cache
 
 from ..member import Member, View
+from ..reachability import checks_paths, is_unreached
 from .ring import SCHEME, VNODES, Ring
 from .table import PARTITIONS
 from .versions import Versions
@@ -111,6 +112,8 @@ class Groups:
         if len(view.members) < self.quorum:
             return {}
         staying = sorted((member for member in view.members if not member.leaving), key=lambda member: member.id)
+        if checks_paths(view):  # earlier releases would give built-in classes to such a member
+            staying = [member for member in staying if not is_unreached(member)]
         found: dict[str, list[str]] = {}
         for member in staying:
             for name in member.hosts:

@@ -119,6 +119,10 @@ class Handoff:
         self._view: View | None = None
         self._mine: Mapping[str, int] = {}
         self._reports: dict[Identity, Drained] = {}
+        self._unreported: set[Identity] = set()
+        """The other members that are not excused, and have not reported under the current view."""
+        self._holding: set[Identity] = set()
+        """Those that have, and still hold a partition."""
         self._seen: dict[Identity, int] = {}
         self._excused: frozenset[Identity] = frozenset()
         self._seq = 0
@@ -139,6 +143,13 @@ class Handoff:
             held |= share.draining | (share.pinned if share.pins_known_in < share.number else 0)
         return held
 
+    @property
+    def missing(self) -> list[Member]:
+        """The members that have not reported under the current view, if a partition waits for that."""
+        if not any(share.opening for share in self.shares.values()):
+            return []
+        return [member for member in self._others() if member.identity in self._unreported]
+
     # Events
 
     def install(self, view: View, me: Identity, now: float) -> list[HandoffEffect]:
@@ -152,6 +163,7 @@ class Handoff:
         named = {member.identity for member in view.members}
         self._reports = {who: report for who, report in self._reports.items() if who in named}
         self._seen = {who: seq for who, seq in self._seen.items() if who in named}
+        self._sort_reports()
         node_id, _ = me
         self._mine = self._shares_of(view, node_id)
         for name in sorted({*self.shares, *self._mine}):
@@ -187,6 +199,7 @@ class Handoff:
         if excused == self._excused:  # fast path: this method is called for every message
             return []
         self._excused = excused
+        self._sort_reports()
         return self._open()
 
     def emptied(self, now: float) -> list[HandoffEffect]:
@@ -223,6 +236,8 @@ class Handoff:
         if member is None or member.identity != sender:
             # The sender has a newer view. Its report is kept for when this member installs that view.
             return []
+        if sender not in self._excused:
+            self._sort_report(sender)
         return [Tell(member, DrainedSeen(sender, message.seq)), *self._open()]
 
     # Timers
@@ -254,6 +269,24 @@ class Handoff:
         members = self._view.members if self._view is not None else ()
         return (m for m in members if (who := m.identity) != self._me and who not in self._excused)
 
+    def _sort_reports(self) -> None:
+        self._unreported, self._holding = set(), set()
+        for member in self._others():
+            self._sort_report(member.identity)
+
+    def _sort_report(self, who: Identity) -> None:
+        """Note whether a member is waited for, so that a report does not cost a look at all the others."""
+        assert self._view is not None, "only a view has members"
+        report = self._reports.get(who)
+        if report is None or report.number < self._view.number:
+            self._unreported.add(who)
+            return
+        self._unreported.discard(who)
+        if report.held:
+            self._holding.add(who)
+        else:
+            self._holding.discard(who)
+
     def _open(self) -> list[HandoffEffect]:
         """Open the OPENING partitions that no other member holds any more."""
         if self._view is None or not any(share.opening for share in self.shares.values()):
@@ -270,11 +303,9 @@ class Handoff:
 
     def _waiting(self) -> int:
         """Return a bitmask of the partitions that another member may still hold."""
-        assert self._view is not None, "without a view nothing opens"
+        if self._unreported:
+            return _ALL
         waiting = 0
-        for member in self._others():
-            report = self._reports.get(member.identity)
-            if report is None or report.number < self._view.number:
-                return _ALL
-            waiting |= report.held
+        for who in self._holding:
+            waiting |= self._reports[who].held
         return waiting

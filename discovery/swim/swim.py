@@ -115,6 +115,11 @@ class Swim:
         """Return the claims of all alive or suspected peers, sorted by id."""
         return [claim for claim in self.claims()[1:] if not claim.status.is_final]
 
+    def is_alive(self, who: tuple[str, int]) -> bool:
+        """Return whether a run is known, and neither suspected nor gone."""
+        peer = self._peers.get(who[0])
+        return peer is not None and peer.claim.identity == who and peer.claim.status is Status.ALIVE
+
     def knows_later(self, claim: Claim) -> bool:
         """Return whether a later incarnation of the claim's node is known, which makes the claim stale."""
         peer = self._peers.get(claim.id)

@@ -81,6 +81,8 @@ class Links:
         self._dialling: dict[Link, None] = {}
         self._pending: dict[Link, None] = {}
         self._by_address: dict[str, Link] = {}
+        self._dialled: dict[str, Link] = {}
+        """The ordinary links that this node has dialled, by the dialled address."""
         self._watches: dict[str, Link] = {}
         self._no_dials = asyncio.Event()
         self._no_dials.set()
@@ -104,7 +106,18 @@ class Links:
         if link is None:
             if self._is_closing:
                 return
-            link = self._by_address[address] = Link(self, address)
+            link = self._by_address[address] = self._dialled[address] = Link(self, address)
+            self._dial(link, address)
+        link.write(data)
+
+    def send_direct(self, address: str, data: bytes) -> None:
+        """Send a frame over a link that this node has dialled at the address, even if the peer has dialled one too."""
+        link = self._dialled.get(address)
+        if link is None:
+            if self._is_closing:
+                return
+            link = self._dialled[address] = Link(self, address)
+            self._by_address.setdefault(address, link)
             self._dial(link, address)
         link.write(data)
 
@@ -151,7 +164,10 @@ class Links:
         is_first = link.speaker is None
         peer = link.identify(sender.identity, sender.address)
         if not link.is_watch:
-            self._by_address.setdefault(peer, link)
+            known = self._by_address.get(peer)
+            # A dial to a peer that accepts no connections would swallow the frames that this link can carry.
+            if known is None or not known.is_connected:
+                self._by_address[peer] = link
         if is_first:
             self._pending.pop(link, None)
             same = [other for other in self._links if other.speaker is not None and other.speaker[0] == sender.id]
@@ -214,8 +230,9 @@ class Links:
         for address in (link.dialled, link.peer):
             if address is not None and self._by_address.get(address) is link:
                 del self._by_address[address]
-        if link.dialled is not None and self._watches.get(link.dialled) is link:
-            del self._watches[link.dialled]
+        for dialled in (self._dialled, self._watches):
+            if link.dialled is not None and dialled.get(link.dialled) is link:
+                del dialled[link.dialled]
         if not self._dialling:
             self._no_dials.set()
         if not self._links:

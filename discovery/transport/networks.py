@@ -17,7 +17,7 @@ from ..address import split_address
 from ..cluster_row import Row
 from .sockets import connected, host_toward
 
-__all__ = ["reached_only_at", "reported_host", "shared_host"]
+__all__ = ["accepts_connection", "reached_only_at", "reported_host", "shared_host"]
 
 _PROBE_TIMEOUT = 1.0
 
@@ -46,14 +46,15 @@ async def reached_only_at(row: Row, own: Sequence[str]) -> str | None:
         for addresses in (row.addresses, row.alternatives)
     )
     tried = [*advertised, *others]
-    answers = await asyncio.gather(*map(_accepts, tried))
+    answers = await asyncio.gather(*map(accepts_connection, tried))
     first = next((address for address, accepts in zip(tried, answers, strict=True) if accepts), None)
     return None if first is None or first in advertised else split_address(first)[0]
 
 
-async def _accepts(address: str) -> bool:
+async def accepts_connection(address: str, seconds: float = _PROBE_TIMEOUT) -> bool:
+    """Return whether an address accepts a TCP connection within some seconds. Nothing is sent over it."""
     try:
-        async with asyncio.timeout(_PROBE_TIMEOUT):
+        async with asyncio.timeout(seconds):
             (await connected(address)).close()
     except OSError:
         return False

@@ -326,7 +326,7 @@ class Control:
             "pid": os.getpid(),
             "ready": node.ready,
             "waits_for": waits_for,
-            "stands_by": not view.number and self._membership.waiting_reason.is_for_row,
+            "stands_by": not view.number and bool(self._membership.waits_for_row),
             "standing": standing_of(view, may_found=self._reports.may_found),
             "lacks_listen": self._reports.lacks_listen,
             "view": {"lineage": view.lineage, "number": view.number},

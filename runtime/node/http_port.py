@@ -26,6 +26,7 @@ _NOT_RUNNING = {
     "stopped": "the node has stopped",
 }
 _FOR_MAJORITY = "the node has no lease: it does not reach a majority of the members"
+_FOR_PATH = "the node stands by, because it cannot connect to a member: `ringcast status` says to which"
 _FOR_STORE = "the node waits until its store lets it serve: `ringcast status` says why"
 
 
@@ -37,6 +38,8 @@ def vitals_of(run: Run) -> Vitals:
         reasons.append(_NOT_RUNNING[state])
     elif (loss := run.parts.store.failures.loss) is not None:
         reasons.append(f"the node's store was {loss}, so it can save nothing")
+    elif not run.is_ready and run.membership.waiting_reason.is_for_path:
+        reasons.append(_FOR_PATH)
     elif not run.is_ready:
         reasons.append(_FOR_STORE if run.membership.waiting_reason.is_for_row else _FOR_MAJORITY)
     loop = run.loop if state in ("running", "leaving") else None

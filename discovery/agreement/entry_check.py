@@ -1,0 +1,182 @@
+"""Checks the network paths of a node before it is admitted and given keys. No I/O.
+
+The node asks each member of the latest view to connect back to it (`DialBack`). It sends that request to each host over
+a connection that it has dialled at the host's advertised address, so the answer proves the path in this direction too.
+Other members may accept no connections, so a host also passes the request on to them.
+
+| State | Meaning | The node applies |
+| --- | --- | --- |
+| CHECKING | Answers are missing. | as `Paths.UNCHECKED`, which voters answer with the view and do not admit |
+| BLOCKED | It has long failed to connect to a host. It stands by. | the same |
+| UNREACHED | It reaches all hosts, but a member has long failed to connect to it. | without keys |
+| PASSED | All paths work, or the view has a member that cannot check them. | with its whole record |
+
+The requests are repeated until the state is PASSED, so a node gets in, and gets its keys, as soon as the path works.
+Each run of a node has its own check. A node that was removed for a broken path therefore stays out while that lasts.
+
+The check decides only when the node asks for a view, and with which record. Safety does not depend on it.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+
+from ..member import Identity, Member, View
+from ..messages.effects import Effect, Send, SendDirect
+from ..messages.membership import DialBack
+from ..profile import Profile
+from ..reachability import PATHS, checks_paths, hosts_actors
+from .waiting_reason import format_members
+
+__all__ = ["Entry", "EntryCheck"]
+
+_ANSWER_LEASES = 3
+"""Lease durations for which a member's answer is awaited. They leave time for a second connection attempt."""
+
+_NAMED_MAX = 5
+"""The most members that a reason names."""
+
+
+class Entry(enum.Enum):
+    """The states of an `EntryCheck`; see the module's docstring."""
+
+    CHECKING = enum.auto()
+    BLOCKED = enum.auto()
+    UNREACHED = enum.auto()
+    PASSED = enum.auto()
+
+
+class EntryCheck:
+    """What one run of a node knows of the paths between itself and the members."""
+
+    def __init__(self, me: Member, profile: Profile, is_alive: Callable[[Identity], bool]) -> None:
+        """Start without a view. A node without the feature `PATHS` checks nothing.
+
+        Args:
+            me: This node.
+            profile: The protocol's timing parameters.
+            is_alive: Returns whether SWIM, which also hears from third nodes, takes a run to be alive.
+        """
+        self._is_alive = is_alive
+        self.state = Entry.CHECKING if PATHS in me.features else Entry.PASSED
+        self.view: View | None = None
+        """The latest view of the generation that the node applies to, or is a member of."""
+        self._profile = profile
+        self._is_member = False
+        self._asked_since: dict[Identity, float] = {}
+        self._dialled: set[Identity] = set()
+        """The runs that have answered at their advertised address."""
+        self._dialled_by: set[Identity] = set()
+        """The runs that have connected to this node's advertised address."""
+        self._repeat_at = float("inf")
+
+    @property
+    def may_be_admitted(self) -> bool:
+        """Whether the node wants the voters to admit it."""
+        return self.state in (Entry.UNREACHED, Entry.PASSED)
+
+    # Events
+
+    def saw(self, view: View, now: float) -> None:
+        """Check the paths to the members of this view, unless a later one of its generation is known."""
+        known = self.view
+        is_later = known is None or known.lineage != view.lineage or known.number < view.number
+        if is_later and self.state is not Entry.PASSED:
+            self.view = view
+            self._repeat_at = now
+
+    def admitted(self, view: View, now: float) -> None:
+        """Record a view that contains this run. Only a member without keys goes on checking."""
+        self._is_member = True
+        if self.state is Entry.UNREACHED:
+            self.saw(view, now)
+        else:
+            self._pass()
+
+    def dialled(self, who: Identity) -> None:
+        """Record that a run has answered on a connection to its advertised address."""
+        self._dialled.add(who)
+
+    def dialled_by(self, who: Identity) -> None:
+        """Record that a run has connected to this node's advertised address."""
+        self._dialled_by.add(who)
+
+    def advance(self, me: Member, now: float) -> list[Effect]:
+        """Update the state, and return the requests that are due. `me` is the node's whole record."""
+        if self.view is None:
+            return []
+        undialled, not_dialled_by = self._undialled(me), self._not_dialled_by(me)
+        if not checks_paths(self.view) or not (undialled or not_dialled_by):
+            self._pass()
+            return []
+        for member in (*undialled, *not_dialled_by):
+            self._asked_since.setdefault(member.identity, now)
+        if undialled:
+            is_blocked = self.state is Entry.BLOCKED or self._is_overdue(undialled, now)
+            self.state = Entry.BLOCKED if is_blocked else Entry.CHECKING
+        elif self.state is Entry.UNREACHED or self._is_overdue(not_dialled_by, now):
+            self.state = Entry.UNREACHED
+        else:
+            self.state = Entry.CHECKING
+        if now < self._repeat_at:
+            return []
+        self._repeat_at = now + (self._profile.retry if self.state is Entry.CHECKING else self._profile.renewal)
+        return self._requests(me, {*undialled, *not_dialled_by})
+
+    def next_deadline(self) -> float:
+        """Return when `advance` must be called again at the latest."""
+        return self._repeat_at
+
+    def reason(self, me: Member) -> str:
+        """Return what the node waits for, if it is BLOCKED or UNREACHED, with advice for the operator."""
+        if self.state is Entry.BLOCKED:
+            return (
+                f"a connection from this node, {me.id}, to {format_members(self._undialled(me)[:_NAMED_MAX])}: it "
+                f"stands by until it reaches every member that hosts actors. Open that port for this node, or set "
+                f"advertise (RINGCAST_ADVERTISE) there to an address that it reaches. On an IPv6 network, let all "
+                f"nodes listen (RINGCAST_LISTEN) on [::]"
+            )
+        return (
+            f"a connection from {format_members(self._not_dialled_by(me)[:_NAMED_MAX])} to this node, {me.id}: open "
+            f"its port, or set advertise (RINGCAST_ADVERTISE) to the host and port by which the others reach it"
+        )
+
+    def _pass(self) -> None:
+        self.state = Entry.PASSED
+        self.view = None
+        self._repeat_at = float("inf")
+
+    def _others(self, me: Member) -> list[Member]:
+        """Return the members, without this node's earlier runs and the processes that had its address before."""
+        assert self.view is not None, "there is nothing to check without a view"
+        return [member for member in self.view.members if member.id != me.id and member.address != me.address]
+
+    def _undialled(self, me: Member) -> list[Member]:
+        """Return the hosts that have not answered. Once this node is a member, `PathWatch` looks after those paths."""
+        hosts = [] if self._is_member else filter(hosts_actors, self._others(me))
+        return [host for host in hosts if host.identity not in self._dialled]
+
+    def _not_dialled_by(self, me: Member) -> list[Member]:
+        """Return the members that have yet to connect to this node. None has to if it hosts nothing."""
+        others = self._others(me) if hosts_actors(me) else []
+        return [member for member in others if member.identity not in self._dialled_by]
+
+    def _is_overdue(self, members: list[Member], now: float) -> bool:
+        """Return whether one of these members lives, and has not answered in time. A dead one leaves the view soon."""
+        asked_by = now - _ANSWER_LEASES * self._profile.lease
+        return any(self._asked_since[one.identity] <= asked_by and self._is_alive(one.identity) for one in members)
+
+    def _requests(self, me: Member, missing: set[Member]) -> list[Effect]:
+        others = self._others(me)
+        relay = next((member for member in others if hosts_actors(member) and member.identity in self._dialled), None)
+        requests: list[Effect] = []
+        for member in filter(missing.__contains__, others):
+            request = DialBack(member.id if hosts_actors(me) else "", me.address)
+            if hosts_actors(member):
+                requests.append(SendDirect(member.address, request))
+                continue
+            requests.append(Send(member.address, request))
+            if relay is not None:
+                requests.append(Send(relay.address, request))
+        return requests

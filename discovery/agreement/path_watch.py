@@ -1,0 +1,156 @@
+"""Notices that this member cannot connect to a host of its view, and tells the voters. No I/O.
+
+SWIM keeps a member alive as long as any other member reaches it, so it does not find a broken path between two. This
+watch has a state for each host, and sends nothing while the host answers:
+
+| State | Entered when | Meanwhile |
+| --- | --- | --- |
+| (none) | The host has sent a message, or accepted a connection. | nothing |
+| AWAITED | A request has gone to the host over TCP. | nothing |
+| DOUBTED | No message has come since, or the runtime has failed to connect. | new connections are tried |
+| BROKEN | None of those was accepted. | the same, and the voters get `Unreached` |
+
+A try ends as soon as TCP has connected. The host's kernel does that however slow its process is, so a host that is
+starved, blocked or paused never counts as unreachable. Only a new connection ends a doubt, because a firewall may
+let the old ones live, and the runtime needs its own.
+"""
+
+from __future__ import annotations
+
+import enum
+from dataclasses import dataclass
+
+from ..member import Identity, Member, View
+from ..messages.agreement import Unreached
+from ..messages.effects import Effect, Send, TryConnect, Warn
+from ..profile import Profile
+from ..reachability import checks_paths, hosts_actors
+from .quorum import voters_of
+
+__all__ = ["PathState", "PathWatch"]
+
+_AWAITED_LEASES = 0.5
+"""Lease durations without an answer after which a path is doubted."""
+
+_DOUBTED_LEASES = 1.0
+"""Lease durations of failed tries after which it is reported to the voters."""
+
+_WARN_LEASES = 3.0
+"""Lease durations of failed tries after which it is logged. A host that has crashed is usually removed before."""
+
+
+class PathState(enum.Enum):
+    """The states of a path that is in question; see the module's docstring."""
+
+    AWAITED = enum.auto()
+    DOUBTED = enum.auto()
+    BROKEN = enum.auto()
+
+
+@dataclass(slots=True)
+class _Path:
+    host: Member
+    state: PathState
+    since: float
+    """When the answer was first awaited, or else when the doubt began."""
+    is_logged: bool = False
+
+
+class PathWatch:
+    """The paths from one member to the hosts of its view."""
+
+    def __init__(self, profile: Profile) -> None:
+        """Start without a view."""
+        self._profile = profile
+        self._view: View | None = None
+        self._node_id = ""
+        self._hosts: dict[str, Member] = {}
+        """The other members that host actors, by address."""
+        self._paths: dict[Identity, _Path] = {}
+        self._check_at = float("inf")
+
+    def state_of(self, who: Identity) -> PathState | None:
+        """Return the state of the path to a run; None if nothing speaks against it."""
+        path = self._paths.get(who)
+        return path.state if path is not None else None
+
+    # Events
+
+    def install(self, view: View, node_id: str) -> None:
+        """Watch the hosts of a view that contains this node."""
+        self._view, self._node_id = view, node_id
+        hosts = [member for member in view.members if member.id != node_id and hosts_actors(member)]
+        self._hosts = {host.address: host for host in hosts}
+        runs = {host.identity for host in hosts}
+        self._paths = {who: path for who, path in self._paths.items() if who in runs}
+
+    def asked(self, address: str, now: float) -> None:
+        """Record that a message which needs an answer has gone to an address over TCP."""
+        host = self._hosts.get(address)
+        if host is not None and host.identity not in self._paths:
+            self._paths[host.identity] = _Path(host, PathState.AWAITED, now)
+            self._check_at = min(self._check_at, now + _AWAITED_LEASES * self._profile.lease)
+
+    def heard(self, who: Identity) -> None:
+        """Record a message that has come from a run over TCP."""
+        if self.state_of(who) is PathState.AWAITED:
+            self._forget(who)
+
+    def failed(self, address: str, now: float) -> None:
+        """Record that the runtime has failed to connect to an address."""
+        host = self._hosts.get(address)
+        if host is not None and self.state_of(host.identity) in (None, PathState.AWAITED):
+            self._paths[host.identity] = _Path(host, PathState.DOUBTED, now)
+            self._check_at = now
+
+    def accepted(self, address: str) -> None:
+        """Record that an address has accepted a new connection."""
+        if (host := self._hosts.get(address)) is not None:
+            self._forget(host.identity)
+
+    def _forget(self, who: Identity) -> None:
+        self._paths.pop(who, None)
+        if not self._paths:
+            self._check_at = float("inf")
+
+    # Timers
+
+    def tick(self, now: float) -> list[Effect]:
+        """Try the doubted paths again, and report the broken ones, if that is due."""
+        if now < self._check_at:
+            return []
+        self._check_at = now + self._profile.renewal if self._paths else float("inf")
+        effects: list[Effect] = []
+        for path in self._paths.values():
+            effects += self._advance(path, now)
+        return effects + self._reports()
+
+    def next_deadline(self) -> float:
+        """Return when `tick` must be called again at the latest."""
+        return self._check_at
+
+    def _advance(self, path: _Path, now: float) -> list[Effect]:
+        leases = (now - path.since) / self._profile.lease
+        if path.state is PathState.AWAITED:
+            if leases < _AWAITED_LEASES:
+                return []
+            path.state, path.since = PathState.DOUBTED, now
+            return [TryConnect(path.host.address)]
+        if leases >= _DOUBTED_LEASES:
+            path.state = PathState.BROKEN
+        effects: list[Effect] = [TryConnect(path.host.address)]
+        if leases >= _WARN_LEASES and not path.is_logged:
+            path.is_logged = True
+            what = (
+                f"this node, {self._node_id}, cannot connect to member {path.host.id}, so its calls to that member's "
+                f"actors wait. If that member runs, open its port for this node"
+            )
+            effects.append(Warn(what, path.host.id, path.host.address))
+        return effects
+
+    def _reports(self) -> list[Effect]:
+        broken = tuple(who for who, path in self._paths.items() if path.state is PathState.BROKEN)
+        if not broken or self._view is None or not checks_paths(self._view):
+            return []
+        report = Unreached(self._view.lineage, broken)
+        return [Send(voter.address, report) for voter in voters_of(self._view)]
