@@ -3,6 +3,7 @@
 * actors: asks to any of 1,000, 100,000 and 1,000,000 live actors of one node.
 * members: what membership costs each of 3, 10 and 30 real nodes: traffic, until a failure is known, until a view is.
 * simulated: the same of 3 to 500, cores in virtual time. It takes minutes, and the packages that tests need.
+* view: a voter's processor time for one view change, among 100, 300 and 1,000 scripted members.
 * join: from a join's view until the new node's partitions serve, with 100,000 actors alive at the old one.
 
 Each part draws its curves into ``pictures`` next to ``--page``, or where ``--pictures`` says.
@@ -23,6 +24,7 @@ from benchmarks.harness.machine import machine
 
 from .scale_members import Cost, real, simulated
 from .svg import curves
+from .view_change import GROWTH_GOAL, view_change
 
 __all__ = ["main"]
 
@@ -32,6 +34,7 @@ SIZES: dict[str, tuple[int, ...]] = {
     "actors": (1_000, 10_000, 100_000, 1_000_000),
     "members": (3, 10, 30),
     "simulated": (3, 10, 30, 100, 500),
+    "view": (100, 300, 1_000),
     "join": (1_000, 10_000, 100_000),
 }
 Points = dict[str, list[tuple[float, float]]]
@@ -113,6 +116,23 @@ def in_simulation(sizes: Sequence[int]) -> tuple[str, dict[str, str]]:
     return _members(sizes, simulated, "simulated")
 
 
+def view(sizes: Sequence[int]) -> tuple[str, dict[str, str]]:
+    found = [view_change(count) for count in sizes]
+    lines = [
+        (
+            f"{count:,}",
+            f"{work.seconds * 1000:.1f}",
+            f"{work.seconds / found[0].seconds:.1f}",
+            f"{GROWTH_GOAL}" if (sizes[0], count) == (100, 1_000) else "-",
+            f"{work.bytes_read / 1000:,.0f}",
+        )
+        for count, work in zip(sizes, found, strict=True)
+    ]
+    heads = ("members", "a voter's work, ms", "of the first", "goal, at most", "kB read")
+    points: Points = {"a voter": [(float(count), work.seconds) for count, work in zip(sizes, found, strict=True)]}
+    return _table(heads, lines), {"view": curves("One view change", "members", "seconds", points)}
+
+
 def join(sizes: Sequence[int]) -> tuple[str, dict[str, str]]:
     found = [_node("join", str(count)) for count in sizes]
     lines = [
@@ -131,6 +151,7 @@ PARTS: Mapping[str, Callable[[Sequence[int]], tuple[str, dict[str, str]]]] = {
     "actors": actors,
     "members": members,
     "simulated": in_simulation,
+    "view": view,
     "join": join,
 }
 

@@ -128,6 +128,8 @@ class Agreement:
         self._started_at = now
         self._first_incarnation = me.incarnation
         self._claims: tuple[Claim, ...] = ()
+        self._known_outsiders: tuple[View, list[Claim]] | None = None
+        """The last result of `_outsiders`, which may be needed after each message, with its view."""
         self._state: GenerationState | None = None
         self._joiner: Joiner | None = None
         self._meet_at = now
@@ -204,6 +206,7 @@ class Agreement:
     def believe(self, claims: Iterable[Claim], now: float) -> list[Effect]:
         """Replace the known SWIM claims about all nodes."""
         self._claims = tuple(claims)
+        self._known_outsiders = None
         if self._joiner is not None:
             self._joiner.set_peers(self._peers(), now)
         if self._state is not None:
@@ -593,5 +596,7 @@ class Agreement:
 
     def _outsiders(self, view: View) -> list[Claim]:
         """Return the claims of the other live nodes that are not in the view."""
-        known = {self.me.id, *[member.id for member in view.members]}
-        return [claim for claim in self._claims if claim.id not in known and not claim.status.is_final]
+        if self._known_outsiders is None or self._known_outsiders[0] is not view:
+            live = (claim for claim in self._claims if claim.id != self.me.id and not claim.status.is_final)
+            self._known_outsiders = view, [claim for claim in live if view.member(claim.id) is None]
+        return self._known_outsiders[1]

@@ -48,7 +48,7 @@ from ..cluster_row import (
     is_decided_by_store,
     timeout_of,
 )
-from ..member import Member, View
+from ..member import Member, View, once_per_view
 from ..messages.agreement import Hello, Meet
 from ..messages.effects import AskStore, Depart, Dial, Effect, Send, StandBy, Warn
 from ..profile import Profile
@@ -266,8 +266,8 @@ class Arbiter:
 
     def _row_of(self, view: View) -> Row:
         promise = promise_seconds(self._profile.with_lease(view.lease_ms / 1000))
-        timeout = max(self._timeout, promise, *map(timeout_of, view.members))
-        addresses = tuple(member.address for member in view.members)
+        timeout = max(self._timeout, promise, _longest_timeout(view))
+        addresses = _addresses_of(view)
         highest = max(self.watch.highest, view.number)
         new = Row(view.lineage, view.number, addresses, is_decided_by_store(view), timeout, "", highest)
         new = replace(new, alternatives=alternatives_of(view))
@@ -504,6 +504,16 @@ class Arbiter:
         if row.is_foreign:
             return f"the cluster's row in the store: {_why_foreign(row)}"
         return _unreached(row, standing.me) + _NO_ROUTE * (now >= self._member_at + _LONG)
+
+
+@once_per_view
+def _longest_timeout(view: View) -> float:
+    return max(map(timeout_of, view.members))
+
+
+@once_per_view
+def _addresses_of(view: View) -> tuple[str, ...]:
+    return tuple(member.address for member in view.members)
 
 
 def _subject(row: Row) -> tuple[str, int, bool, bool]:

@@ -18,7 +18,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from ..cluster_row import DECIDER, ROW, WITHOUT_STORE, Guest, Row, follows_row, guest_of
-from ..member import Member, View
+from ..member import Member, View, once_per_view
 from .generation import GenerationState
 from .next_view import fits_store
 from .quorum import voters_of
@@ -46,6 +46,7 @@ def needs_proof(applicant: Member, state: GenerationState) -> bool:
     return not any(member is not None and member.features.get(ROW) == applicant.features[ROW] for member in former)
 
 
+@once_per_view
 def checks_guests(view: View) -> bool:
     """Return whether no voter of a view would admit an applicant without proof, as earlier releases do."""
     return all(follows_row(voter) or voter.features.get(DECIDER) == WITHOUT_STORE for voter in voters_of(view))
@@ -61,8 +62,13 @@ def with_guest(row: Row, me: Member, *, is_free: bool) -> Row | None:
 
 def kept_guests(row: Row, view: View) -> tuple[Guest, ...]:
     """Return the guests that a member's next row still has."""
-    admitted = {guest_of(member).name for member in view.members}
+    admitted = _names_of(view)
     return tuple(guest for guest in row.guests if guest.name not in admitted)[-GUESTS_MAX // 2 :]
+
+
+@once_per_view
+def _names_of(view: View) -> frozenset[str]:
+    return frozenset(guest_of(member).name for member in view.members)
 
 
 class Unproven:

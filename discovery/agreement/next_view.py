@@ -66,6 +66,8 @@ class NextViewPlanner:
         self._claims: dict[str, Claim] = {}
         self._gone: frozenset[str] = frozenset()
         self._heard: dict[Identity, float] = {}
+        self._heard_though_gone: set[Identity] = set()
+        """The runs in `_heard` whose node SWIM reports as gone."""
         self._addresses: dict[str, tuple[int, str]] = {}
 
     @property
@@ -87,6 +89,7 @@ class NextViewPlanner:
             if entry.member.identity in members or not self._log.was_member(entry.member.identity)
         }
         self._heard = {who: at for who, at in self._heard.items() if who in members}
+        self._heard_though_gone &= members
         known = {*self._claims, *self._applications, *(one.id for view in self._log.recent() for one in view.members)}
         self._addresses = {node_id: heard for node_id, heard in self._addresses.items() if node_id in known}
 
@@ -94,6 +97,7 @@ class NextViewPlanner:
         """Replace the known SWIM claims."""
         self._claims = {claim.id: claim for claim in claims}
         self._gone = frozenset(claim.id for claim in self._claims.values() if claim.status.is_final)
+        self._heard_though_gone = {(node_id, run) for node_id, run in self._heard if node_id in self._gone}
 
     def heard(self, sender: Claim, now: float) -> bool:
         """Record a message from a run; return False if a later run of its node has been seen."""
@@ -102,6 +106,8 @@ class NextViewPlanner:
             return False
         self._addresses[sender.id] = sender.incarnation, sender.address
         self._heard[sender.identity] = now
+        if sender.id in self._gone:
+            self._heard_though_gone.add(sender.identity)
         return True
 
     def address_of(self, member: Member) -> str:
@@ -225,8 +231,7 @@ class NextViewPlanner:
         """Return the next time at which a timeout may change the desired members."""
         times = [entry.until for entry in self._applications.values()]
         times.append(self._installed_at + _UNKNOWN_LEASES * self._profile.lease)
-        if self._gone:
-            times += [at + self._profile.lease for (node_id, _), at in self._heard.items() if node_id in self._gone]
+        times += [self._heard[who] + self._profile.lease for who in self._heard_though_gone]
         return min((at for at in times if at > now), default=float("inf"))
 
     def _is_dead(self, member: Member) -> bool:

@@ -47,6 +47,8 @@ class Contacts:
         self._profile = profile
         self._rng = rng
         self._contacts: dict[str, _Contact] = {}
+        self._next_due: float | None = None
+        """The result of `next_deadline`, which runs after each message; None after a change."""
 
     def __len__(self) -> int:
         """Return the number of scheduled addresses."""
@@ -54,11 +56,13 @@ class Contacts:
 
     def move(self, own_address: str) -> None:
         """Note that this member has another address."""
+        self._next_due = None
         self._own = own_address
         self._contacts.pop(own_address, None)
 
     def found(self, address: str, now: float) -> None:
         """Add a discovered address. One that is new, or was withdrawn, is due immediately."""
+        self._next_due = None
         known = self._contacts.get(address)
         if known is not None:
             if known.is_withdrawn:
@@ -69,6 +73,7 @@ class Contacts:
 
     def gone(self, address: str) -> None:
         """Remove an address that discovery has withdrawn, unless it belongs to a remembered dead member."""
+        self._next_due = None
         known = self._contacts.get(address)
         if known is not None and known.died_until is not None:
             known.until, known.is_withdrawn = known.died_until, True
@@ -77,6 +82,7 @@ class Contacts:
 
     def remember(self, address: str, now: float) -> None:
         """Keep dialling a lost member's address for `Profile.dead_remembered` seconds."""
+        self._next_due = None
         until = now + self._profile.dead_remembered
         known = self._contacts.get(address)
         if known is not None:
@@ -94,18 +100,22 @@ class Contacts:
         """Slow an address at which another node answered down to the redial interval."""
         contact = self._contacts.get(address)
         if contact is not None:
+            if contact.pause != self._profile.redial:
+                self._next_due = None
             contact.due += self._profile.redial - contact.pause
             contact.pause = self._profile.redial
             contact.is_missed = False
 
     def hurry(self, now: float) -> None:
         """Begin the backoff again for each address that is dialled only at the redial interval."""
+        self._next_due = None
         for contact in self._contacts.values():
             if contact.pause >= self._profile.redial:
                 contact.due, contact.pause = now, self._profile.retry
 
     def tick(self, now: float) -> list[Effect]:
         """Return a `Dial` for each address that is due, and drop expired addresses."""
+        self._next_due = None
         effects: list[Effect] = []
         for address, contact in sorted(self._contacts.items()):
             if now >= contact.until:
@@ -119,4 +129,6 @@ class Contacts:
 
     def next_deadline(self) -> float:
         """Return when `tick` must be called again at the latest."""
-        return min((contact.due for contact in self._contacts.values()), default=float("inf"))
+        if self._next_due is None:
+            self._next_due = min((contact.due for contact in self._contacts.values()), default=float("inf"))
+        return self._next_due

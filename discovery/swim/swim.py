@@ -93,6 +93,10 @@ class Swim:
         self._profile = profile
         self._rng = rng
         self._peers: dict[str, _Peer] = {}
+        self._timed: set[str] = set()
+        """The peers that may have a timer. `next_deadline` runs after each message, and must not look at all."""
+        self._alive_count: int | None = None
+        """The length of `alive`, if no claim has changed since it was counted."""
         self._order: list[str] = []
         self._seq = rng.randrange(1 << 16)
         self._probe: _Probe | None = None
@@ -175,6 +179,7 @@ class Swim:
                 effects += self._suspect(peer, now)
             else:
                 peer.ask_again_at = now + self._profile.probe_timeout
+                self._timed.add(peer.claim.id)
         return effects
 
     def disconnected(self, identity: tuple[str, int], now: float) -> list[Effect]:
@@ -182,6 +187,7 @@ class Swim:
         peer = self._peers.get(identity[0])
         if peer is not None and peer.claim.identity == identity and not peer.claim.status.is_final:
             peer.ask_again_at = now
+            self._timed.add(peer.claim.id)
         return []
 
     def send_failed(self) -> None:
@@ -222,6 +228,8 @@ class Swim:
         for node_id, peer in sorted(self._peers.items()):
             if peer.claim.status.is_final and now >= peer.since + self._profile.dead_remembered:
                 del self._peers[node_id]
+            if peer.suspicion is None and peer.ask_again_at is None:
+                self._timed.discard(node_id)
         return effects
 
     def next_deadline(self) -> float:
@@ -232,13 +240,19 @@ class Swim:
         if self._queue:
             deadlines.append(self._next_gossip_at)
         members = 0
-        for peer in self._peers.values():
+        for node_id in self._timed:
+            peer = self._peers[node_id]
             if peer.suspicion is not None:
-                members = members or len(self.alive()) + 1
+                members = members or self._count_alive() + 1
                 deadlines.append(peer.suspicion.deadline(members, self._profile))
             if peer.ask_again_at is not None:
                 deadlines.append(peer.ask_again_at)
         return min(deadlines)
+
+    def _count_alive(self) -> int:
+        if self._alive_count is None:
+            self._alive_count = len(self.alive())
+        return self._alive_count
 
     def _probe_deadline(self) -> float:
         if self._probe is None:
@@ -278,7 +292,10 @@ class Swim:
                 self._queue.push(claim)
             return []
         peer.since = now
+        self._alive_count = None
         peer.suspicion = Suspicion(claim.accuser, now) if claim.status is Status.SUSPECT else None
+        if peer.suspicion is not None:
+            self._timed.add(claim.id)
         if claim.status.is_final:
             peer.ask_again_at = None
         self._queue.push(claim)

@@ -68,6 +68,7 @@ class Network:
         self.asleep: set[str] = set()
         self._paths: dict[tuple[str, str], Quality] = {}
         self._cut: set[tuple[str, str]] = set()
+        self._blocked_dials: set[tuple[str, str]] = set()
         self._rng = world.random("network")
         self._draw = self._rng.random
 
@@ -82,9 +83,14 @@ class Network:
         targets = list(targets)
         self._cut.update((one.ip, other.ip) for one in sources for other in targets if one is not other)
 
+    def block_dials(self, source: Machine, target: Machine) -> None:
+        """Drop the packets with which `source` opens a TCP connection to `target`. Open connections go on."""
+        self._blocked_dials.add((source.ip, target.ip))
+
     def heal(self) -> None:
         """Restore all cut paths and reset every path to `quality`."""
         self._cut.clear()
+        self._blocked_dials.clear()
         self._paths.clear()
 
     def set_path(self, source: Machine, target: Machine, quality: Quality) -> None:
@@ -101,6 +107,10 @@ class Network:
             return False
         machine = self.machines.get(target)
         return machine is not None and machine.is_on
+
+    def may_dial(self, source: str, target: str) -> bool:
+        """Return whether no firewall drops new connections from one IP address to another."""
+        return (source, target) not in self._blocked_dials
 
     def time_of(self, source: str, target: str, *, is_resent: bool) -> float | None:
         """Return a packet's random delay in seconds, or None if the packet is lost.

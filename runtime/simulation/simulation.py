@@ -515,6 +515,10 @@ class Simulation:
         """Drop all packets from `source` to `target`; the other direction is unaffected."""
         self.network.cut([self.machine(source)], [self.machine(target)])
 
+    def block_dials(self, source: str, target: str) -> None:
+        """Drop new TCP connections from `source` to `target` until `heal`, as a firewall that lets replies in does."""
+        self.network.block_dials(self.machine(source), self.machine(target))
+
     def heal(self) -> None:
         """Restore all network paths and repeat all multicast announcements."""
         self.network.heal()

@@ -267,7 +267,7 @@ class StreamSocket(VirtualSocket):
             return not self.is_closed and self.end is None and not connected.done()
 
         def asked() -> None:
-            if not (is_wanted() and network.is_open(there, here)):
+            if not (is_wanted() and network.is_open(there, here) and network.may_dial(here, there)):
                 return
             listener = network.machines[there].listener(address[1])
             if listener is None:

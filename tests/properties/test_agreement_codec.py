@@ -37,6 +37,7 @@ ballots = st.builds(Ballot, numbers, ids, numbers)
 identities = st.tuples(ids, numbers)
 parts: dict[str, st.SearchStrategy[Any]] = {
     "Member": members,
+    "bytes": st.binary(min_size=32, max_size=32),
     "str": ids,
     "bool": st.booleans(),
     "int": numbers,

@@ -443,6 +443,9 @@ class Record:
         self.surprises: list[tuple[str, BaseException]] = []
         self.letters: list[Iterable[DeadLetter]] = []
         self.survey = Survey()
+        self.ready_nodes_asked = 0
+        self.silent_keys: list[str] = []
+        """What did not answer through a ready node while a fault lasted."""
 
         self.calls: dict[int, Call] = {}
         self.refusals: dict[tuple[str, int], float] = {}

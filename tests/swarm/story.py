@@ -13,8 +13,10 @@ from ringcast.testing import Cluster, Quality, cluster, run
 from . import checks
 from .checks.promises import Violation
 from .faults import STORE_DELAY, Faults, first_size
+from .lasting_faults import lasting_faults
 from .probes import probes
 from .record import record
+from .switches import LASTING
 from .workload import (
     accounts,
     actors,
@@ -22,6 +24,7 @@ from .workload import (
     beacons,
     calls,
     chats,
+    echoes,
     ends,
     enqueued,
     long_work,
@@ -60,7 +63,7 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
             verdict.setdefault(violation.kind, []).append(str(violation.evidence))
 
     async def story() -> None:
-        async with cluster(0, config=_config(), hosts=HOSTS, **_options()) as c:
+        async with cluster(0, config=_config(), hosts=_hosts(), **_options()) as c:
             record.cluster = c
             await _start(c)
             await _load(c, seconds)
@@ -77,6 +80,10 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
             note([Violation(f"story:{type(error).__name__}", error)])
     note(checks.after_leaving())
     return verdict
+
+
+def _hosts() -> list[str]:
+    return HOSTS if record.on.isdisjoint(LASTING) else [*HOSTS, echoes.__name__]
 
 
 def _options() -> dict[str, Any]:
@@ -133,6 +140,7 @@ async def _load(c: Cluster, seconds: float) -> None:
             await client.run(supervision.ask_for_tree)
         await client.run(start_load)
     await Faults(c, seconds).run()
+    await lasting_faults(c)
     record.is_loading = False
 
 

@@ -82,11 +82,15 @@ DATE = "date"
 TOGETHER = "together"
 """The switch that lets two harsh or planned faults overlap. Light faults always overlap with those."""
 
-SWITCHES = (*FEATURES, *HARSH, *PLANNED, *LIGHT, DATE, TOGETHER)
+BROKEN_PATH, SLOW_LOOP = "broken_path", "slow_loop"
+LASTING = (BROKEN_PATH, SLOW_LOOP)
+"""The faults that do not heal before the check; see `lasting_faults`."""
+
+SWITCHES = (*FEATURES, *HARSH, *PLANNED, *LIGHT, DATE, TOGETHER, *LASTING)
 
 
 def drawn(seed: int) -> frozenset[str]:
     """Return the switches that a seed turns on."""
     harshness = Random(seed).choice([0.1, 0.2, 0.4])
-    chances = FEATURES | dict.fromkeys(HARSH, harshness)
+    chances = FEATURES | dict.fromkeys(HARSH, harshness) | dict.fromkeys(LASTING, 0.25)
     return frozenset(name for name in SWITCHES if Random(f"{seed} {name}").random() < chances.get(name, 0.35))

@@ -12,7 +12,7 @@ from .__main__ import main
 from .planted import BUGS
 from .record import record
 from .story import play
-from .switches import SWITCHES, drawn
+from .switches import LASTING, SWITCHES, drawn
 
 
 def test_a_sound_run_passes(capsys: pytest.CaptureFixture[str]) -> None:
@@ -66,12 +66,12 @@ FOUND = {
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", FOUND.values(), ids=list(FOUND))
 def test_a_seed_that_has_failed_once_passes(seed: int) -> None:
-    assert play(seed, drawn(seed)) == {}
+    assert play(seed, drawn(seed) - set(LASTING)) == {}  # these seeds have failed without the lasting faults
 
 
 @pytest.mark.slow
 def test_a_stream_goes_on_whose_items_outrun_the_news_of_its_move() -> None:
-    assert main(["--first", "13", "--count", "1", "--on", "arbiter,takeover"]) == 0
+    assert main(["--first", "13", "--count", "1", "--on", "arbiter,takeover", "--off", ",".join(LASTING)]) == 0
 
 
 def test_every_switch_is_drawn_on_and_off() -> None:

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 
 from ..record import record
-from ..switches import HARSH
+from ..switches import HARSH, LASTING
 from ..workload.ballast import ROWS
 from ..workload.ends import WALK
 from ..workload.supervision import SHUTDOWN
@@ -28,6 +28,10 @@ def rest() -> Iterator[Violation]:
             yield Violation(f"never-ends:{activity}", f"{count} on {process}")
     for what in record.survey.unanswered:
         yield Violation("no-answer", what)
+    for what in record.silent_keys:
+        yield Violation("ready-but-silent", what)
+    if not record.ready_nodes_asked and not record.on.isdisjoint(LASTING):
+        yield Violation("ready-but-silent:none-ready", "no node was ready while the fault lasted")
     for what in record.survey.slowed:
         yield Violation("credit-leak", what)
     for gauge, value in record.survey.gauges.items():

@@ -96,6 +96,7 @@ PROMISES = {
     # the cluster
     "never-ends": "Every operation ends once the faults have healed, also a call without a deadline.",
     "no-answer": "After the faults, every actor and shared object answers.",
+    "ready-but-silent": "While a path stays broken or a loop stays slow, every key answers through every ready node.",
     "chore-cost": "What a chore reads in the store grows with its work, and not with the rows beside it.",
     "credit-leak": "An idle actor takes tells without making their sender wait.",
     "gauge": "A cluster at rest has no calls, streams or hand-offs under way.",
