@@ -26,6 +26,7 @@ from ringcast.logger import get_logger
 from ...actors.messages import TIMEOUT_MAX
 from ...actors.naming import main_module_name
 from ...discovery.member import Member, View
+from ...discovery.reachability import is_unreached
 from ...discovery.transport.handshake_timer import TICKS, HandshakeTimer
 from ...discovery.transport.sockets import UNREAD_SECONDS, fail_fast, probe_often
 from ...security.audit import audit_refusal
@@ -120,6 +121,8 @@ class PeerConnections:
         """The incarnations of the last members that were removed without leaving, by node id."""
         self.on_up: Callable[[str], None] = lambda node_id: None
         """Called with a peer's id when it is connected."""
+        self.on_dial_failed: Callable[[str], None] = lambda address: None
+        """Called with a member's address when a dial has failed, for another reason than a refusal by that member."""
         self._expired: set[str] = set()
         """Members whose certificate has expired. They cannot connect until they present a new one."""
         self.on_expired: Callable[[str], None] = lambda node_id: None
@@ -202,6 +205,14 @@ class PeerConnections:
             except HandshakeRefused as error:
                 self.log.warning("dropped a connection", peer=member.id, reason=str(error))
                 link.drop(link.connection, str(error))
+
+    def dial_out(self) -> None:
+        """Connect to all members if this node is one that they may be unable to dial, so that they can call it."""
+        me = self._known.get(self.node_id)
+        if me is not None and is_unreached(me):
+            for node_id in self._known:
+                if node_id != self.node_id:
+                    self.link(node_id).connect_soon()
 
     def recheck(self) -> None:
         """Close connections whose certificate is no longer valid, and start the renewals that are due."""
@@ -341,6 +352,8 @@ class PeerConnections:
                 pauses = delays(LAST_RETRY, LAST_RETRY, self._rng)
             except (OSError, TimeoutError, Unreachable) as error:
                 link.down_reason = str(error) or type(error).__name__
+                if link.peer in self._known and not isinstance(error, Unreachable):
+                    self.on_dial_failed(self._known[link.peer].address)
             finally:
                 self._attempted.discard(link)
             if not link.is_up:

@@ -91,6 +91,7 @@ class ClusterEvents:
         parts.groups.changed = self.membership.reshare
         parts.host.on_failure = on_failure
         parts.store.on_opened = self._announce_store
+        parts.peers.on_dial_failed = self.membership.dial_failed
         parts.ownership.emptied = self.membership.emptied
         parts.lease_watch.on_changed = self._lease_changed
         parts.lease_watch.waits_for = lambda: self.membership.waits_for_row
@@ -152,6 +153,7 @@ class ClusterEvents:
         parts.durable.view_changed()
         host.view_installed()
         parts.peers.install(view)
+        parts.peers.dial_out()
         lifecycle.watchers.view_changed(view)
         lifecycle.watched.view_changed(view)
         lifecycle.watch_backups.view_changed(view)

@@ -465,6 +465,7 @@ class Run:
         while True:
             await asyncio.sleep(REFRESH)
             self.parts.peers.recheck()
+            self.parts.peers.dial_out()
             try:
                 has_changed = self.options.trust.refresh()
             except Exception as error:  # keep the current keys, whatever is wrong with the file

@@ -31,6 +31,7 @@ from ringcast import (
     StoreError,
     Unreachable,
 )
+from ringcast.discovery.agreement.broken_paths import BrokenPaths
 from ringcast.runtime.durable.enqueue.outbox import EnqueuedOutbox
 from ringcast.runtime.durable.outbox.sender_rows import SenderRows
 from ringcast.runtime.durable.transactions.application_transaction import ApplicationTransaction
@@ -564,6 +565,11 @@ async def lock_expires(real: Method, *args: Any, **options: Any) -> AsyncIterato
         yield fence
     if record.is_loading:
         raise LockLost("planted")
+
+
+@bug("ready-but-silent", "asks broken_path", around(BrokenPaths, "choice"))
+def nobody_stands_by(real: Method, paths: BrokenPaths, now: float) -> None:
+    return None
 
 
 @bug("no-answer", "locks", around(Node, "lock"))
