@@ -28,7 +28,6 @@ from .member import FORMER, Identity, Member, MemberLost, MemberSuspected, View
 from .messages.agreement import Apply, Charter, Decided, Hello, Meet, Renew
 from .messages.claims import Claim, Status
 from .messages.effects import (
-    AddressFault,
     Changed,
     Dial,
     Effect,
@@ -440,7 +439,8 @@ class Participant:
                 effects.append(StandBy())
             if entry.state is Entry.UNREACHED:
                 what = f"this node takes part without hosting actors, and waits for {entry.reason(self.me)}"
-                effects.append(AddressFault(what, self.me.address))
+                first = entry.awaited(self.me)[0]
+                effects.append(Warn(what, first.id, first.address))
         return self._route(effects, now)
 
     def _publish(self, me: Member, now: float) -> list[Effect]:

@@ -11,8 +11,9 @@ The time begins anew when the state changes, when a report is missed, and while 
 crashes, or a partition that heals, never costs the reporting member its place. HOST_SILENT must last longer: SWIM
 usually removes such a host first, and a voter that hears both ends makes the better choice.
 
-Of two ends, the one with more broken paths goes, so that one bad machine does not push out all the others. Then one
-that hosts nothing, then the younger. Only one member is chosen at a time, because its removal may mend other paths.
+Of two ends, one without the cluster's secret goes, because it may be a limited node that lies. Then the one with more
+broken paths, so that one bad machine does not push out all the others. Then one that hosts nothing, then the younger.
+Only one member is chosen at a time, because its removal may mend other paths.
 
 The removal is an ordinary view change, which waits for the member's lease. `EntryCheck` then keeps the node out.
 """
@@ -89,9 +90,9 @@ class BrokenPaths:
             if path.evidence is Evidence.BOTH_HEARD:
                 candidates.append((path.source, path))
 
-        def blame(candidate: tuple[Member, BrokenPath]) -> tuple[int, bool, tuple[int, str]]:
+        def blame(candidate: tuple[Member, BrokenPath]) -> tuple[bool, int, bool, tuple[int, str]]:
             member, _ = candidate
-            return broken_count[member.id], not hosts_actors(member), member.seniority
+            return not member.has_secret, broken_count[member.id], not hosts_actors(member), member.seniority
 
         return max(candidates, key=blame, default=None)
 

@@ -128,18 +128,22 @@ class EntryCheck:
         """Return when `advance` must be called again at the latest."""
         return self._repeat_at
 
+    def awaited(self, me: Member) -> list[Member]:
+        """Return the members because of which the node is BLOCKED or UNREACHED."""
+        return self._undialled(me) if self.state is Entry.BLOCKED else self._not_dialled_by(me)
+
     def reason(self, me: Member) -> str:
         """Return what the node waits for, if it is BLOCKED or UNREACHED, with advice for the operator."""
+        names = format_members(self.awaited(me)[:_NAMED_MAX])
         if self.state is Entry.BLOCKED:
             return (
-                f"a connection from this node, {me.id}, to {format_members(self._undialled(me)[:_NAMED_MAX])}: it "
-                f"stands by until it reaches every member that hosts actors. Open that port for this node, or set "
-                f"advertise (RINGCAST_ADVERTISE) there to an address that it reaches. On an IPv6 network, let all "
-                f"nodes listen (RINGCAST_LISTEN) on [::]"
+                f"a connection from this node, {me.id}, to {names}: it stands by until it reaches every member that "
+                f"hosts actors. Open that port for this node, or set advertise (RINGCAST_ADVERTISE) there to an "
+                f"address that it reaches. On an IPv6 network, let all nodes listen (RINGCAST_LISTEN) on [::]"
             )
         return (
-            f"a connection from {format_members(self._not_dialled_by(me)[:_NAMED_MAX])} to this node, {me.id}: open "
-            f"its port, or set advertise (RINGCAST_ADVERTISE) to the host and port by which the others reach it"
+            f"a connection from {names} to this node, {me.id}: open its port, or set advertise "
+            f"(RINGCAST_ADVERTISE) to the host and port by which the others reach it"
         )
 
     def _pass(self) -> None:

@@ -130,6 +130,16 @@ async def test_a_member_that_only_dials_out_is_admitted_and_named(make: Make, lo
     async with running(make(listen=seed, discovery=[])), running(node):
         entry = await warned(logs, "cannot be reached at the address that it advertises")
         assert (entry["address"], node.id in entry["event"]) == (wrong, True)
+        assert [member.hosts_by_value or bool(member.hosts) for member in node.members] == [True, False]
+
+
+@pytest.mark.slow
+async def test_a_newcomer_stands_by_if_the_two_meet_only_at_an_address_that_neither_advertises(make: Make) -> None:
+    seed, first_wrong, second_wrong = free_addresses(3)
+    first = make(listen=seed, advertise=first_wrong, discovery=[])
+    second = make(listen="127.0.0.1:0", advertise=second_wrong, discovery=[Seeds([seed])])
+    async with running(first), running(second):
+        assert (first.ready, len(first.members), second.ready) == (True, 1, False)
 
 
 async def test_a_seed_of_the_other_family_is_named(make: Make, logs: Sequence[EventDict]) -> None:
