@@ -7,6 +7,7 @@ and writes only the fields that it knew.
 from __future__ import annotations
 
 import importlib
+import re
 import subprocess
 import sys
 import tempfile
@@ -32,9 +33,19 @@ def released_agreement() -> Any:
         return None
     with tempfile.TemporaryDirectory() as folder:
         subprocess.run(["tar", "x", "-C", folder], input=archive.stdout, check=True)
+        _use_todays_names(Path(folder))
         package = sys.modules[_PACKAGE] = types.ModuleType(_PACKAGE)
         package.__path__ = [folder]
         return importlib.import_module(f"{_PACKAGE}.agreement").Agreement
+
+
+def _use_todays_names(folder: Path) -> None:
+    """Write "generation" for the release's "lineage", as today's messages and rows do. Only `View` keeps that name."""
+    for file in list(folder.glob("*.py")):
+        source = file.read_text("utf-8").replace("lineage", "generation")
+        file.unlink()
+        source = re.sub(r"\b(view|mine|left|decided)\.generation\b", r"\1.lineage", source)
+        file.with_name(file.name.replace("lineage", "generation")).write_text(source, "utf-8")
 
 
 def as_released(row: Row | None) -> Row | None:
