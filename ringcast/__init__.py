@@ -95,7 +95,7 @@ if TYPE_CHECKING:
     from .discovery.sources.dns import Dns
     from .discovery.sources.multicast import Zeroconf
     from .discovery.sources.source import Seeds
-    from .runtime.activation.context.middleware import Call, Proceed
+    from .runtime.activation.middleware import Call, Proceed
     from .runtime.clients.blocking import BlockingClient, connect
     from .runtime.clients.client import Client
     from .runtime.codec.constructors import trust_clients
@@ -118,8 +118,8 @@ _LATER = {
     "Dns": ".discovery.sources.dns",
     "Zeroconf": ".discovery.sources.multicast",
     "Seeds": ".discovery.sources.source",
-    "Call": ".runtime.activation.context.middleware",
-    "Proceed": ".runtime.activation.context.middleware",
+    "Call": ".runtime.activation.middleware",
+    "Proceed": ".runtime.activation.middleware",
     "BlockingClient": ".runtime.clients.blocking",
     "connect": ".runtime.clients.blocking",
     "Client": ".runtime.clients.client",

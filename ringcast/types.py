@@ -25,7 +25,7 @@ from .actors.topics import WhenFull
 from .actors.transaction_sources import AsyncpgPool, PsycopgPool, Session
 from .discovery.profile import Profile
 from .discovery.sources.source import Announcement, Source
-from .runtime.activation.context.middleware import Middleware
+from .runtime.activation.middleware import Middleware
 from .runtime.durable.workflows.handles.listing import FoundRun
 from .runtime.flow.dead_letters import DeadLetters
 from .runtime.tasks.api import Items, MapKeywords

@@ -1,4 +1,26 @@
 """The actors that run on this node: their classes, mailboxes and turns.
 
-Read in this order: `envelope`, `mailbox`, `cell`, `runner`, `outcomes`, `host`, `kinds`, `ownership`, `lease`.
+An *activation* is one instance of an actor in memory, as in Orleans. It lives in a *cell*, together with its mailbox.
+The *host* has all cells of a node. A *turn* is the handling of one message. A *keyed* actor is activated on demand, on
+the node that owns its key; a *spawned* actor is started by a parent, and restarted by its supervisor. The variable
+`kind` always holds a `HostedClass`: the node's record of one actor class.
+
+Each layer imports only those below it, and a contract in pyproject.toml keeps it so. The exceptions are annotations:
+the parts of a cell or a host are handed their owner, and name its type.
+
+* `host` creates and removes cells, and admits messages to them.
+* `eviction` ends activations that are idle, that move, or whose node leaves or is lost. `host_services` has what a
+  client shares with a host.
+* `cell` starts turns, `draining` works through a mailbox, and `cell_state` has what they work on.
+* `interfaces` and `tracer` are the protocols through which this package calls the layers above it.
+* `context` is what the application's code sees: `Context`, timers, explicit turns and conditions. `middleware` wraps
+  its handlers.
+* `lifecycle` starts and ends one activation. `overload` refuses calls that would be late.
+* `turns` calls handlers, and deals with side turns, streams, errors and cancellation.
+* `tasks` has the pooled tasks in which turns run, and tracks the tasks that handlers start.
+* `messages` has envelopes, the mailbox and idempotency keys.
+* `placement` knows which node owns an actor, and whether this node may run it now.
+* `wall_clock` notices when the machine's clock jumps.
+
+docs/internals/journey.md follows one message through them.
 """

@@ -1,9 +1,13 @@
-"""The host creates and removes the activations of one node.
+"""The host creates and removes the activations of one node, and admits messages to their mailboxes.
 
 It removes a cell when the actor is idle, ends or belongs to another node, and redelivers the messages left in its
-mailbox. The owner of a keyed actor is a pure function of the view; see `kinds`.
+mailbox. To *retire* an activation is to ask it to end; to *remove* it is to unregister its cell afterwards.
 
-Views come from `discovery`, messages from `links` and `routing`. Spawned actors are managed by `supervision`.
+Views come from `discovery`, and messages from `links` and `routing`. Spawned actors are managed by `supervision`, which
+the host knows as `lifecycle`.
+
+Work on many cells is written as a `Job`: a generator that yields the estimated cost of what it has done, so that it can
+be paused between slices and does not block the event loop.
 """
 
 from __future__ import annotations
@@ -13,33 +17,24 @@ import contextlib
 import math
 import random
 import zlib
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
-from ringcast.errors import (
-    MAYBE_EXECUTED,
-    NOT_SENT,
-    ActorStopped,
-    CallError,
-    NodeStopped,
-    RingcastError,
-    StoreError,
-    Unreachable,
-)
+from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, ActorStopped, CallError, RingcastError, StoreError, Unreachable
 
 from ...actors.ref import ActorRef, display, is_spawned
 from ...actors.turn import Turn, current_turn
 from ..codec.codec import Codec
 from ..flow.dead_letters import DeadLetters
 from ..flow.scheduler import Throttle
-from ..flow.slices import CHECK, SHORT, TASK, UPDATE, Job, consume, run_to_end
-from .cell import INLINE_WINDOW, Cell
+from ..flow.slices import CHECK, SHORT, TASK, UPDATE, Job, consume
+from .cell import Cell
 from .eviction.idle_sweep import IdleSweep
-from .eviction.lingering import LingeringActors, side_work
+from .eviction.leaving import NodeDrain
+from .eviction.lingering import LingeringActors
 from .host_services import HostServices
 from .lifecycle.ending import is_final
 from .messages.call_errors import stopped
@@ -52,30 +47,18 @@ from .placement.hosted_classes import HostedClass, HostedClasses
 from .placement.ownership import PartitionOwnership
 from .tasks.runner import RunnerPool
 from .tracer import NO_SPAN, TracedStep
-from .turns.call_cycles import enter
+from .turns.call_cycles import handle_cycle
 from .turns.handlers import Invoke, call_handler
-from .turns.streams import QUIET, StreamWindow, warn_of_feeds
+from .turns.streams import StreamWindow
 from .wall_clock import WallClock
 
 if TYPE_CHECKING:
     from .interfaces import LifecyclePort, RouterPort, SharedPort
     from .placement.lease import LeaseWatch
 
-T = TypeVar("T")
+INLINE_WINDOW = 0.004
+"""Seconds per loop iteration during which local calls may start their turns inline."""
 
-DRAIN_POLL_INTERVAL = 0.02
-"""Seconds between checks on actors that must empty their mailboxes before the node leaves."""
-DRAIN_FEW = 50
-"""Up to this many remaining cells are checked again after each one that ends."""
-DRAIN_CHECKS_PER_SECOND = 100_000
-"""Maximum cells checked per second while the node waits for them to end."""
-REVIVALS_MAX = 5
-"""How often the last node activates one actor while it leaves, before it refuses asks from outside any turn."""
-QUEUES_FOR, REFILLS_MAX = 2.0, 10
-"""While the last node leaves, a busy actor takes asks from outside any turn for so many seconds. It takes so many of
-them in any case, during the first half of the drain."""
-LAST_TURNS = 2.0
-"""Seconds at the end of a drain in which feeds hold no actor, so that its last turn is not cut off with them."""
 STOPS_PER_ITERATION = 10
 """Maximum calls of `stop` that begin in one loop iteration."""
 
@@ -92,152 +75,94 @@ class Host(HostServices):
         dead: DeadLetters,
         lease_watch: LeaseWatch,
     ) -> None:
-        """Create an empty host. The node later sets the attributes that are only annotated here."""
         super().__init__(node_id, kinds, codec, dead)
         self.router = router
-        self.wall_clock = WallClock(self.log)
-        self.gate = lease_watch.gate
-        self.ownership: PartitionOwnership
         self.lease_watch = lease_watch
+        self.gate = lease_watch.gate
+        """Has the time until which the node's lease lets it run turns."""
+        self.wall_clock = WallClock(self.log)
+        self.rng = random.Random(zlib.crc32(node_id.encode()))
+        """Draws the jitter of restarts and retries."""
+
+        # The node sets these before the first message.
+        self.ownership: PartitionOwnership
         self.lifecycle: LifecyclePort
         self.shared: SharedPort
         self.durable_cell: Callable[[Host, HostedClass, Any], Cell]
         """Creates the cell of a durable actor."""
         self.forward: Callable[[HostedClass, Any, Envelope, int], None]
-        """Sends a message on to the node that owns its actor."""
-        self.rng = random.Random(zlib.crc32(node_id.encode()))
-        """Draws the jitter of restarts and retries."""
+        """Sends a message on to the node that owns its actor. The last argument is the number of hops so far."""
         self.move_seconds = math.inf
         """Seconds that a turn may keep running after its actor was assigned to another node."""
-        self.runners = RunnerPool()
-        self.turn_queue = TurnQueue(self.runners)
         self.invoke: Invoke = call_handler
         """Returns the coroutine of a turn: its handler, inside the node's carried variables and middleware."""
-        self.refuse_if_store_is_late: Callable[[Cell, Envelope], bool] | None = None
-        """Set while the store is overloaded. Fails an ask that would be saved too late, and says whether it has."""
-        self.stops = Throttle(STOPS_PER_ITERATION)
-        self.inline_until = 0.0
-        self._window_open = False
         self.on_stream: Callable[[Sink, int, float], None] = lambda sink, number, limit: None
         """Called when a stream begins, with the seconds that its reader has for each item."""
+
+        # Running turns.
+        self.runners = RunnerPool()
+        self.turn_queue = TurnQueue(self.runners)
+        self.refuse_if_store_is_late: Callable[[Cell, Envelope], bool] | None = None
+        """Set while the store is overloaded. Fails an ask that would be saved too late, and says whether it has."""
+        self.inline_until = 0.0
+        """The monotonic time until which local calls may start their turns inline; see `open_window`."""
+        self._window_open = False
         self.outflows: dict[Sink, dict[int, StreamWindow]] = {}
         """The open streams by reader and call number."""
-        self.activations = 0
-        self.epochs = 0
-        """The number of fencing tokens issued."""
-        self.restarts = 0
-        self._retired = asyncio.Event()
-        self._retirements: dict[Cell, asyncio.Event] = {}
+
+        # Ending activations.
+        self.stops = Throttle(STOPS_PER_ITERATION)
         self.lingering = LingeringActors(self)
-        self._idle_sweep = IdleSweep(self)
-        self._is_drained = self._has_ended_feeds = False
-        self._revivals: Counter[tuple[HostedClass, Any]] = Counter()
-        """The activations of each keyed actor since the node began to leave."""
-        self._refills: Counter[tuple[HostedClass, Any]] = Counter()
-        """The asks from outside any turn to each actor since then."""
-        self._overfilled: set[tuple[HostedClass, Any]] = set()
-        self._queues_until = self._refills_until = math.inf
         self.spawned_while_fencing: list[Cell] | None = None
         """The actors that were spawned since `fence_activations` began; None at other times."""
+        self._idle_sweep = IdleSweep(self)
+        self._drain = NodeDrain(self)
+        self._retirements: dict[Cell, asyncio.Event] = {}
+        """The events that callers of `wait_until_retired` await."""
 
-    # ---- the view --------------------------------------------------------------------------------
+        # Counters since the node began.
+        self.activations = 0
+        self.restarts = 0
+        self.epochs = 0
+        """The number of fencing tokens issued."""
 
-    def ref_to(self, cell: Cell) -> ActorRef:
-        """Return the ref of an activation of this node."""
-        return self.kinds.ref_by_name(cell.kind.name, cell.key, None if cell.spawn_state is None else self.node_id)
-
-    def release_moved(self) -> None:
-        """Retire the keyed actors that the current view assigns to other nodes, except those that linger.
-
-        An actor keeps running until its slice comes. That is safe because it is still counted, so the next owner waits.
-        It is retired even if a later view returns it, because its partition must drain before it opens again.
-        """
-        kinds = [kind for kind in self.kinds.by_name.values() if kind.cells and not self.ownership.stays(kind)]
-        owners = {kind: self.kinds.owners(kind) for kind in kinds}
-        waited_for = list(self.ownership.paused) if kinds else []
-        cells = chain(waited_for, *(kind.pages.walk() for kind in kinds))
-
-        def has_moved(cell: Cell) -> bool:
-            if cell.spawn_state is not None or cell.kind not in owners:
-                return False
-            stays = self.ownership.belongs_here(cell, owners[cell.kind]) or self.lingering.keeps(cell)
-            return not stays and not cell.life.is_ending
-
-        def release() -> Job:
-            slow: list[Cell] = []
-            yield from self.retire_each(cells, "moved", has_moved, slow)
-            me = self.kinds.members.get(self.node_id)
-            if slow and not (me is not None and me.leaving):  # on a leaving node `drain` enforces the timeout
-                self.loop.call_later(self.move_seconds, self.run_in_slices, self._cancel_overdue(slow))
-
-        self.run_in_slices(release())
-
-    def release_spawned(self) -> None:
-        """Move spawned actors to other nodes: this node's credential has ended, so it will soon be unreachable."""
-
-        def must_move(cell: Cell) -> bool:
-            goes_on = (
-                cell.spawn_state is not None
-                and cell.spawn_state.outlives_its_node
-                and not cell.life.is_ending_permanently
-            )
-            return goes_on and not self.lifecycle.stops_with_its_parent(cell)
-
-        self.run_in_slices(self.retire_each(self.walk(), "leaving", must_move))
-
-    def _cancel_overdue(self, cells: list[Cell]) -> Job:
-        """Cancel the turns of moving activations that did not finish within `move_seconds`."""
-        for cell in consume(cells):
-            if cell.is_registered:
-                self.cancel_overdue_turns(cell)
-                yield TASK
-            yield CHECK
-
-    def cancel_overdue_turns(self, cell: Cell) -> None:
-        """Cancel the turns of an activation that must end. Its children and `on_stop` have time limits of their own."""
-        if not cell.life.is_deactivating:
-            cell.cancel_turns()
-
-    # ---- activating and delivering ----------------------------------------------------------------
+    # ---- activating and delivering ---------------------------------------------------------------
 
     def activate(self, kind: HostedClass, key: Any) -> Cell:
-        """Create the cell of a keyed actor that this node owns.
+        """Create the cell of a keyed actor that this node owns. The actor is instantiated for its first message.
 
         Raises:
-            ActorStopped: If the key names a spawned actor, which has ended.
+            ActorStopped: If the key names a spawned actor. Since that has no cell, it has ended.
             Unreachable: If this process cannot instantiate the class.
         """
         if type(key) is not str and type(key) is not int and is_spawned(key):
-            raise ActorStopped(
-                f"{display(kind.name, key)} has ended; spawn it again",
-                certainty=NOT_SENT,
-                actor=display(kind.name, key),
-                node=self.node_id,
-            )
+            actor = display(kind.name, key)
+            raise ActorStopped(f"{actor} has ended; spawn it again", certainty=NOT_SENT, actor=actor, node=self.node_id)
         if not kind.is_here or kind.actor.required:
-            raise Unreachable(
-                f"{display(kind.name, key)} cannot be activated: node {self.node_id} has not imported its class, or "
-                f"its constructor needs arguments there",
-                certainty=NOT_SENT,
-                actor=display(kind.name, key),
-                node=self.node_id,
+            actor = display(kind.name, key)
+            what = (
+                f"{actor} cannot be activated: node {self.node_id} has not imported its class, or its constructor "
+                f"needs arguments there"
             )
+            raise Unreachable(what, certainty=NOT_SENT, actor=actor, node=self.node_id)
+
         idle_after = kind.actor.options.idle_after
         if idle_after is not None and idle_after < self._idle_sweep.shortest_timeout:
             self._idle_sweep.reschedule(idle_after)
         if self.is_leaving:
-            self._revivals[kind, key] += 1
+            self._drain.count_revival(kind, key)
         return self.make_cell(kind, key)
 
     def make_cell(self, kind: HostedClass, key: Any) -> Cell:
-        """Create and register the cell of an actor whose class is imported."""
-        cell = kind.cells[key] = self.durable_cell(self, kind, key) if kind.is_durable else Cell(self, kind, key)
+        """Create and register the cell of a keyed or spawned actor whose class is imported."""
+        cell = self.durable_cell(self, kind, key) if kind.is_durable else Cell(self, kind, key)
+        kind.cells[key] = cell
         cell.page = kind.pages.add(cell)
         self.activations += 1
         return cell
 
     def open_window(self, now: float) -> bool:
-        """Open this loop iteration's window for inline turns; return False if it was already used.
+        """Allow inline turns for `INLINE_WINDOW` seconds. Return False if this loop iteration has had its window.
 
         Without the limit, a caller whose turns all finish inline would never yield to the loop.
         """
@@ -276,107 +201,103 @@ class Host(HostServices):
         """
         if envelope.trace is not None and self.tracer is not None and envelope.cause is None:
             envelope.cause = self.tracer.cause_in(envelope.message, envelope.trace)
+
+        # An ask may be dealt with before the mailbox. Each of these checks returns True if it has taken the ask. Every
+        # message comes here, so most of them are called only behind a cheap test.
         if envelope.sink is not None and (
-            (enter(cell, envelope) if envelope.chain else self.is_leaving and self._refuse_insistent(cell, envelope))
+            (
+                handle_cycle(cell, envelope)  # a turn waits for it
+                if envelope.chain
+                else self.is_leaving and self._drain.refuse_if_insistent(cell, envelope)
+            )
+            # It repeats an earlier call.
             or apply_key(cell, envelope, once, self.codec)
+            # It cancels a workflow's run, which must not wait for a long turn.
             or (envelope.message.options.resumable and cell.overtakes_mailbox(envelope))
-            or (cell.backlog is not None and cell.backlog.turns_away(cell, envelope, monotonic()))
-            or (self.turn_queue.line is not None and self.turn_queue.turns_away(cell, envelope))
+            # It would be late, because the actor, the event loop or the store is overloaded.
+            or (cell.backlog is not None and cell.backlog.refuse_if_late(cell, envelope, monotonic()))
+            or (self.turn_queue.line is not None and self.turn_queue.refuse_if_late(cell, envelope))
             or (self.refuse_if_store_is_late is not None and self.refuse_if_store_is_late(cell, envelope))
+            # It asks a supervisor for a child's ref, while the supervisor waits for a child.
             or (cell.children is not None and self.lifecycle.answer_lookup(cell, envelope))
         ):
-            if granter is not None:
+            if granter is not None:  # it takes no room, so its credit goes back at once
                 granter.grant(envelope.message, cell.key, 1)
-        elif (
-            granter is None
-            and may_wait
-            and (queue := cell.queue) is not None
-            and (cell.parked or len(queue) >= cell.kind.bound)
-        ):
-            return cell.park(envelope, accepted)
-        else:
-            cell.put(envelope, granter)
+            return None
+
+        # A local message waits outside a full mailbox, and also behind others that do.
+        if granter is None and may_wait:
+            queue = cell.queue
+            if queue is not None and (cell.parked or len(queue) >= cell.kind.bound):
+                return cell.park(envelope, accepted)
+        cell.put(envelope, granter)
         return None
 
-    def _refuse_insistent(self, cell: Cell, envelope: Envelope) -> bool:
-        """Refuse an ask that keeps the last node from leaving, by reviving or refilling an actor; return whether so."""
-        is_busy = (cell.queue or cell.current) and not cell.life.is_ending
-        is_refilled, actor, now = False, (cell.kind, cell.key), monotonic()
-        if not cell.kind.traits.leaves_last and current_turn.get() is None:
-            self._refills[actor] += 1
-            has_had_enough = self._refills[actor] > REFILLS_MAX or now > self._refills_until
-            if is_busy and has_had_enough and now > self._queues_until:
-                self._overfilled.add(actor)  # for good, or the last of its callers would go on alone
-            is_refilled = actor in self._overfilled
-        is_revived = self._revivals[actor] > REVIVALS_MAX
-        if (
-            not (is_revived or is_refilled)
-            or isinstance(envelope.sink, DeliveryAttempt)
-            or self.lifecycle.has_successors()
-        ):
-            return False
-        self.refuse(envelope, cell.key, self._not_begun(cell.name, envelope))
-        return True
-
-    async def wait_until_hosted(self, kind: HostedClass) -> None:
-        """Wait until a member hosts a newly imported class, or none is going to; see `HostedClasses.is_coming`."""
-        end = monotonic() + self.router.ask_timeout
-        while self.kinds.is_about_to_host(kind) and (left := end - monotonic()) > 0:
-            await self.wait_for_view(left)
-
-    def owns(self, task: asyncio.Task[Any]) -> bool:
-        """Return whether a task is one of this node's runners or background tasks."""
-        return task in self.runners.tasks or task in self._background
-
     def cancel(self, kind: HostedClass, key: Any, sink: Sink, number: int, expired: bool) -> bool:
-        """Cancel a call that is here; return whether it was found."""
+        """Cancel a call to an actor of this node, and return whether it was found. If it `expired`, fail its caller."""
         cell = kind.cells.get(key)
         return cell is not None and cell.cancel_call(sink, number, expired)
 
+    async def wait_until_hosted(self, kind: HostedClass) -> None:
+        """Wait for the view in which this node hosts a class that it has just imported, for at most one ask timeout."""
+        deadline = monotonic() + self.router.ask_timeout
+        while self.kinds.is_about_to_host(kind):
+            seconds_left = deadline - monotonic()
+            if seconds_left <= 0:
+                return
+            await self.wait_for_view(seconds_left)
+
+    # ---- streams, each identified by its reader's sink and its call number -----------------------
+
+    def stream_window(self, sink: Sink, number: int) -> StreamWindow | None:
+        """Return the flow control window of a stream, if it is open."""
+        return self.outflows.get(sink, {}).get(number)
+
     def pull(self, sink: Sink, number: int, count: int) -> None:
-        """Give a stream's handler room for more items."""
-        outflow = self.outflows.get(sink, {}).get(number)
-        if outflow is not None:
-            outflow.pull(count)
+        """Give a stream's handler room for `count` more items."""
+        window = self.stream_window(sink, number)
+        if window is not None:
+            window.pull(count)
 
     def stop_stream(self, sink: Sink, number: int) -> None:
         """Cancel a stream whose reader has already been notified of its end."""
-        outflow = self.outflows.get(sink, {}).get(number)
-        if outflow is not None:
-            outflow.cell.cancel_call(sink, number, expired=False)
+        window = self.stream_window(sink, number)
+        if window is not None:
+            window.cell.cancel_call(sink, number, expired=False)
 
     def break_stream(self, sink: Sink, number: int) -> None:
         """Make a stream fail instead of continuing, because one of its items was dropped."""
-        if (outflow := self.outflows.get(sink, {}).get(number)) is not None:
-            outflow.has_gap = True
-            outflow.pull(1)  # the reader makes no room for items that it never gets
+        window = self.stream_window(sink, number)
+        if window is not None:
+            window.has_gap = True
+            window.pull(1)  # wakes the handler: the reader makes no room for items that it never gets
 
     def close_streams(self, sink: Sink) -> None:
         """End the streams of a reader whose link has ended."""
+        numbers = list(self.outflows.get(sink, ()))
+        self.run_in_slices(self._stop_streams(sink, numbers))
 
-        def close(numbers: list[int]) -> Job:
-            for number in numbers:
-                self.stop_stream(sink, number)
-                yield TASK
+    def _stop_streams(self, sink: Sink, numbers: list[int]) -> Job:
+        for number in numbers:
+            self.stop_stream(sink, number)
+            yield TASK
 
-        self.run_in_slices(close(list(self.outflows.get(sink, ()))))
-
-    # ---- failure and shutdown --------------------------------------------------------------------
+    # ---- what cells report -----------------------------------------------------------------------
 
     def started(self, cell: Cell) -> None:
-        """Report that a spawned actor has started. A supervisor is reported later, once its children have."""
+        """Renew the subscriptions of a spawned actor that has started, and tell its supervisor."""
         if cell.spawn_state is None:
             return
         for terms in cell.spawn_state.subscriptions:
             self.shared.open("subscriptions", cell).resume(terms)
-        if not cell.kind.supervises:
+        if not cell.kind.supervises:  # a supervisor is reported later, once its children have started
             self.lifecycle.started(cell)
 
     def start_failed(self, cell: Cell, error: BaseException) -> Callable[[Envelope], RingcastError]:
-        """Log that an actor could not start, fail the waiting calls, and fail its life.
+        """Log that an actor could not start, fail the waiting calls, and mark the actor as failed.
 
         Returns:
-            A function that builds the error for one message.
+            A function that builds the same error for a message that is not in the mailbox.
         """
         self.log.error("actor could not be started", actor=cell.name, exc_info=error)
 
@@ -394,24 +315,111 @@ class Host(HostServices):
         return refusal
 
     def failed(self, cell: Cell, error: BaseException, envelope: Envelope) -> None:
-        """Log that a turn failed its actor. The cell recovers after the turn."""
-        trace = self.router.trace_of(Turn(cell, cell.turn, envelope)).partition(" ")[0]
+        """Log that the turn of `envelope` has failed its actor, and mark it so. The cell recovers after the turn."""
+        trace = self._trace_name(Turn(cell, cell.turn, envelope))
         self.log.error("actor failed", actor=cell.name, trace=trace, method=envelope.message.name, exc_info=error)
         if self.tracer is not None:
             self.tracer.failed(cell, envelope.cause)
         cell.life.fail(error)
 
+    def dead_letter(self, cell: Mailbox, envelope: Envelope, reason: str) -> None:
+        """Record a told message that was not handled. A call of `on_terminated` is delivered again instead."""
+        is_repeated = self.lifecycle.is_notice(envelope) and self.lifecycle.repeat_notice(cell, envelope)
+        if not is_repeated:
+            self.dead.record(envelope.message, cell.key, reason)
+
+    def report_aborted(self, cell: Cell, envelope: Envelope, why: str) -> None:
+        """Report that the runtime has cancelled a running call: to its caller, or as a dead letter for a tell."""
+        if cell.life.is_fenced:
+            return  # `fence_activations` has reported it
+        if envelope.sink is not None:
+            envelope.sink.fail(envelope.number, self.aborted_error(cell, envelope, why))
+        elif envelope.message is not cell.kind.hooks["on_start"]:  # nobody has sent that one
+            advice = "; a move waits for a handler with @handler(timeout=…)" if cell.life.reason == "moved" else ""
+            self.dead_letter(cell, envelope, f"it had begun, and {why}{advice}")
+
+    def aborted_error(self, cell: Cell, envelope: Envelope, why: str) -> CallError:
+        """Return the error for a caller whose call was aborted, and so may or may not have had its effect."""
+        what = f"{cell.name}.{envelope.message.name} {why}; ask again if it may run twice"
+        return cell.error(Unreachable, envelope.message, what, MAYBE_EXECUTED)
+
+    # ---- moving actors to other nodes ------------------------------------------------------------
+
+    def release_moved(self) -> None:
+        """Retire the keyed actors that the current view assigns to other nodes, except those with long work.
+
+        This runs in slices, and an actor keeps running until its slice comes. That is safe because it is still counted
+        in its partition, so the next owner waits. It is retired even if a later view returns it, because its partition
+        must drain before it opens again.
+        """
+        kinds = [kind for kind in self.kinds.by_name.values() if kind.cells and not self.ownership.stays(kind)]
+        owners = {kind: self.kinds.owners(kind) for kind in kinds}
+        # Paused cells come first, because callers are waiting for them.
+        paused = list(self.ownership.paused) if kinds else []
+        cells = chain(paused, *(kind.pages.walk() for kind in kinds))
+        self.run_in_slices(self._retire_moved(cells, owners))
+
+    def _retire_moved(self, cells: Iterable[Cell], owners: dict[HostedClass, tuple[str, ...]]) -> Job:
+        """Retire those of the cells whose partitions have other `owners`, and limit the time that they may take."""
+
+        def has_moved(cell: Cell) -> bool:
+            if cell.spawn_state is not None or cell.kind not in owners:
+                return False
+            stays = self.ownership.belongs_here(cell, owners[cell.kind]) or self.lingering.keeps(cell)
+            return not stays and not cell.life.is_ending
+
+        still_running: list[Cell] = []
+        yield from self.retire_each(cells, "moved", has_moved, still_running)
+        me = self.kinds.members.get(self.node_id)
+        is_leaving = me is not None and me.leaving
+        if still_running and not is_leaving:  # on a leaving node, `drain` enforces the timeout
+            self.loop.call_later(self.move_seconds, self.run_in_slices, self._cancel_overdue(still_running))
+
+    def _cancel_overdue(self, cells: list[Cell]) -> Job:
+        """Cancel the turns of moving activations that did not finish within `move_seconds`."""
+        for cell in consume(cells):
+            if cell.is_registered:
+                self.cancel_overdue_turns(cell)
+                yield TASK
+            yield CHECK
+
+    def cancel_overdue_turns(self, cell: Cell) -> None:
+        """Cancel the turns of an activation that must end. Its children and `on_stop` have time limits of their own."""
+        if not cell.life.is_deactivating:
+            cell.cancel_turns()
+
+    def release_spawned(self) -> None:
+        """Move spawned actors to other nodes: this node's credential has ended, so it will soon be unreachable."""
+
+        def must_move(cell: Cell) -> bool:
+            if cell.spawn_state is None or not cell.spawn_state.outlives_its_node:
+                return False
+            return not cell.life.is_ending_permanently and not self.lifecycle.stops_with_its_parent(cell)
+
+        self.run_in_slices(self.retire_each(self.walk(), "leaving", must_move))
+
+    async def drain(self, seconds: float) -> None:
+        """Retire all activations because the node leaves. Wait up to `seconds`, and then cancel the remaining turns."""
+        await self._drain.run(seconds)
+
+    @property
+    def serves_feeds(self) -> bool:
+        """Whether the node leaves, and an actor with a stream that may be quiet for ever still stays and answers."""
+        return self.is_leaving and not self._drain.has_ended_feeds
+
+    # ---- retiring and removing -------------------------------------------------------------------
+
     def retire_each(
         self, cells: Iterable[Cell], reason: str, is_due: Callable[[Cell], bool], slow: list[Cell] | None = None
     ) -> Job:
-        """Retire the cells for which `is_due` holds. Add those that end only later to `slow`."""
+        """Retire the cells for which `is_due` holds, in slices. Add those that cannot end at once to `slow`."""
         cost = 0
         for cell in cells:
             cost += CHECK
             if cell.is_registered and is_due(cell):
                 cost += UPDATE * (1 + cell.waiting)
                 self.retire_now(cell, reason)
-                if cell.is_registered:
+                if cell.is_registered:  # it ends later, in its own task
                     cost += TASK
                     if slow is not None:
                         slow.append(cell)
@@ -421,7 +429,7 @@ class Host(HostServices):
         yield cost
 
     def retire_now(self, cell: Cell, reason: str) -> None:
-        """Retire an activation, synchronously if nothing is running and nothing must be awaited."""
+        """Retire an activation. If nothing is running and nothing must be awaited, remove it at once, with no task."""
         if cell.task is None and not (cell.side or cell.spawn_state or cell.children) and cell.can_end_at_once:
             cell.life.cut(reason)
             cell.cancel_timers()
@@ -431,160 +439,99 @@ class Host(HostServices):
             cell.retire(reason)
 
     def remove(self, cell: Cell, reason: str) -> None:
-        """Unregister a cell, and redeliver or fail the messages left in its mailbox."""
-        cells = cell.kind.cells
-        if cells.get(cell.key) is cell:
-            del cells[cell.key]
-            cell.kind.pages.remove(cell, cell.page)
-            cell.kind.ended_turns += (cell.number or 1) - 1
+        """Unregister a cell, redeliver or fail the messages left in its mailbox, and release its partition."""
+        kind = cell.kind
+        if kind.cells.get(cell.key) is cell:
+            del kind.cells[cell.key]
+            kind.pages.remove(cell, cell.page)
+            kind.ended_turns += (cell.number or 1) - 1  # the first turn, if there was any, was the start
         cell.flush_credit()
-        self._pass_on(cell, reason)
+        self._pass_on_messages(cell, reason)
         self.lifecycle.removed(cell, reason)
         self.ownership.leave(cell)
         self.lingering.removed(cell)
         self.signal_retired(cell)
 
-    def _pass_on(self, cell: Cell, reason: str) -> None:
-        """Fail or redeliver the messages of a removed cell. Redelivery takes one step, or later ones would overtake."""
+    def _pass_on_messages(self, cell: Cell, reason: str) -> None:
+        """Fail or redeliver the messages of a removed cell. This is not sliced, or later messages would overtake."""
         if is_final(cell, reason):
             cell.refuse_waiting(partial(stopped, cell))
             return
         for envelope in cell.take_waiting():
-            if self.lifecycle.is_notice(envelope):
+            sink = envelope.sink
+            if self.lifecycle.is_notice(envelope):  # a call of `on_terminated` moves with its watch
                 self.lifecycle.repeat_notice(cell, envelope)
-            elif isinstance(sink := envelope.sink, DeliveryAttempt):  # its sender repeats it, in order
-                sink.fail(envelope.number, self.lost(cell, envelope, "was not begun before its activation ended"))
+            elif isinstance(sink, DeliveryAttempt):  # its sender's outbox repeats it, in order
+                why = "was not begun before its activation ended"
+                sink.fail(envelope.number, self.aborted_error(cell, envelope, why))
             elif cell.spawn_state is None:
                 self.redeliver(cell.kind, cell.key, envelope)
             else:
                 self.lifecycle.seek(cell, envelope)
 
     def redeliver(self, kind: HostedClass, key: Any, envelope: Envelope) -> None:
-        """Deliver a message of a removed cell to a new activation, here or on the new owner."""
+        """Deliver a message of a keyed actor's removed cell to a new activation, here or on the new owner."""
         try:
-            if self.kinds.owner(kind, key, None) == self.node_id and self.router.stopped is None:
-                if self._is_drained and not self.kinds.pins.is_mine((kind.name, key)):
-                    raise self._not_begun(display(kind.name, key), envelope)
-                self.admit(kind.cells.get(key) or self.activate(kind, key), envelope, may_wait=False)
-            else:
+            if self.kinds.owner(kind, key, None) != self.node_id or self.router.stopped is not None:
                 self.forward(kind, key, envelope, 0)
+                return
+            # After the drain this node starts no actor. A key that is pinned here counts as this node's only until its
+            # pin is released, so its messages wait in a paused cell, and are then forwarded.
+            if self._drain.is_over and not self.kinds.pins.is_mine((kind.name, key)):
+                raise self._drain.not_begun(display(kind.name, key), envelope)
+            cell = kind.cells.get(key) or self.activate(kind, key)
+            self.admit(cell, envelope, may_wait=False)
         except CallError as error:
             self.refuse(envelope, key, error)
         except Exception as error:  # one bad message must not block later ones, or the handover
-            actor, method = display(kind.name, key), envelope.message.name
+            actor = display(kind.name, key)
+            method = envelope.message.name
             self.log.exception("a message could not be handed over", actor=actor)
             reason = f"{actor}.{method} was lost when the actor moved: {error!r:.1000}"
             self.refuse(envelope, key, CallError(reason, actor=actor, method=method))
 
-    def _not_begun(self, actor: str, envelope: Envelope) -> NodeStopped:
-        """Return the error for a message that no remaining node can take."""
-        method = envelope.message.name
-        what = f"{actor}.{method} was not begun: node {self.node_id} leaves, and no other can run it"
-        what += "; let callers finish before the node leaves"
-        return NodeStopped(what, certainty=NOT_SENT, actor=actor, method=method, node=self.node_id)
-
-    @property
-    def serves_feeds(self) -> bool:
-        """Whether the node leaves, and an actor with a stream that may be quiet for ever still stays and answers."""
-        return self.is_leaving and not self._has_ended_feeds
-
-    async def drain(self, seconds: float) -> None:
-        """Retire all activations and wait up to `seconds` for them, then cancel the remaining turns."""
-        end, self._queues_until = monotonic() + seconds, monotonic() + QUEUES_FOR
-        self._refills_until, warn_at = end - seconds / 2, monotonic() + 2 * QUIET
-        while True:
-            self.lifecycle.refuse_spawns()
-            self._retired.clear()
-            activations = self.activations
-            is_awaited = await self._retire_all()
-            if self.activations != activations:
-                # A node that is cut off still owns its keys, so queued messages recreate each retired cell at once.
-                self._retired.clear()
-                is_awaited = True
-            left, count = end - monotonic(), self.count()
-            if left < min(LAST_TURNS, seconds / 2) and not self._has_ended_feeds:
-                self._has_ended_feeds = True
-                self.lingering.check_all()
-            if monotonic() > warn_at and self.serves_feeds:
-                warn_at = math.inf
-                warn_of_feeds(self)
-            if left <= 0 or not count:
-                break
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(min(left, DRAIN_POLL_INTERVAL if is_awaited else 0.5)):
-                    await self._retired.wait()
-            if count > DRAIN_FEW:  # a pass after each retirement would take quadratic time
-                await asyncio.sleep(min(count / DRAIN_CHECKS_PER_SECOND, end - monotonic()))
-        self._is_drained = True
-        await run_to_end(self._cancel_remaining())
-        for _ in range(50):
-            if not self.count() and self.kinds.pins.is_clear:
-                break
-            await asyncio.sleep(0.02)
-
-    def _cancel_remaining(self) -> Job:
-        for cell in self.walk():
-            if cell.is_registered:
-                if not cell.life.is_ending_permanently and not self.lifecycle.stops_with_its_parent(cell):
-                    cell.retire("leaving")
-                cell.cancel_turns()
-            yield 2 * TASK
-
-    async def _retire_all(self) -> bool:
-        """Retire activations because the node is leaving; return whether some must be checked again soon.
-
-        If no other member can take over, an actor first handles its queued messages, including new local calls.
-        """
-        is_awaited = False
-        has_users = any(kind.cells and not kind.traits.leaves_last for kind in self.kinds.by_name.values())
-
-        def may_retire(cell: Cell) -> bool:
-            nonlocal is_awaited
-            if cell.life.is_ending_permanently or self.lifecycle.stops_with_its_parent(cell):
-                return False
-            if self.kinds.pins.is_mine((cell.kind.name, cell.key)):
-                return False  # `LingeringActors` retires it
-            if side_work(cell) is not None:
-                is_awaited = True
-                return False
-            # The last turns may need their locks and topics. A pool must not wait, because it stops its children.
-            if has_users and cell.kind.traits.leaves_last and cell.spawn_state is None:
-                return False
-            if cell.queue and not self.lifecycle.has_successors():
-                if cell.pause is None:
-                    is_awaited = True
-                    return False
-                cell.refuse_waiting(partial(self._not_begun, cell.name))  # the actor is in a restart backoff
-            return True
-
-        await run_to_end(self.retire_each(self.walk(), "leaving", may_retire))
-        return is_awaited
-
     def signal_retired(self, cell: Cell) -> None:
-        """Wake the callers of `retired`: an activation has ended, though its cell may remain."""
-        self._retired.set()
+        """Wake whoever waits for the end of an activation. Its cell may remain, for a restart."""
+        self._drain.retired.set()
         self.runners.handler_tasks.sweep_soon()
-        if (retired := self._retirements.pop(cell, None)) is not None:
+        retired = self._retirements.pop(cell, None)
+        if retired is not None:
             retired.set()
 
     async def wait_until_retired(self, cell: Cell) -> None:
         """Wait until the activation in a registered cell ends, or the cell is removed."""
         await self._retirements.setdefault(cell, asyncio.Event()).wait()
 
+    async def stop_background(self, max_wait: float = 0.0) -> None:
+        """End the node's own tasks and the runners, and then take the node's task factory off the loop."""
+        await super().stop_background(max_wait)
+        self.runners.handler_tasks.close()
+
+    def _close_tasks(self) -> list[asyncio.Task[Any]]:
+        """Close the pool of runners, and return their tasks and that of the idle sweep."""
+        self.runners.close()
+        tasks = list(self.runners.tasks)
+        if self._idle_sweep.task is not None:
+            tasks.insert(0, self._idle_sweep.task)
+        return tasks
+
+    # ---- queries ---------------------------------------------------------------------------------
+
     def cells(self) -> list[Cell]:
         """Return a snapshot of this node's activations. Work in slices uses `walk` instead."""
         return list(self.walk())
 
     def walk(self) -> Iterator[Cell]:
-        """Return the present activations without copying them all; see `Pages.walk`."""
-        return chain.from_iterable([kind.pages.walk() for kind in list(self.kinds.by_name.values()) if kind.cells])
+        """Return the present activations without copying them all. One that is removed meanwhile may still appear."""
+        walks = [kind.pages.walk() for kind in list(self.kinds.by_name.values()) if kind.cells]
+        return chain.from_iterable(walks)
 
     def count(self) -> int:
         """Return the number of this node's activations."""
         return sum(len(kind.cells) for kind in self.kinds.by_name.values())
 
     def stats(self) -> dict[str, int | float]:
-        """Return counts, by name."""
+        """Return the figures about activations for `Node.stats`."""
         return {
             "actors": self.count(),
             "actors_lingering": len(self.lingering),
@@ -594,44 +541,29 @@ class Host(HostServices):
             **self.ownership.stats(),
         }
 
-    async def stop_background(self, max_wait: float = 0.0) -> None:
-        """End the node's own tasks, and the runners."""
-        await super().stop_background(max_wait)
-        self.runners.handler_tasks.close()
+    def owns(self, task: asyncio.Task[Any]) -> bool:
+        """Return whether a task is one of this node's runners or background tasks."""
+        return task in self.runners.tasks or task in self._background
 
-    def _close_tasks(self) -> list[asyncio.Task[Any]]:
-        self.runners.close()
-        sweep = self._idle_sweep.task
-        return [*([] if sweep is None else [sweep]), *self.runners.tasks]
+    def ref_to(self, cell: Cell) -> ActorRef:
+        """Return the ref of an activation of this node. That of a spawned actor names the node."""
+        return self.kinds.ref_by_name(cell.kind.name, cell.key, None if cell.spawn_state is None else self.node_id)
 
-    # ---- for cells ---------------------------------------------------------------------------------
-
-    def dead_letter(self, cell: Mailbox, envelope: Envelope, reason: str) -> None:
-        """Count a told message that was not handled. A watch's notice is delivered again instead."""
-        if not (self.lifecycle.is_notice(envelope) and self.lifecycle.repeat_notice(cell, envelope)):
-            self.dead.record(envelope.message, cell.key, reason)
-
-    def cut_short(self, cell: Cell, envelope: Envelope, why: str) -> None:
-        """Report that the runtime has cancelled a running call: to its caller, or as a dead letter for a tell."""
-        if cell.life.is_fenced:
-            return  # `fence_activations` has reported it
-        if (sink := envelope.sink) is not None:
-            sink.fail(envelope.number, self.lost(cell, envelope, why))
-        elif envelope.message is not cell.kind.hooks["on_start"]:
-            limit = "; a move waits for a handler with @handler(timeout=…)" if cell.life.reason == "moved" else ""
-            self.dead_letter(cell, envelope, f"it had begun, and {why}{limit}")
-
-    def lost(self, cell: Cell, envelope: Envelope, why: str) -> CallError:
-        """Return the error for a caller whose running turn was aborted."""
-        what = f"{cell.name}.{envelope.message.name} {why}; ask again if it may run twice"
-        return cell.error(Unreachable, envelope.message, what, MAYBE_EXECUTED)
+    # ---- logs and traces -------------------------------------------------------------------------
 
     def log_of(self, cell: Cell) -> Any:
-        """Return a logger bound to node, actor and trace."""
+        """Return a logger bound to the node, the actor, and the trace and span of the running code."""
         turn = current_turn.get()
-        trace = None if turn is None else self.router.trace_of(turn).partition(" ")[0]  # without the baggage
-        return self.log.bind(actor=cell.name, trace=trace, **({} if self.tracer is None else self.tracer.log_fields()))
+        trace = None if turn is None else self._trace_name(turn)
+        span_fields = {} if self.tracer is None else self.tracer.log_fields()
+        return self.log.bind(actor=cell.name, trace=trace, **span_fields)
+
+    def _trace_name(self, turn: Turn) -> str:
+        """Return the name of a turn's chain of calls, without the baggage that may follow it after a space."""
+        return self.router.trace_of(turn).partition(" ")[0]
 
     def span(self, step: TracedStep, cell: Cell) -> contextlib.AbstractContextManager[None]:
-        """Return the block in which an activation takes a step: a span, if the node traces it."""
-        return NO_SPAN if self.tracer is None else self.tracer.step(step, cell) or NO_SPAN
+        """Return a context manager for a step of an activation, such as its start: a span, if the node traces it."""
+        if self.tracer is None:
+            return NO_SPAN
+        return self.tracer.step(step, cell) or NO_SPAN

@@ -1,7 +1,10 @@
-"""`HostServices`: what the parts of a node need that have nothing to do with activations.
+"""What the parts of a node need that has nothing to do with activations.
 
-That is its event loop, log, codec, view and dead letters, its own tasks, and work in slices. A client has no more than
-this. A node's `Host` adds the activations.
+That is its event loop, log, codec, view and dead letters, its background tasks, and a scheduler for long jobs. A client
+has no more than this. A node's `Host` adds the activations.
+
+A `Job` is a generator that yields the estimated cost of its work. The scheduler runs it in *slices*, between which the
+event loop serves others.
 """
 
 from __future__ import annotations
@@ -33,11 +36,15 @@ class HostServices:
     """The services of one node or client."""
 
     def __init__(self, node_id: str, kinds: HostedClasses, codec: Codec, dead: DeadLetters) -> None:
-        """Create the services. `loop` is set when the node starts."""
         self.node_id = node_id
         self.loop: asyncio.AbstractEventLoop
+        """Set when the node starts."""
+        self.log = get_logger("ringcast").bind(node=node_id)
         self.codec = codec
         self.dead = dead
+        """Records the told messages that were not handled."""
+        self.kinds = kinds
+        """The actor classes, with the view and the owners of their actors."""
         self.view_number = 0
         self.busy_seconds = UNREAD_SECONDS
         """Seconds that a peer's event loop may be blocked; more than `NodeConfig.stuck_after`."""
@@ -46,19 +53,18 @@ class HostServices:
         self.tracer: TracerPort | None = None
         self.is_leaving = False
         """Whether the node is leaving its cluster; it then starts actors only for incoming calls."""
-        self.kinds = kinds
-        self.on_failure: Callable[[BaseException], None] | None = None
-        """Stops the node after an internal error in work that runs in slices."""
-        self._scheduler = Scheduler(self.background, self._job_failed)
-        self.log = get_logger("ringcast").bind(node=node_id)
-        self._view_changed = asyncio.Event()
-        self._background: dict[asyncio.Task[None], None] = {}
         self.ended: str | None = None
         """The reason why the node has ended; None until then."""
+        self.on_failure: Callable[[BaseException], None] | None = None
+        """Stops the node after an internal error in a job of `run_in_slices`."""
+        self._scheduler = Scheduler(self.background, self._on_job_failed)
+        self._view_changed = asyncio.Event()
+        self._background: dict[asyncio.Task[None], None] = {}
 
     def timeout_for_peer(self, peer: str) -> float:
         """Return the seconds that a peer may stall mid-message; 0 unless it is a member or this client's gateway."""
-        return self.busy_seconds if self.kinds.view is None or peer in self.kinds.members else 0.0
+        is_trusted = self.kinds.view is None or peer in self.kinds.members  # a client has no view
+        return self.busy_seconds if is_trusted else 0.0
 
     def refuse(self, envelope: Envelope, key: Any, error: BaseException) -> None:
         """Fail a message that will reach no mailbox: an ask with `error`, and a tell as a dead letter."""
@@ -67,9 +73,12 @@ class HostServices:
         else:
             envelope.sink.fail(envelope.number, error)
 
+    # ---- views -----------------------------------------------------------------------------------
+
     def view_installed(self) -> None:
-        """Wake the callers of `wait_for_view`."""
-        changed, self._view_changed = self._view_changed, asyncio.Event()
+        """Wake the present callers of `wait_for_view`. Later ones wait for the next view."""
+        changed = self._view_changed
+        self._view_changed = asyncio.Event()
         changed.set()
 
     async def wait_for_view(self, seconds: float) -> None:
@@ -78,39 +87,27 @@ class HostServices:
         Raises:
             NodeStopped: If the node has ended. This terminates retry loops.
         """
-        changed = self._view_changed
         if self.ended is None:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(seconds):
-                    await changed.wait()
+                    await self._view_changed.wait()
         if self.ended is not None:
             raise NodeStopped(self.ended, certainty=NOT_SENT, node=self.node_id)
 
+    # ---- background tasks and jobs ---------------------------------------------------------------
+
     def background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Start a background task that is cancelled when the node stops."""
+        """Start a task that is cancelled when the node stops. Its context is empty, so it belongs to no actor."""
         task = self.loop.create_task(work, context=contextvars.Context())
         self._background[task] = None
-        task.add_done_callback(self._background_over)
+        task.add_done_callback(self._on_background_done)
         return task
 
-    def run_in_slices(self, job: Job) -> None:
-        """Run a job in the background; see `Scheduler.run`. A node that has ended runs only the first slice."""
-        if self.ended is None:
-            self._scheduler.run(job)
-        else:
-            run_slice(job)
+    def _on_background_done(self, task: asyncio.Task[None]) -> None:
+        """Forget a background task. After the node's end, report its exception here, unless that is `NodeStopped`.
 
-    def work_queue(self) -> Scheduler:
-        """Return a scheduler for jobs that must run in order, and whose errors do not stop the node."""
-        return Scheduler(self.background, self._report_job, in_order=True)
-
-    def _job_failed(self, error: Exception) -> None:
-        (self.on_failure or self._report_job)(error)
-
-    def _report_job(self, error: Exception) -> None:
-        self.loop.call_exception_handler({"message": "a job of a node failed", "exception": error})
-
-    def _background_over(self, task: asyncio.Task[None]) -> None:
+        While the node runs, an exception is left to whoever awaits the task, or else to asyncio.
+        """
         self._background.pop(task, None)
         if self.ended is None or task.cancelled():
             return
@@ -118,8 +115,30 @@ class HostServices:
         if error is not None and not isinstance(error, NodeStopped):
             self.loop.call_exception_handler({"message": "a task of a node failed", "exception": error, "task": task})
 
+    def run_in_slices(self, job: Job) -> None:
+        """Run a job without blocking the event loop. A node that has ended runs only its first slice."""
+        if self.ended is None:
+            self._scheduler.run(job)
+        else:
+            run_slice(job)
+
+    def work_queue(self) -> Scheduler:
+        """Return a new scheduler for jobs that must run in order, and whose errors do not stop the node."""
+        return Scheduler(self.background, self._report_job_error, in_order=True)
+
+    def _on_job_failed(self, error: Exception) -> None:
+        if self.on_failure is None:
+            self._report_job_error(error)
+        else:
+            self.on_failure(error)
+
+    def _report_job_error(self, error: Exception) -> None:
+        self.loop.call_exception_handler({"message": "a job of a node failed", "exception": error})
+
+    # ---- the end ---------------------------------------------------------------------------------
+
     def end(self, why: str) -> None:
-        """Mark the node as ended, which makes `wait_for_view` raise."""
+        """Mark the node as ended, which makes `wait_for_view` raise from now on."""
         self.ended = why
         self._view_changed.set()
 
@@ -136,5 +155,5 @@ class HostServices:
         await wait_for_cancelled(tasks, max_wait)
 
     def _close_tasks(self) -> Iterable[asyncio.Task[Any]]:
-        """Start no more tasks of other kinds, and return those that run."""
+        """Stop a subclass from starting tasks of its own, and return those that are running."""
         return ()

@@ -1,4 +1,8 @@
-"""The interfaces through which activations use the layers above: routing, supervision and durable state."""
+"""The protocols through which activations use the layers above: routing, supervision and durable state.
+
+Those layers import this package, so it cannot import them. Each protocol has the few members that cells and the host
+need of one of their objects, and the node connects the two when it is assembled.
+"""
 
 from __future__ import annotations
 
@@ -25,9 +29,11 @@ class RouterPort(Protocol):
     """The sending side of the node."""
 
     ask_timeout: float
+    """Seconds that an ask may take by default."""
     stopped: str | None
     """The reason why the node takes no calls; None while it runs."""
     carry: CarriedVariables | None
+    """The context variables that follow calls, if the node has any."""
 
     def trace_of(self, turn: Turn) -> str:
         """Return the name of a turn's chain of calls, for logs."""
@@ -35,10 +41,10 @@ class RouterPort(Protocol):
 
 
 class Instrument(Protocol):
-    """Watches the message path while it is a host's `instrument`."""
+    """Measures calls, turns and saves. It is the host's `instrument` only while the node's timings are sampled."""
 
     def call_sent(self, class_name: str, call: Any, began: float) -> None:
-        """Note an ask that began at the monotonic time `began`. `call` is its future, or a tuple if it is answered."""
+        """Record an ask that `began` at a monotonic time. `call` is its future, or a tuple if it is answered."""
         ...
 
     def wrap_turn(self, cell: Cell, message: Message, running: Any) -> Any:
@@ -46,12 +52,12 @@ class Instrument(Protocol):
         ...
 
     def save_began(self) -> Callable[[], None] | None:
-        """Note the start of a save. Return what to call at its end, if anything."""
+        """Record the start of a save. Return what to call at its end, if anything."""
         ...
 
 
 class SharedCommitPort(Protocol):
-    """The turns of a durable actor that are written together."""
+    """Consecutive turns of a durable actor that are saved with one write."""
 
     def holds_back(self) -> bool:
         """Return whether the running code must wait for `earlier_saved` before it asks."""
@@ -63,7 +69,14 @@ class SharedCommitPort(Protocol):
 
 
 class TransactionPort(Protocol):
-    """The running turn of a durable actor, which holds its effects back until its state is saved."""
+    """The running turn of a durable actor, which holds its effects back until its state is saved.
+
+    Attributes:
+        turn: The turn.
+        timers: The timers that the turn has made, which start with its save.
+        is_over: Whether the handler has ended, so that its tasks can add nothing more.
+        has_failed_save: Whether a save of the turn has raised.
+    """
 
     turn: Turn
     timers: list[CellTimer] | None
@@ -71,11 +84,11 @@ class TransactionPort(Protocol):
     has_failed_save: bool
 
     def defer(self, effect: Callable[[], Awaitable[None] | None], undo: Callable[[], object] | None = None) -> None:
-        """Defer an effect until the turn is saved."""
+        """Run `effect` once the turn is saved, or else `undo` if it is rolled back."""
         ...
 
     def start_later(self, timer: CellTimer) -> None:
-        """Start a timer with the save."""
+        """Start a timer once the turn is saved."""
         ...
 
     def explain(self, error: BaseException) -> BaseException:
@@ -83,16 +96,29 @@ class TransactionPort(Protocol):
         ...
 
     def save_inline(self, runner: TurnRunner) -> Any:
-        """Save a turn whose handler has returned inline. Return the same as `Cell.run_now`."""
+        """Try to save a turn whose handler has returned inline, without waking its runner.
+
+        Returns:
+            The handler's result, or `SUSPENDED` if the sink gets it after the save. `NOT_NOW` if the runner must do
+            the save, through `finish`.
+        """
         ...
 
     async def finish(self, running: Awaitable[Any]) -> Any:
-        """Await the rest of the handler, then save or roll back. Return the handler's result."""
+        """Await the remainder of the handler, then save or roll back. Return the handler's result."""
         ...
 
 
 class SpawnStatePort(Protocol):
-    """The data that a spawned actor keeps across its restarts."""
+    """The data that a spawned actor keeps across its restarts.
+
+    Attributes:
+        subscriptions: Its subscriptions to topics, encoded, which are renewed after each start.
+        has_failed_task: Whether one of its tasks has failed it.
+        args: The positional arguments of its constructor.
+        kwargs: The keyword arguments of its constructor.
+        parent: The actor that has spawned it; None if code outside of actors has.
+    """
 
     subscriptions: tuple[str, ...]
     has_failed_task: bool
@@ -125,14 +151,28 @@ class ChildrenPort(Protocol):
         ...
 
 
-class KeeperPort(Protocol):
-    """Starts the keyed actors that keep running again; `supervision.watches.always_on` documents the methods."""
+class AlwaysOnPort(Protocol):
+    """Knows the keyed actors that have called `Context.keep_running`, and restarts them after a failure or a move."""
 
-    def keeps(self, cell: Cell) -> bool: ...
-    async def keep(self, cell: Cell) -> None: ...
-    def end(self, actor: tuple[str, Any]) -> None: ...
-    def has_ended(self, cell: Cell) -> bool: ...
-    def leave_to_row(self, cell: Cell) -> None: ...
+    def keeps(self, cell: Cell) -> bool:
+        """Return whether an actor is always on."""
+        ...
+
+    async def keep(self, cell: Cell) -> None:
+        """Make an actor always on."""
+        ...
+
+    def end(self, actor: tuple[str, Any]) -> None:
+        """Turn that off for the actor of this class name and key."""
+        ...
+
+    def has_ended(self, cell: Cell) -> bool:
+        """Return whether a durable actor was stopped in this view, and has not run since."""
+        ...
+
+    def leave_to_row(self, cell: Cell) -> None:
+        """Forget a durable actor, because its row in the store now says whether it is always on."""
+        ...
 
 
 class LifecyclePort(Protocol):
@@ -146,8 +186,8 @@ class LifecyclePort(Protocol):
         ...
 
     @property
-    def always_on(self) -> KeeperPort:
-        """Starts the keyed actors that keep running again."""
+    def always_on(self) -> AlwaysOnPort:
+        """Restarts the keyed actors that are always on."""
         ...
 
     async def spawn(
@@ -245,5 +285,5 @@ class SharedPort(Protocol):
     """The node's locks, topics and other shared objects."""
 
     def open(self, what: str, /, *args: Any, **options: Any) -> Any:
-        """Create a handle to a shared object."""
+        """Create a handle to a shared object of the sort `what`."""
         ...

@@ -1,6 +1,7 @@
 """The hook through which the message path reports to `runtime.tracing`, on a node that has a `tracer`.
 
-A hook only watches: a traced call takes the same path as any other.
+A hook only watches: a traced call takes the same path as any other. The context of a span crosses nodes as text, in the
+*trace field* of a message. A *cause* is the tracer's own record of the span that a later turn's span follows.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ TracedStep = Literal["load", "make", "start", "save"]
 """Work of an activation beside its handlers: claiming its row, ``__init__``, `on_start`, and a write."""
 
 NO_SPAN: Final[AbstractContextManager[None]] = nullcontext()
+"""Stands in for a span where there is none."""
 
 
 class SpanPort(Protocol):
@@ -71,7 +73,7 @@ class TracerPort(Protocol):
         ...
 
     def step(self, step: TracedStep, cell: Any) -> SpanPort | None:
-        """Start the span of a step, if that gets one."""
+        """Start the span of an activation's load, construction, start or save. Return None if that is not traced."""
         ...
 
     def cause_in(self, message: Message, field: str) -> object:
@@ -95,5 +97,5 @@ class TracerPort(Protocol):
         ...
 
     def failed(self, cell: Any, cause: Any) -> None:
-        """Note that the turn of a message with this cause has failed its actor."""
+        """Record that the turn of a message with this cause has failed its actor."""
         ...

@@ -1,10 +1,11 @@
-"""Notices steps of the machine's date, by comparing it with a clock that is never set.
+"""The machine's wall clock, with its jumps. They are noticed by comparing it with the boot time, which is never set.
 
-Nobody knows which of two dates is right, and most wrong ones are corrected soon. So for `SETTLE` seconds after a step
-both count as possible. What cannot be undone goes by the cautious one: nothing is deleted before the `earliest` date
-has reached its time, and nothing is brought forward unless it is far ahead of the `latest`.
+After a jump nobody knows whether the old or the new time is right, and most wrong ones are corrected soon. So for
+`JUMP_DOUBT` seconds the jump is *in doubt*, and both times count as possible. What cannot be undone goes by the
+cautious one: nothing is deleted before the `earliest` time has reached its expiry, and nothing is brought forward
+unless it is far ahead of the `latest`.
 
-A test that replaces `time.time` causes no step, and moves all these dates.
+A test that replaces `time.time` causes no jump, and moves all these times.
 """
 
 from __future__ import annotations
@@ -17,73 +18,87 @@ from typing import Any
 from ringcast.clock import boot_time, unix_time
 
 JUMP_MIN = 2.0
-"""Seconds from which a change of the date is a step. A leap second is none."""
+"""Seconds from which a change of the wall clock is a jump. A leap second is none."""
 
-SETTLE = 60.0
-"""Seconds after which a step that was not taken back counts as right."""
+JUMP_DOUBT = 60.0
+"""Seconds after which a jump that was not taken back counts as right."""
+
+JUMPS_REMEMBERED = 8
+"""The number of past jumps that `WallClock.since` allows for."""
 
 
 class WallClock:
-    """The date of one node.
+    """The wall clock of one node.
 
     Attributes:
-        has_jumped: Whether there was any step since the node began.
-        peak: The latest date before or after a step. Whoever has stored it sets it to 0.
+        has_jumped: Whether there was any jump since the node began.
+        peak: The latest Unix time that was shown just before or after a jump. Whoever has stored it sets it to 0.
     """
 
     def __init__(self, log: Any) -> None:
-        """Start without a reading."""
+        self.has_jumped = False
         self.peak = 0.0
-        self._listeners: dict[Callable[[float], None], None] = {}
-        self.has_jumped = self._has_news = False
         self._log = log
+        self._listeners: dict[Callable[[float], None], None] = {}
         self._offset: float | None = None
-        """The date minus the boot time, at the last reading."""
-        self._former: deque[float] = deque(maxlen=8)
-        """The offsets before the last steps."""
+        """The wall clock minus the boot time, at the last reading. A jump is a change of it."""
+        self._former_offsets: deque[float] = deque(maxlen=JUMPS_REMEMBERED)
+        """The offsets before the last jumps."""
         self._doubt = 0.0
-        """The sum of the steps that have not settled."""
-        self._settles_at = 0.0
+        """The sum of the jumps that are in doubt, in seconds; positive for forwards."""
+        self._doubt_ends_at = 0.0
+        """The boot time at which they count as right."""
+        self._must_notify = False
+        """Whether the listeners have yet to hear of a change."""
         self._fall = 0.0
         """How far `latest` has fallen since the listeners were called."""
 
+    # ---- the time --------------------------------------------------------------------------------
+
     def now(self) -> float:
-        """Return the Unix time. Whoever plans by it asks here, so that no step is too brief to be noticed."""
-        self._read()
+        """Return the Unix time. Whoever plans by it asks here, so that no jump is too brief to be noticed."""
+        self._detect_jump()
         return time.time()
 
     def steady(self) -> float:
-        """Return the Unix time without any recent step."""
-        self._read()
+        """Return the Unix time as it would be without the jumps that are in doubt."""
+        self._detect_jump()
         return time.time() - self._doubt
 
     def earliest(self) -> float:
-        """Return the Unix time without a recent step forwards."""
-        self._read()
+        """Return the earliest Unix time that may be right: without a jump forwards that is in doubt."""
+        self._detect_jump()
         return time.time() - max(self._doubt, 0.0)
 
     def latest(self) -> float:
-        """Return the Unix time without a recent step back."""
-        self._read()
+        """Return the latest Unix time that may be right: without a jump back that is in doubt."""
+        self._detect_jump()
         return time.time() - min(self._doubt, 0.0)
 
     @property
     def lead(self) -> float:
-        """The seconds of a recent step forwards, or 0."""
-        self._read()
+        """The seconds of a jump forwards that is in doubt, or 0."""
+        self._detect_jump()
         return max(self._doubt, 0.0)
 
-    def since(self, date: float) -> float:
-        """Return the seconds since a recent Unix time, which may have been read before a step.
+    def since(self, moment: float) -> float:
+        """Return the seconds since a recent Unix time, which may have been read before a jump.
 
-        Of the dates that this machine has shown, the one that comes nearest counts.
+        Its age is computed by each setting that this clock has had, and the smallest counts. A former setting by which
+        the moment has not come yet is ruled out.
         """
-        self._read()
-        former = (boot_time() + offset - date for offset in self._former)
-        return min([unix_time() - date, *(age for age in former if age > -JUMP_MIN)], key=abs)
+        self._detect_jump()
+        ages = [unix_time() - moment]
+        for offset in self._former_offsets:
+            age = boot_time() + offset - moment
+            if age > -JUMP_MIN:
+                ages.append(age)
+        return min(ages, key=abs)
+
+    # ---- listeners -------------------------------------------------------------------------------
 
     def listen(self, listener: Callable[[float], None]) -> None:
-        """Call `listener` after each step and when it has settled, with the seconds that `latest` has fallen, or 0."""
+        """Call `listener` after each jump and when its doubt ends, with the seconds that `latest` has fallen, or 0."""
         self._listeners[listener] = None
 
     def forget(self, listener: Callable[[float], None]) -> None:
@@ -91,34 +106,47 @@ class WallClock:
         self._listeners.pop(listener, None)
 
     def check(self) -> None:
-        """Look for a step, and call the listeners. The node does so several times a second."""
-        self._read()
-        if self._has_news:
-            fall, self._fall, self._has_news = self._fall, 0.0, False
-            for listener in list(self._listeners):
-                listener(fall if fall >= JUMP_MIN else 0.0)
+        """Check for a jump, and call the listeners if anything has changed. The node does so several times a second."""
+        self._detect_jump()
+        if not self._must_notify:
+            return
+        fall = self._fall if self._fall >= JUMP_MIN else 0.0
+        self._fall = 0.0
+        self._must_notify = False
+        for listener in list(self._listeners):
+            listener(fall)
 
     def announce(self) -> None:
         """Call the listeners, because a test has moved `time.time`."""
-        self._has_news = True
+        self._must_notify = True
         self.check()
 
-    def _read(self) -> None:
-        now, date = boot_time(), unix_time()
-        step = 0.0 if self._offset is None else date - now - self._offset
-        if abs(step) >= JUMP_MIN / 2 and boot_time() - now > JUMP_MIN / 4:
-            return  # the thread stood still between the two readings
-        self._offset = date - now
-        if abs(step) >= JUMP_MIN:
-            self.has_jumped, self._settles_at = True, now + SETTLE
-            self.peak = max(self.peak, date, date - step)
-            self._former.append(self._offset - step)
-            self._move(step, self._doubt + step)
-            effect = "reminders and delayed items may come early" if step > 0 else "reminders set with At may come late"
-            self._log.warning("the date of this machine has stepped", seconds=round(step, 1), effect=effect)
-        elif self._doubt and now >= self._settles_at:
-            self._move(0.0, 0.0)
+    # ---- noticing jumps --------------------------------------------------------------------------
 
-    def _move(self, step: float, doubt: float) -> None:
-        self._fall += max(min(doubt, 0.0) - min(self._doubt, 0.0) - step, 0.0)
-        self._doubt, self._has_news = doubt, True
+    def _detect_jump(self) -> None:
+        """Read both clocks. Record a jump if their difference has changed, or end the doubt if its time is over."""
+        uptime = boot_time()
+        wall_time = unix_time()
+        jump = 0.0 if self._offset is None else wall_time - uptime - self._offset
+        if abs(jump) >= JUMP_MIN / 2 and boot_time() - uptime > JUMP_MIN / 4:
+            return  # the thread stood still between the two readings, which only looks like a jump
+        self._offset = wall_time - uptime
+
+        if abs(jump) >= JUMP_MIN:
+            self.has_jumped = True
+            self._doubt_ends_at = uptime + JUMP_DOUBT
+            self.peak = max(self.peak, wall_time, wall_time - jump)
+            self._former_offsets.append(self._offset - jump)
+            self._set_doubt(self._doubt + jump, jump)
+            effect = "reminders and delayed items may come early" if jump > 0 else "reminders set with At may come late"
+            self._log.warning("the date of this machine has stepped", seconds=round(jump, 1), effect=effect)
+        elif self._doubt and uptime >= self._doubt_ends_at:
+            self._set_doubt(0.0, 0.0)
+
+    def _set_doubt(self, doubt: float, jump: float) -> None:
+        """Change the doubt after a `jump`, which may be 0, and record how far that makes `latest` fall."""
+        # `latest` is the wall clock minus min(doubt, 0), and the wall clock has just moved by `jump`.
+        fall = min(doubt, 0.0) - min(self._doubt, 0.0) - jump
+        self._fall += max(fall, 0.0)
+        self._doubt = doubt
+        self._must_notify = True

@@ -17,8 +17,8 @@ from ...discovery.lease_gate import Gate
 from ...discovery.member import CALLER, ENDS, HOST, INDEXES, PARENTS, ROLE, WITH_CALLERS, provider_feature
 from ...discovery.partitions.groups import ENQUEUE, SHARED, WITH_STORE, Groups
 from ...security.variables import variable
-from ..activation.context.middleware import Middleware, around
 from ..activation.host import Host
+from ..activation.middleware import Middleware, around
 from ..activation.placement.hosted_classes import HostedClasses
 from ..activation.placement.lease import LeaseWatch
 from ..activation.placement.ownership import PartitionOwnership

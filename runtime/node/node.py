@@ -44,7 +44,7 @@ from ...discovery.sources.source import Source
 from ...security.audit import check_audit_log
 from ...security.material import Certificates
 from ...security.secret import Where
-from ..activation.context.middleware import Middleware
+from ..activation.middleware import Middleware
 from ..config import NodeConfig
 from ..durable.workflows.handles.listing import FoundRun
 from ..flow.dead_letters import DeadLetters

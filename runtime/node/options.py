@@ -40,7 +40,7 @@ from ...security.redaction import shown, shown_address
 from ...security.secret import Where, take_secret
 from ...security.trust import Trust
 from ...security.variables import variable
-from ..activation.context.middleware import Middleware, checked_middleware
+from ..activation.middleware import Middleware, checked_middleware
 from ..activation.turns.carry import checked_variables
 from ..config import NodeConfig
 from ..durable.access.store_user import StoreUser, describe_user

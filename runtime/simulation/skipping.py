@@ -134,4 +134,4 @@ def _due_times_in_memory(node: SimulatedNode) -> Iterator[float]:
         if isinstance(cell, DurableCell):
             yield cell.reminders.known.unfired.earliest()
             yield from () if cell.runs is None else cell.runs.wakeups.deadlines()
-        yield from (timer.date for timer in cell.timers or () if isinstance(timer, CellTimer))
+        yield from (timer.next_cron_time for timer in cell.timers or () if isinstance(timer, CellTimer))

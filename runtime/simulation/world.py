@@ -17,7 +17,8 @@ from collections.abc import Callable, Collection
 from heapq import heapify, heappop, heappush
 from typing import TYPE_CHECKING, Any
 
-from ..activation.tasks.runner import swap_task
+from ringcast.interpreter.current_task import swap_task
+
 from .trace import Trace
 
 if TYPE_CHECKING:

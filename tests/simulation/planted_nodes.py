@@ -22,6 +22,7 @@ from ringcast.discovery.partitions.handoff import Handoff
 from ringcast.discovery.partitions.ring import key_hash, partition_of
 from ringcast.discovery.storage.archive import Archive
 from ringcast.runtime.activation import cell as cells
+from ringcast.runtime.activation import draining
 from ringcast.runtime.activation.cell import Cell
 from ringcast.runtime.activation.placement import ownership
 from ringcast.runtime.activation.placement.ownership import PartitionOwnership
@@ -37,7 +38,7 @@ Patch = pytest.MonkeyPatch
 
 def no_lease_check(patch: Patch) -> None:
     """Turns begin without a lease, although their effects are still held back."""
-    for module in (cells, ownership, local_replies):
+    for module in (cells, draining, ownership, local_replies):
         patch.setattr(module, "boot_time", lambda: math.nan)  # which is past no deadline
 
 

@@ -1,1 +1,1 @@
-"""What the application's code sees of its activation: `Context`, timers, explicit turns, conditions and middleware."""
+"""What the application's code sees of its activation: `Context`, with its timers, explicit turns and conditions."""

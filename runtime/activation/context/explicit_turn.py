@@ -1,7 +1,13 @@
-"""`ExplicitTurn`: the block of ``async with context.turn()``, an exclusive turn for code that holds none.
+"""``async with context.turn()``: an exclusive turn for code that holds none, such as a background handler or a task.
 
-The block runs in the task that entered it. The cell meanwhile runs a stand-in handler that only waits for the block's
-end, so the turn is excluded, saved and rolled back like any other.
+The *block* runs in the task that entered it. The cell meanwhile runs a *stand-in* handler that only waits for the
+block's end. So the turn excludes others, and is saved and rolled back, like any other. Three futures join the two::
+
+    the block's task                        the cell's task
+    __aenter__ requests a turn      ──▶     runs the stand-in when no other turn does
+    the block runs                  ◀──     _granted
+    __aexit__: _block_ended         ──▶     the stand-in returns or raises; the turn is saved or rolled back
+    __aexit__ returns               ◀──     _turn_ended
 """
 
 from __future__ import annotations
@@ -15,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, ActorStopped, StoreError
+from ringcast.interpreter.awaiting import futures_behind
 
 from ....actors.messages import HandlerOptions, Message
 from ....actors.turn import Turn, running_turn, set_turn
@@ -23,9 +30,11 @@ from ..messages.envelope import Envelope
 if TYPE_CHECKING:
     from ..cell import Cell
 
+FIRST_CHECK = 0.1
+"""Seconds after which a waiting block checks whether the turn ahead of it is waiting for it."""
 
-FIRST_CHECK, NEXT_CHECKS = 0.1, 1.0
-"""Seconds after which a waiting block looks whether the turn ahead of it waits for it."""
+NEXT_CHECKS = 1.0
+"""Seconds between the later checks."""
 
 
 class TurnRequest(Protocol):
@@ -43,226 +52,290 @@ class TurnRequest(Protocol):
         ...
 
     def may_begin(self) -> bool:
-        """Return whether the turn is still wanted."""
+        """Return whether the turn is still wanted, now that the cell is ready for it."""
         ...
 
     async def run(self, turn: Awaitable[Any]) -> None:
-        """Await the turn."""
+        """Await the coroutine of the turn, in the cell's task."""
         ...
 
     def close(self) -> None:
-        """Note that the request is over, whatever has become of it."""
+        """End the request, whatever has become of it."""
         ...
 
 
 def turn_holders(cell: Cell) -> list[Any]:
-    """Return the tasks that must go on before any further turn can begin."""
-    holders: list[Any] = [cell.task, cell.lifespan and cell.lifespan.task]
+    """Return the tasks that must make progress before another exclusive turn can begin. The list may contain None."""
+    hooks_task = None if cell.lifespan is None else cell.lifespan.task  # it runs `on_start` and `on_stop`
+    holders: list[Any] = [cell.task, hooks_task]
     if cell.requests and cell.current is cell.requests[0].envelope:
-        holders.append(cell.requests[0].task)
-    if cell.side is not None and cell.side.blocking:
-        holders += [task for _, task, _, blocks in cell.side_turns if blocks]
+        holders.append(cell.requests[0].task)  # a block is running
+    if cell.has_readers():
+        holders += [side_turn.task for side_turn in cell.side_turns if side_turn.is_blocking]
     return holders
 
 
-class _Undone(Exception):
-    """Rolls back the turn of a block that has raised."""
+class _BlockRaised(Exception):
+    """Raised by the stand-in to roll the turn back. The block's own exception stays in the block's task."""
 
 
 class ExplicitTurn:
-    """One block. It is also the sink of its stand-in's message, and so learns whether the turn was saved."""
+    """One block. It is the cell's `TurnRequest`, and the sink of the stand-in, which tells it how the save went.
+
+    Attributes:
+        task: The task that runs the block.
+        peer: The id of this node.
+    """
 
     def __init__(self, cell: Cell) -> None:
-        """Prepare a turn of the actor in `cell`."""
-        self._cell = cell
+        loop = cell.host.loop
         self.peer = cell.host.node_id
         self.task = asyncio.current_task()
+        self._cell = cell
         self._outer: Turn | None = None
+        """The turn in the task's context before the block, such as that of a background call."""
         self._turn: Turn | None = None
+        """The block's own turn."""
         self._cancellations = 0
         """The task's count of cancellations when the block began."""
-        self._guard: asyncio.TimerHandle | None = None
-        self._granted: asyncio.Future[int] = cell.host.loop.create_future()
-        self._left: asyncio.Future[bool] = cell.host.loop.create_future()
-        """Whether the block ended without an exception."""
-        self._ended: asyncio.Future[BaseException | None] = cell.host.loop.create_future()
+        self._deadlock_timer: asyncio.TimerHandle | None = None
+        self._granted: asyncio.Future[int] = loop.create_future()
+        """Resolves to the number of the turn when the block may run."""
+        self._block_ended: asyncio.Future[bool] = loop.create_future()
+        """Resolves to whether the block ended without an exception."""
+        self._turn_ended: asyncio.Future[BaseException | None] = loop.create_future()
+        """Resolves after the save or the rollback, to the error that has kept the turn from being saved, if any."""
+
+    # ---- entering the block ----------------------------------------------------------------------
 
     async def __aenter__(self) -> None:
-        """Wait for the turn."""
+        """Wait until no other turn runs, and make the block the actor's current turn."""
         cell = self._cell
         if self._granted.done():
             raise RuntimeError(f"a block of {cell.name} was entered twice: call context.turn() for each `async with`")
-        self.task, self._outer = asyncio.current_task(), running_turn()
-        own = self._outer if self._outer is not None and self._outer.cell is cell else None
-        self._check(own)
-        name, trace = ("turn", None) if own is None else (own.envelope.message.name, own.envelope.trace)
-        message = Message(cell.kind.name, name, self._stand_in, False, HandlerOptions(), False, cell.kind.is_durable)
-        self.envelope = Envelope(message, sink=self, trace=trace)
-        if cell.task is not None or (cell.side is not None and cell.side.blocking):
-            timeout = cell.host.router.ask_timeout
-            limit = math.inf if own is None else min(own.envelope.deadline, monotonic() + timeout)
-            self._guard = cell.host.loop.call_later(FIRST_CHECK, self._check_deadlock, own, limit)
+        self.task = asyncio.current_task()
+        self._outer = running_turn()
+        origin = self._origin()
+        self._check_allowed(origin)
+        self.envelope = self._stand_in_envelope(origin)
+
+        if cell.task is not None or cell.has_readers():  # the block must wait for a turn, which may be waiting for it
+            if origin is None:
+                give_up_at = math.inf
+            else:
+                give_up_at = min(origin.envelope.deadline, monotonic() + cell.host.router.ask_timeout)
+            self._deadlock_timer = cell.host.loop.call_later(FIRST_CHECK, self._check_deadlock, origin, give_up_at)
         cell.request_turn(self)
-        if own is not None and cell.side is not None:
-            cell.side.enter_block(own.number, self.task)
+        if origin is not None and cell.side is not None:
+            cell.side.enter_block(origin.number, self.task)  # a stream is not cancelled in the middle of its block
         try:
             number = await self._granted
         except BaseException:
-            self._left.set_result(False)
+            self._block_ended.set_result(False)
             self._leave()
             raise
         finally:
-            if self._guard is not None:
-                self._guard.cancel()
+            if self._deadlock_timer is not None:
+                self._deadlock_timer.cancel()
+
         self._cancellations = 0 if self.task is None else self.task.cancelling()
-        envelope = self.envelope if own is None else own.envelope  # the call's caller and deadline stay
+        envelope = self.envelope if origin is None else origin.envelope  # the call's caller and deadline stay
         self._turn = Turn(cell, number, envelope)
         set_turn(self._turn)
+
+    def _origin(self) -> Turn | None:
+        """Return the turn of this actor that the block's code stems from: its call, or the starter of its task."""
+        if self._outer is not None and self._outer.cell is self._cell:
+            return self._outer
+        return None
+
+    def _check_allowed(self, origin: Turn | None) -> None:
+        """Raise if the activation has ended, or the running code is `read_only` or holds a turn already."""
+        cell = self._cell
+        is_from_earlier_activation = origin is not None and origin.number < cell.first_turn
+        if not cell.is_sound or is_from_earlier_activation:
+            raise self._too_late_error()
+        if origin is not None:
+            message = origin.envelope.message
+            if message.options.read_only and cell.is_running(origin.number):
+                raise RuntimeError(
+                    f"context.turn() was called in {cell.name}.{message.name}, which is read_only: mark it "
+                    f"@handler(background=True) instead"
+                )
+        if self.task in turn_holders(cell):
+            raise self._deadlock_error()
+
+    def _stand_in_envelope(self, origin: Turn | None) -> Envelope:
+        """Return the message that calls the stand-in. In logs it has the name and the trace of the block's origin."""
+        kind = self._cell.kind
+        name = "turn" if origin is None else origin.envelope.message.name
+        trace = None if origin is None else origin.envelope.trace
+        message = Message(
+            kind.name, name, self._stand_in, streams=False, options=HandlerOptions(), is_transaction=kind.is_durable
+        )
+        return Envelope(message, sink=self, trace=trace)
+
+    def _check_deadlock(self, origin: Turn | None, give_up_at: float) -> None:
+        """Fail the waiting block if a running turn awaits its task, and otherwise check again later.
+
+        A task group or `asyncio.wait` hides what it awaits. So the block also fails if the turn that started its task
+        still keeps other turns out at the monotonic time `give_up_at`.
+        """
+        cell = self._cell
+        if self._granted.done():
+            return
+        is_deadlocked = self._is_awaited_by(turn_holders(cell))
+        if origin is not None and monotonic() >= give_up_at and cell.is_running(origin.number):
+            side = cell.side
+            is_deadlocked |= side is None or origin.number not in side or side.blocks(origin.number)
+        if is_deadlocked:
+            self._granted.set_exception(self._deadlock_error())
+        else:
+            self._deadlock_timer = cell.host.loop.call_later(NEXT_CHECKS, self._check_deadlock, origin, give_up_at)
+
+    def _is_awaited_by(self, tasks: list[Any]) -> bool:
+        """Return whether one of `tasks` waits for the block's task, directly or through other tasks and `gather`."""
+        unvisited = list(tasks)
+        while unvisited:
+            future = unvisited.pop()
+            if future is self.task:
+                return True
+            unvisited += [behind for behind in futures_behind(future) if behind is not None]
+        return False
+
+    # ---- leaving the block -----------------------------------------------------------------------
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         """Wait until the turn is saved or rolled back, and raise if it could not be saved."""
-        if running_turn() is self._turn:  # the garbage collector closes a coroutine in another context
+        if running_turn() is self._turn:  # not so if the garbage collector closes the coroutine, in another context
             set_turn(self._outer)
-        self._left.set_result(error is None)
+        self._block_ended.set_result(error is None)
         try:
             if error is None:
-                await self._commit()
-            elif not isinstance(error, GeneratorExit):
-                await self._roll_back(error)
+                await self._wait_for_save()
+            elif not isinstance(error, GeneratorExit):  # a coroutine that is being closed must not await
+                await self._wait_for_rollback(error)
         finally:
             self._leave()
 
-    async def _roll_back(self, error: BaseException) -> None:
-        """Wait for the rollback. The turn never sees the block's error, so its explanation is raised here."""
+    async def _wait_for_rollback(self, error: BaseException) -> None:
+        """Wait until the turn of a block that has raised `error` is rolled back.
+
+        A transaction may replace an error with a clearer one. It never sees the block's error, so that is done here.
+        """
         transaction = self._cell.transaction
         explained = error if transaction is None else transaction.explain(error)
-        await self._ended
+        await self._turn_ended
         if explained is not error:
             raise explained from error
 
-    async def _commit(self) -> None:
-        """Wait for the save, which nothing can stop now. A cancellation is raised only if the block was undone."""
+    async def _wait_for_save(self) -> None:
+        """Wait for the save, which nothing can stop now, and raise its error if it fails.
+
+        A cancellation that arrives meanwhile is raised only if the block is known to have been undone. Otherwise the
+        code would take a saved block for a lost one, so the cancellation is put off until the task next waits.
+        """
+        host = self._cell.host
         cancelled: asyncio.CancelledError | None = None
-        while not self._ended.done():
+        while not self._turn_ended.done():
             try:
-                await asyncio.shield(self._ended)
+                await asyncio.shield(self._turn_ended)
             except asyncio.CancelledError as error:
-                if self._cell.host.runners.is_closed:
+                if host.runners.is_closed:
                     raise
                 cancelled = error
-        failure = self._ended.result()
+
+        failure = self._turn_ended.result()
         if cancelled is not None:
-            if failure is not None and not (isinstance(failure, StoreError) and failure.certainty is not NOT_SENT):
+            may_be_saved = failure is None or (isinstance(failure, StoreError) and failure.certainty is not NOT_SENT)
+            if not may_be_saved:
                 raise cancelled
-            self._cell.host.loop.call_soon(self._cancel_again, cancelled.args[:1])
+            host.loop.call_soon(self._cancel_again, cancelled.args[:1])
         if failure is not None:
             raise failure
 
     def _cancel_again(self, message: tuple[Any, ...]) -> None:
-        """Cancel the task where it next waits, unless a timeout around the block has withdrawn the cancellation."""
-        if self.task is not None and self.task.cancelling() > self._cancellations and self.task.cancel(*message):
-            self.task.uncancel()  # it is the same cancellation
+        """Deliver a cancellation that was put off, unless a timeout around the block has withdrawn it since."""
+        task = self.task
+        if task is None or task.cancelling() <= self._cancellations:
+            return
+        if task.cancel(*message):
+            task.uncancel()  # it is the same cancellation, and must not be counted twice
 
     def _leave(self) -> None:
-        if self._outer is not None and self._outer.cell is self._cell and self._cell.side is not None:
-            self._cell.side.leave_block(self._outer.number, self.task)
+        """Allow the cancellation of the stream that has entered the block, if it was one."""
+        origin = self._origin()
+        if origin is not None and self._cell.side is not None:
+            self._cell.side.leave_block(origin.number, self.task)
 
-    def _check(self, own: Turn | None) -> None:
-        cell = self._cell
-        if not cell.is_sound or (own is not None and own.number < cell.first_turn):
-            raise self._is_over()
-        if own is not None and own.envelope.message.options.read_only and cell.is_running(own.number):
-            raise RuntimeError(
-                f"context.turn() was called in {cell.name}.{own.envelope.message.name}, which is read_only: mark it "
-                f"@handler(background=True) instead"
-            )
-        if self.task in turn_holders(cell):
-            raise self._inside_turn()
-
-    def _check_deadlock(self, own: Turn | None, limit: float) -> None:
-        """Give up if a running turn awaits this task.
-
-        A task group or `asyncio.wait` hides what it awaits. So also give up if the turn that started the task still
-        runs at the monotonic time `limit`.
-        """
-        cell, waiting, is_awaited = self._cell, turn_holders(self._cell), False
-        if self._granted.done():
-            return
-        while waiting and not is_awaited:
-            future = waiting.pop()
-            is_awaited = future is self.task
-            if (awaited := getattr(future, "_fut_waiter", None)) is not None:
-                waiting.append(awaited)
-            waiting += getattr(future, "_children", ())  # of `gather`
-        if own is not None and monotonic() >= limit and cell.is_running(own.number):
-            is_awaited |= cell.side is None or own.number not in cell.side or cell.side.blocks(own.number)
-        if is_awaited:
-            self._granted.set_exception(self._inside_turn())
-        else:
-            self._guard = cell.host.loop.call_later(NEXT_CHECKS, self._check_deadlock, own, limit)
-
-    def _inside_turn(self) -> RuntimeError:
-        return RuntimeError(
-            f"context.turn() would wait for itself: it was called inside a turn of {self._cell.name}, or in a task "
-            f"that the turn awaits. Leave it out there, or mark the handler @handler(background=True)"
-        )
-
-    def _is_over(self) -> ActorStopped:
-        name = self._cell.name
-        what = f"context.turn() came too late: the activation of {name} on node {self.peer} has ended or was replaced"
-        return ActorStopped(what, certainty=NOT_SENT, actor=name, node=self.peer)
-
-    # ---- for the cell ----------------------------------------------------------------------------
+    # ---- in the cell's task, as a `TurnRequest` --------------------------------------------------
 
     def may_begin(self) -> bool:
-        """Return whether the block still waits, and can have its turn. If it cannot, it gets an error."""
+        """Return whether the block still waits, and can have its turn. If the activation has ended, fail the block."""
         if not self._cell.is_sound and not self._granted.done():
-            self._granted.set_exception(self._is_over())
+            self._granted.set_exception(self._too_late_error())
         return not self._granted.done()
 
     async def run(self, turn: Awaitable[Any]) -> None:
-        """Await the stand-in's turn. The exception of a block is its own business, and is not raised here."""
-        with contextlib.suppress(_Undone):
+        """Await the stand-in's turn. A block's exception concerns only its own task, so it does not fail the actor."""
+        with contextlib.suppress(_BlockRaised):
             await turn
         self.reply(0, None)
 
     async def _stand_in(self, _actor: object) -> None:
+        """Be the turn's handler: let the block run, and end as it ends."""
         if not self._granted.done():
             self._granted.set_result(self._cell.turn)
         cancelled: asyncio.CancelledError | None = None
-        while not self._left.done():
+        while not self._block_ended.done():
             try:
-                await asyncio.shield(self._left)
-            except asyncio.CancelledError as error:  # the turn lasts until the block has ended
+                await asyncio.shield(self._block_ended)
+            except asyncio.CancelledError as error:
                 if self._cell.host.runners.is_closed or self.task is None:
                     raise
+                # The turn must last until the block has ended. So cancel the block, and keep waiting.
                 cancelled = error
                 self.task.cancel()
         if cancelled is not None:
             raise cancelled
-        if not self._left.result():
-            raise _Undone
-
-    def reply(self, number: int, value: Any) -> None:
-        """Report that the turn has ended."""
-        if not self._ended.done():
-            self._ended.set_result(None)
-
-    def fail(self, number: int, error: BaseException) -> None:
-        """Report that the turn could not begin, or was not saved."""
-        if not self._granted.done():
-            self._granted.set_exception(error)
-        if not self._ended.done():
-            self._ended.set_result(error)
+        if not self._block_ended.result():
+            raise _BlockRaised
 
     def close(self) -> None:
-        """End the block's waits, if the turn has ended without a report."""
-        if not self._ended.done():
-            self.fail(0, self._is_over())
+        """Fail the block's waits, if the turn has ended without an answer."""
+        if not self._turn_ended.done():
+            self.fail(0, self._too_late_error())
+
+    # ---- as the sink of the stand-in -------------------------------------------------------------
+
+    def reply(self, number: int, value: Any) -> None:
+        """Tell the block that its turn was saved or rolled back."""
+        if not self._turn_ended.done():
+            self._turn_ended.set_result(None)
+
+    def fail(self, number: int, error: BaseException) -> None:
+        """Tell the block that its turn could not begin, or was not saved."""
+        if not self._granted.done():
+            self._granted.set_exception(error)
+        if not self._turn_ended.done():
+            self._turn_ended.set_result(error)
 
     item = reply
 
     def end(self, number: int) -> None:
         """Do nothing: the stand-in does not stream."""
+
+    # ---- errors ----------------------------------------------------------------------------------
+
+    def _deadlock_error(self) -> RuntimeError:
+        return RuntimeError(
+            f"context.turn() would wait for itself: it was called inside a turn of {self._cell.name}, or in a task "
+            f"that the turn awaits. Leave it out there, or mark the handler @handler(background=True)"
+        )
+
+    def _too_late_error(self) -> ActorStopped:
+        name = self._cell.name
+        what = f"context.turn() came too late: the activation of {name} on node {self.peer} has ended or was replaced"
+        return ActorStopped(what, certainty=NOT_SENT, actor=name, node=self.peer)

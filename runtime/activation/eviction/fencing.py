@@ -4,7 +4,8 @@ Callers of running turns get MAYBE_EXECUTED, and further effects of those turns 
 this node until a view names their owner.
 
 The work runs in slices, during which the lease gate stays shut. A keyed actor that is called meanwhile gets a cell that
-cannot start, so it belongs to the node's next incarnation and needs no fencing.
+cannot start, so it belongs to the node's next incarnation and needs no fencing. An actor that is spawned meanwhile does
+need it, and is fenced at the end.
 """
 
 from __future__ import annotations
@@ -23,43 +24,54 @@ if TYPE_CHECKING:
 
 
 def fence_activations(host: Host) -> Job:
-    """End a host's activations, and release their partitions. The gate must stay shut until the job has finished."""
-    late = host.spawned_while_fencing = list["Cell"]()
+    """End a host's activations, and release their partitions. The gate must stay shut until the job has finished.
+
+    Like every job, it yields the estimated cost of its work so far, so that the scheduler can pause it.
+    """
+    spawned_meanwhile: list[Cell] = []
+    host.spawned_while_fencing = spawned_meanwhile
     cost = 0
     for found in host.walk():
-        for cell in _parents_first(found):
+        for cell in _with_parents_first(found):
             cost += _fence(cell)
         if cost >= SHORT:
             yield cost
             cost = 0
     host.spawned_while_fencing = None
-    for cell in late:
+    for cell in spawned_meanwhile:
         if cell.is_registered:
             _fence(cell)
     host.lingering.fenced()
     host.ownership.fenced()
 
 
-def _parents_first(cell: Cell) -> Iterator[Cell]:
-    """Yield a cell after its local supervisors, so that none of them reacts to its end. Skip removed cells."""
-    parent = None if cell.spawn_state is None else cell.spawn_state.parent
-    above = None if parent is None else cell.host.kinds.named(parent._type_name).cells.get(parent._key)
-    if above is not None and above.children is not None:
-        yield from _parents_first(above)
+def _with_parents_first(cell: Cell) -> Iterator[Cell]:
+    """Yield a cell after its supervisors on this node, so that none of them reacts to its end. Skip removed cells."""
+    parent_ref = None if cell.spawn_state is None else cell.spawn_state.parent
+    if parent_ref is not None:
+        parent_class = cell.host.kinds.named(parent_ref._type_name)
+        parent = parent_class.cells.get(parent_ref._key)
+        if parent is not None and parent.children is not None:
+            yield from _with_parents_first(parent)
     if cell.is_registered:
         yield cell
 
 
 def _fence(cell: Cell) -> int:
-    """End one activation, and return the cost."""
-    host, was_going = cell.host, cell.life.is_ending
-    running = [envelope for envelope, *_ in cell.side_turns]
+    """Remove one activation from the host at once, and have its actor shut down afterwards. Return the cost."""
+    host = cell.host
+    was_ending = cell.life.is_ending
+
+    # Fail the running calls. This comes first, because a fenced cell reports nothing.
+    running = [side_turn.envelope for side_turn in cell.side_turns]
     if cell.current is not None:
         running.append(cell.current)
     cost = UPDATE * (1 + len(running) + cell.waiting)
     why = "was cut short: its node was declared lost, or has moved to another cluster of its name"
     for envelope in running:
-        host.cut_short(cell, envelope, why)
+        host.report_aborted(cell, envelope, why)
+
+    # Remove the cell, which redelivers its queued messages.
     cell.life.cut(FENCED)
     host.lifecycle.abandon_children(cell)
     if cell.is_always_on:
@@ -73,8 +85,10 @@ def _fence(cell: Cell) -> int:
     if cell.spawn_state is not None:
         host.lifecycle.released(cell, FENCED)
         cost += 2 * UPDATE
+
+    # Shut the actor down. A busy cell does that in its own task, once its turns have ended.
     if cell.task is not None or cell.side:
-        if not was_going:  # an ending cell is about to end anyway
+        if not was_ending:  # an ending cell is about to end anyway
             cell.cancel_turns()
     elif not cell.can_end_at_once:
         host.background(finish(cell))

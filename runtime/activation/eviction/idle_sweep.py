@@ -1,6 +1,7 @@
 """Deactivates keyed actors that have been idle for longer than their class's ``idle_after``.
 
-A built-in actor whose data is only in memory has the property ``__holds_data__``, and stays while that is true.
+One task scans all cells periodically, which is far cheaper than a timer for each. So an actor goes somewhat later than
+its timeout says: by a quarter of the shortest timeout on the node, or more if there are very many actors.
 """
 
 from __future__ import annotations
@@ -23,20 +24,28 @@ if TYPE_CHECKING:
 
 CHECKS_PER_SECOND = 200_000
 """Maximum cells checked per second. With very many actors, sweeps run less often."""
+
 SWEEPS_PER_TIMEOUT = 4
 """The number of sweeps within the shortest ``idle_after`` of the active classes."""
-MIN_INTERVAL, MAX_INTERVAL = 0.02, 30.0
-"""Bounds on the seconds between two sweeps."""
+
+MIN_INTERVAL = 0.02
+"""The fewest seconds between two sweeps."""
+
+MAX_INTERVAL = 30.0
+"""The most seconds between two sweeps, unless `CHECKS_PER_SECOND` requires more."""
 
 
 class IdleSweep:
-    """The periodic scan of one host's cells."""
+    """The periodic scan of one host's cells. It starts with the first call of `reschedule`.
+
+    Attributes:
+        task: The task that sweeps.
+        shortest_timeout: The shortest ``idle_after`` for which the current schedule is frequent enough.
+    """
 
     def __init__(self, host: Host) -> None:
-        """Create a sweep that starts with the first call of `reschedule`."""
         self.task: asyncio.Task[None] | None = None
         self.shortest_timeout = math.inf
-        """The shortest ``idle_after`` for which the current schedule is frequent enough."""
         self._host = host
         self._rescheduled = asyncio.Event()
 
@@ -48,28 +57,42 @@ class IdleSweep:
             self.task = self._host.loop.create_task(self._run(), context=contextvars.Context())
 
     async def _run(self) -> None:
+        """Sweep and sleep in turn, until the task is cancelled. `reschedule` ends a sleep early."""
         while True:
             self._rescheduled.clear()
-            timeouts = {
-                kind: idle_after
-                for kind in self._host.kinds.by_name.values()
-                if kind.cells and (idle_after := kind.actor.options.idle_after) is not None
-            }
+            timeouts = self._timeouts()
             self.shortest_timeout = min([SWEEPS_PER_TIMEOUT * MAX_INTERVAL, *timeouts.values()])
             await run_to_end(self._sweep(timeouts))
-            rest = max(MIN_INTERVAL, sum(len(kind.cells) for kind in timeouts) / CHECKS_PER_SECOND)
+
+            cells = sum(len(kind.cells) for kind in timeouts)
+            interval = max(self.shortest_timeout / SWEEPS_PER_TIMEOUT, cells / CHECKS_PER_SECOND, MIN_INTERVAL)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(max(self.shortest_timeout / SWEEPS_PER_TIMEOUT, rest)):
+                async with asyncio.timeout(interval):
                     await self._rescheduled.wait()
 
+    def _timeouts(self) -> dict[HostedClass, float]:
+        """Return the ``idle_after`` of each class that has one, and has activations here."""
+        timeouts: dict[HostedClass, float] = {}
+        for kind in self._host.kinds.by_name.values():
+            idle_after = kind.actor.options.idle_after if kind.cells else None
+            if idle_after is not None:
+                timeouts[kind] = idle_after
+        return timeouts
+
     def _sweep(self, timeouts: dict[HostedClass, float]) -> Job:
+        """Retire the actors of these classes that have been idle for longer than their timeout, in slices."""
         for kind, idle_after in timeouts.items():
-            has_expired = partial(_is_idle_since, monotonic() - idle_after)
+            has_expired = partial(_may_go_idle, monotonic() - idle_after)
             yield from self._host.retire_each(kind.pages.walk(), "idle", has_expired)
             yield CHECK
 
 
-def _is_idle_since(time: float, cell: Cell) -> bool:
-    is_idle = cell.last_used < time and cell.is_idle and cell.spawn_state is None and not cell.life.is_ending
-    is_idle = is_idle and not cell.is_always_on
-    return is_idle and not (cell.kind.traits.may_hold_data and getattr(cell.actor, "__holds_data__", False))
+def _may_go_idle(cutoff: float, cell: Cell) -> bool:
+    """Return whether a keyed actor has had no work since the monotonic time `cutoff`, and nothing makes it stay."""
+    if cell.last_used >= cutoff or not cell.is_idle:
+        return False
+    if cell.spawn_state is not None or cell.life.is_ending or cell.is_always_on:
+        return False
+    # A built-in actor whose data is only in memory stays while it has any.
+    holds_data = cell.kind.traits.may_hold_data and getattr(cell.actor, "__holds_data__", False)
+    return not holds_data

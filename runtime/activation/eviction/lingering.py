@@ -1,9 +1,14 @@
-"""Lets a keyed actor finish its long work on this node after a view has assigned it to another.
+"""Lets a keyed actor *linger*: finish its long work on this node after a view has assigned it to another.
 
-Long work is a running call whose handler has a ``timeout``. The actor's key is pinned (`discovery.partitions.pins`), so
-all members go on sending its messages here, while the other keys of its partition move. The actor answers as usual
-while streams or background calls of that kind run, and retires at the first moment without one. A running turn is
-followed by no other. A feed, which may never end, is long work only at a leave; see `Host.serves_feeds`.
+*Long work* is a running call whose handler has a ``timeout``. A feed, which may never end, is long work only while the
+node leaves (`Host.serves_feeds`). An actor with long work goes through these steps:
+
+1. Its key is *pinned* (`discovery.partitions.pins`), so all members keep sending its messages here.
+2. Once all members have acknowledged the pin, the actor is taken off its partition's count. The other keys of the
+   partition can then move.
+3. The actor answers as usual while long streams or background calls run, and retires at the first moment without one.
+   A long exclusive turn is followed by no other.
+4. Its key is *released*, and its new messages wait until the members know that.
 
 A leaving node waits no longer than `Host.drain` allows. If a member does not honour pins, or does not acknowledge them
 in time, the work gets `Host.move_seconds` like any other.
@@ -19,7 +24,6 @@ from typing import TYPE_CHECKING, Final
 
 from ringcast.clock import monotonic
 
-from ....actors.messages import TIMEOUT_MAX
 from ....discovery.partitions.pins import Key
 from ....discovery.partitions.ring import key_hash, partition_of
 from ....discovery.partitions.table import Share
@@ -27,7 +31,7 @@ from ....discovery.partitions.versions import HOSTING, is_agreed
 from ...flow.slices import CHECK, TASK, UPDATE, Job
 from ..messages.envelope import Envelope
 from ..placement.ownership import NOT_ADMITTED
-from ..turns.side_turns import SideTurns
+from ..turns.streams import is_feed
 
 if TYPE_CHECKING:
     from ..cell import Cell
@@ -41,132 +45,159 @@ RELEASE_TIMEOUT: Final = 0.5
 
 
 class LingeringActors:
-    """The actors that stay on one node although their partitions have moved."""
+    """The actors that stay on one node although their partitions have moved. A `Key` is a class name and a key."""
 
     def __init__(self, host: Host) -> None:
-        """Start with none. `PinExchange` sets the callbacks."""
+        """Create an empty set. `PinExchange`, which talks to the other members, sets the callbacks."""
         self.is_limited: Callable[[], bool] = lambda: True
         """Returns whether the other members refuse this node's requests."""
         self.on_changed: Callable[[bool], None] = lambda has_moved: None
         """Called when there may be updates to send. The argument says whether owners have changed."""
         self._host = host
         self._pins = host.kinds.pins
-        self._since: dict[Cell, float] = {}
+        self._pinned_at: dict[Cell, float] = {}
         """The lingering actors, with the monotonic time at which each was pinned."""
-        self._places: dict[Key, tuple[Share, int]] = {}
-        """The partition of each key that is pinned here."""
-        self._counts: dict[Share, Counter[int]] = {}
+        self._partitions: dict[Key, tuple[Share, int]] = {}
+        """The share and the partition of each key that is pinned here."""
+        self._pin_counts: dict[Share, Counter[int]] = {}
         """The number of those keys in each partition."""
-        self._counted: dict[Cell, None] = {}
-        """The lingering actors that still keep their partitions from draining."""
-        self._is_agreed = False
-        self._overdue: asyncio.TimerHandle | None = None
+        self._still_counted: dict[Cell, None] = {}
+        """The lingering actors that still keep their partitions from draining, because their pins are new."""
+        self._are_pins_honoured = False
+        """Whether all members of the view would honour this node's pins."""
+        self._announce_timer: asyncio.TimerHandle | None = None
         self._is_overdue = False
+        """Whether a member has not acknowledged the pins within `ANNOUNCE_TIMEOUT`."""
 
     def __len__(self) -> int:
         """Return the number of lingering actors."""
-        return len(self._since)
+        return len(self._pinned_at)
 
     @property
-    def _may_stay(self) -> bool:
-        return self._is_agreed and not self._is_overdue
+    def _may_linger(self) -> bool:
+        return self._are_pins_honoured and not self._is_overdue
 
     # ---- one actor -------------------------------------------------------------------------------
 
     def keeps(self, cell: Cell) -> bool:
-        """Return whether a keyed actor whose partition has moved stays here. It begins to if it has long work."""
-        kind, key = cell.kind, (cell.kind.name, cell.key)
+        """Return whether a keyed actor whose partition has moved stays here. If it has long work, pin it now."""
+        kind = cell.kind
+        key = (kind.name, cell.key)
         if self._pins.is_mine(key):
             return True
-        if not (self._may_stay and _has_long_work(cell)) or kind.share is None or not kind.traits.may_linger:
+        if not self._may_linger or not _has_long_work(cell) or kind.share is None or not kind.traits.may_linger:
             return False
-        self._since[cell], self._counted[cell] = monotonic(), None
-        self._places[key] = kind.share, (partition := partition_of(key_hash(*key)))
-        self._counts.setdefault(kind.share, Counter())[partition] += 1
+
+        partition = partition_of(key_hash(kind.name, cell.key))
+        self._pinned_at[cell] = monotonic()
+        self._still_counted[cell] = None
+        self._partitions[key] = (kind.share, partition)
+        self._pin_counts.setdefault(kind.share, Counter())[partition] += 1
         self._pins.pin(key)
-        self._check(cell)
-        self._changed(has_moved=True)
+        self._retire_unless_busy(cell)
+        self._pins_changed(has_moved=True)
         return True
 
-    def _check(self, cell: Cell) -> None:
-        """Retire a lingering actor, unless it has long work beside which it can answer."""
-        if cell not in self._since:
+    def _retire_unless_busy(self, cell: Cell) -> None:
+        """Retire a lingering actor. If it has a long side turn, let it keep answering, and try again after that."""
+        if cell not in self._pinned_at:
             return
-        if self._may_stay and cell.side and (turn := side_work(cell, self._since[cell])) is not None:
-            cell.side.when_ended(turn, partial(self._check, cell))
-        else:
-            cell.retire("moved")
-            self._host.loop.call_later(self._host.move_seconds, self._hurry, cell, _has_long_work(cell))
+        if self._may_linger and cell.side:
+            turn = long_side_turn(cell, readers_until=self._pinned_at[cell])
+            if turn is not None:
+                cell.side.when_ended(turn, partial(self._retire_unless_busy, cell))
+                return
+        cell.retire("moved")
+        self._check_overdue_later(cell)
 
-    def _hurry(self, cell: Cell, had_long_work: bool) -> None:
-        """Cancel what a retiring actor still does `move_seconds` after its long work. `drain` has its own limit."""
-        if cell in self._since and not self._host.is_leaving:
-            if had_long_work and self._may_stay:
-                self._host.loop.call_later(self._host.move_seconds, self._hurry, cell, _has_long_work(cell))
-            else:
-                self._host.cancel_overdue_turns(cell)
+    def _check_overdue_later(self, cell: Cell) -> None:
+        host = self._host
+        host.loop.call_later(host.move_seconds, self._check_overdue, cell, _has_long_work(cell))
+
+    def _check_overdue(self, cell: Cell, had_long_work: bool) -> None:
+        """Cancel the turns of a retiring actor that had no long work at the last check, `move_seconds` ago."""
+        if cell not in self._pinned_at or self._host.is_leaving:  # a leaving node has its own time limit
+            return
+        if had_long_work and self._may_linger:
+            self._check_overdue_later(cell)
+        else:
+            self._host.cancel_overdue_turns(cell)
 
     def removed(self, cell: Cell) -> None:
         """Release the key of a lingering actor that has ended, once the output of its turns is written."""
-        if self._since.pop(cell, None) is not None:
-            self._counted.pop(cell, None)
-            self._host.ownership.after_output(partial(self._release, (cell.kind.name, cell.key)))
+        if self._pinned_at.pop(cell, None) is not None:
+            self._still_counted.pop(cell, None)
+            key = (cell.kind.name, cell.key)
+            self._host.ownership.after_output(partial(self._release, key))
 
     def _release(self, key: Key) -> None:
-        share, partition = self._places.pop(key)
-        self._counts[share][partition] -= 1
-        if not self._counts[share][partition]:
+        """Unpin a key, and begin to tell the other members."""
+        share, partition = self._partitions.pop(key)
+        counts = self._pin_counts[share]
+        counts[partition] -= 1
+        if not counts[partition]:
             share.pinned &= ~(1 << partition)
             self._host.ownership.emptied()
-        self._host.loop.call_later(RELEASE_TIMEOUT, self._let_go, key, partition)
+        self._host.loop.call_later(RELEASE_TIMEOUT, self._stop_waiting_for_members, key, partition)
         self.follow(self._pins.release(key))
 
-    def _let_go(self, key: Key, partition: int) -> None:
-        """Stop waiting for slow members to learn of a release, except for the owner: it would send messages back."""
-        kinds, unaware = self._host.kinds, self._pins.unaware(key)
-        if unaware and self._host.ended is None:
-            owners = kinds.owners(kinds.named(key[0]))
-            if owners and owners[partition] in unaware:
-                self._host.loop.call_later(RELEASE_TIMEOUT, self._let_go, key, partition)
-            else:
-                self.follow(self._pins.let_go(key))
+    def _stop_waiting_for_members(self, key: Key, partition: int) -> None:
+        """Let a released key's messages go to its new owner, although some members have not heard of the release.
+
+        Only the new owner itself is waited for without a limit: it would send the messages back.
+        """
+        host = self._host
+        unaware = self._pins.unaware(key)
+        if not unaware or host.ended is not None:
+            return
+        class_name, _ = key
+        owners = host.kinds.owners(host.kinds.named(class_name))
+        if owners and owners[partition] in unaware:
+            host.loop.call_later(RELEASE_TIMEOUT, self._stop_waiting_for_members, key, partition)
+        else:
+            self.follow(self._pins.let_go(key))
 
     # ---- all actors ------------------------------------------------------------------------------
 
     def view_changed(self) -> None:
-        """Follow the view that `HostedClasses` has just installed, before any route does."""
-        kinds, view = self._host.kinds, self._host.kinds.view
+        """Bring the pins up to date with the view that was just installed, before any message is routed by it."""
+        host = self._host
+        kinds = host.kinds
+        view = kinds.view
         assert view is not None, "a view was installed"
-        members = (member.identity for member in view.members if HOSTING in member.features)
-        changed = self._pins.install(kinds.members[self._host.node_id].identity, members)
-        could_stay = self._may_stay
-        self._is_agreed = is_agreed(view) and len(view.members) >= kinds.groups.quorum and not self.is_limited()
-        if could_stay and not self._may_stay:
+        me = kinds.members[host.node_id]
+        members_with_pins = (member.identity for member in view.members if HOSTING in member.features)
+        changed_keys = self._pins.install(me.identity, members_with_pins)
+
+        could_linger = self._may_linger
+        has_quorum = len(view.members) >= kinds.groups.quorum
+        self._are_pins_honoured = is_agreed(view) and has_quorum and not self.is_limited()
+        if could_linger and not self._may_linger:
             self.check_all()
-        if changed or self._places:
-            self._host.loop.call_soon(self.follow, changed)
+        if changed_keys or self._partitions:
+            host.loop.call_soon(self.follow, changed_keys)
 
     def check_all(self) -> None:
         """Retire the lingering actors that may not stay any longer."""
         self._host.run_in_slices(self._check_all())
 
     def _check_all(self) -> Job:
-        for cell in list(self._since):
-            self._check(cell)
+        for cell in list(self._pinned_at):
+            self._retire_unless_busy(cell)
             yield TASK
 
     def follow(self, keys: list[Key]) -> None:
-        """React to an event of `Pins`, which has changed the holders of these keys."""
+        """React to an event of `Pins`, which has changed the nodes that hold these keys. The list may be empty."""
         if self._host.ended is None:
-            self._changed(has_moved=bool(keys))
-            self._host.run_in_slices(self._place(keys))
+            self._pins_changed(has_moved=bool(keys))
+            self._host.run_in_slices(self._place_waiting_cells(keys))
 
-    def _place(self, keys: Iterable[Key]) -> Job:
-        """Start the cells that have waited for these keys, or send their messages on."""
+    def _place_waiting_cells(self, keys: Iterable[Key]) -> Job:
+        """Start the cells that were not admitted while these keys were pinned, or forward their messages."""
         host = self._host
-        for name, key in keys:
+        for class_name, key in keys:
             cost = CHECK
-            kind = host.kinds.by_name.get(name)
+            kind = host.kinds.by_name.get(class_name)
             cell = None if kind is None else kind.cells.get(key)
             if cell is not None and cell.partition == NOT_ADMITTED and not cell.life.is_ending:
                 if host.kinds.owner_or_none(cell.kind, key) != host.node_id:
@@ -177,67 +208,83 @@ class LingeringActors:
                 cost += TASK
             yield cost
 
-    def _changed(self, *, has_moved: bool) -> None:
+    def _pins_changed(self, *, has_moved: bool) -> None:
+        """Have the pins sent to the members that lack them, and limit the wait for their acknowledgements."""
         if self._pins.is_announced:
-            self._announced()
-        elif self._overdue is None:
-            self._overdue = self._host.loop.call_later(ANNOUNCE_TIMEOUT, self._give_up)
+            self._on_announced()
+        elif self._announce_timer is None:
+            self._announce_timer = self._host.loop.call_later(ANNOUNCE_TIMEOUT, self._on_announce_timeout)
         self.on_changed(has_moved)
 
-    def _announced(self) -> None:
+    def _on_announced(self) -> None:
         """Let the partitions of the lingering actors drain, because all members know the pins."""
-        if self._overdue is not None:
-            self._overdue.cancel()
-        self._overdue, self._is_overdue = None, False
-        view, ownership = self._host.kinds.view, self._host.ownership
-        if view is None or not self._is_agreed or not self._places:
+        if self._announce_timer is not None:
+            self._announce_timer.cancel()
+        self._announce_timer = None
+        self._is_overdue = False
+        view = self._host.kinds.view
+        if view is None or not self._are_pins_honoured or not self._partitions:
             return
-        counted, self._counted = self._counted, {}
-        if counted or any(share.pins_known_in != view.number for share in self._counts):
-            for cell in counted:
-                ownership.pin(cell, *self._places[cell.kind.name, cell.key])
-            for share in self._counts:
-                share.pins_known_in = view.number
-            ownership.emptied()
 
-    def _give_up(self) -> None:
+        newly_announced = self._still_counted
+        self._still_counted = {}
+        is_new_view = any(share.pins_known_in != view.number for share in self._pin_counts)
+        if not newly_announced and not is_new_view:
+            return
+        ownership = self._host.ownership
+        for cell in newly_announced:
+            share, partition = self._partitions[cell.kind.name, cell.key]
+            ownership.pin(cell, share, partition)
+        for share in self._pin_counts:
+            share.pins_known_in = view.number
+        ownership.emptied()
+
+    def _on_announce_timeout(self) -> None:
+        """End the lingering, because the other actors of its partitions cannot move until the pins are known."""
         self._is_overdue = True
-        what = "long work is cut short for a move, because other actors wait for a node that does not answer"
-        self._host.log.warning(what, nodes=[node for node, _ in self._pins.behind()], after=ANNOUNCE_TIMEOUT)
+        self._host.log.warning(
+            "long work is cut short for a move, because other actors wait for a node that does not answer",
+            nodes=[node for node, _ in self._pins.behind()],
+            after=ANNOUNCE_TIMEOUT,
+        )
         self.check_all()
 
     def fenced(self) -> None:
-        """Forget all pins, after `fence_activations` has removed every activation."""
-        for share in self._counts:
+        """Forget all pins, after `fence_activations` has removed every activation of a lost node."""
+        for share in self._pin_counts:
             share.pinned = 0
-        self._is_agreed = False
+        self._are_pins_honoured = False
         self._pins.fence()
-        for table in (self._since, self._places, self._counts, self._counted):
-            table.clear()
-        self._changed(has_moved=True)
+        self._pinned_at.clear()
+        self._partitions.clear()
+        self._pin_counts.clear()
+        self._still_counted.clear()
+        self._pins_changed(has_moved=True)
 
 
-def side_work(cell: Cell, before: float = 0.0) -> int | None:
-    """Return the turn number of some long work beside which an actor can answer calls.
+def long_side_turn(cell: Cell, readers_until: float = 0.0) -> int | None:
+    """Return the number of a side turn that is long work, beside which the actor can answer calls; None if it has none.
 
-    A `read_only` call counts only if it began by the monotonic time `before`: on a busy actor there is always one.
+    A `read_only` call counts only if it began by the monotonic time `readers_until`: a busy actor always has one.
     """
-    for turn, (envelope, _, since, blocks) in (cell.side or SideTurns()).items():
-        if _is_long(cell, envelope) and (not blocks or since <= before):
+    if cell.side is None:
+        return None
+    for turn, side_turn in cell.side.items():
+        is_late_reader = side_turn.is_blocking and side_turn.since > readers_until
+        if _is_long(cell, side_turn.envelope) and not is_late_reader:
             return turn
     return None
 
 
 def _has_long_work(cell: Cell) -> bool:
+    """Return whether the exclusive turn or any side turn is long work."""
     if cell.current is not None and _is_long(cell, cell.current):
         return True
-    return any(_is_long(cell, envelope) for envelope, *_ in cell.side_turns)
+    return any(_is_long(cell, side_turn.envelope) for side_turn in cell.side_turns)
 
 
 def _is_long(cell: Cell, envelope: Envelope) -> bool:
-    """Return whether a call has a timeout. A stream that may be quiet for ever is a feed, which has no end."""
-    message = envelope.message
-    timeout = message.options.timeout
-    if timeout is not None and message.streams and timeout >= TIMEOUT_MAX:
+    """Return whether a call is worth waiting for: its handler has a timeout, and so promises to end."""
+    if is_feed(envelope):  # its timeout is nominal, and it may never end
         return cell.host.serves_feeds and not cell.is_always_on
-    return timeout is not None
+    return envelope.message.options.timeout is not None

@@ -1,6 +1,10 @@
 """Ends an activation that has failed or must stop, in its cell's task. `life` decides, and this carries it out.
 
-The order is always the same: background calls, timers, children, `on_stop`, tasks, and what the activation holds.
+The order is always the same: background calls, timers, children, `on_stop`, tasks, the context managers that the
+activation holds, and a durable actor's last save.
+
+The cell's task may be cancelled at any point, because the end is overdue. That only cuts the current wait short: the
+remaining steps still run, unless the node has stopped.
 """
 
 from __future__ import annotations
@@ -20,72 +24,88 @@ from ..messages.call_errors import stopped
 from ..messages.envelope import Envelope
 from ..messages.idempotency import forget_replies
 from ..tasks.handler_tasks import cancel_tasks
-from ..turns.side_turns import SideTurns
 from .life import FENCED, NextAction
 
 if TYPE_CHECKING:
     from ..cell import Cell
 
-ENDING = 5.0
+CANCEL_TIMEOUT = 5.0
 """Seconds for which an ending activation waits for the calls and tasks that it has cancelled."""
 
-FEW_WAITING = 100
+REFUSED_AT_ONCE = 100
 """The most messages of an ended activation that fail in one loop iteration."""
 
 
 async def recover(cell: Cell) -> None:
-    """End a failed activation. A keyed actor restarts after a backoff, a spawned one as its supervisor decides."""
-    host, life = cell.host, cell.life
-    await _end_background(cell)
+    """Deactivate a failed actor. A keyed one restarts after a backoff, a spawned one as its supervisor decides."""
+    host = cell.host
+    life = cell.life
+    await _end_background_calls(cell)
     fault = life.fault
-    why = f"{type(fault).__name__}: {fault}" if life.is_spawned else ""
+    description = f"{type(fault).__name__}: {fault}" if life.is_spawned else ""
     life.recovering()
     await _deactivate(cell, "failed")
+
     cell.kind.failures += 1
     has_moved = not life.is_spawned and host.kinds.owner_or_none(cell.kind, cell.key) != host.node_id
     strategy = cell.kind.actor.options.supervision
-    if life.recovered(monotonic(), strategy, host.rng, has_moved=has_moved) is NextAction.REPORT:
-        host.lifecycle.report_down(cell, "failed", why, fault)
+    action = life.recovered(monotonic(), strategy, host.rng, has_moved=has_moved)
+    if action is NextAction.REPORT:
+        host.lifecycle.report_down(cell, "failed", description, fault)
 
 
 async def stop(cell: Cell) -> None:
     """End an activation whose exclusive turns are over, after its `Context.turn` blocks and background calls."""
-    for _ in range(len(cell.requests or ())):  # only those that wait now: more may follow for ever
+    for _ in range(len(cell.requests or ())):  # only the blocks that wait now: more may follow for ever
         await cell.run_requested_turn()
-    await _end_background(cell)
+    await _end_background_calls(cell)
     await finish(cell)
 
 
 async def finish(cell: Cell) -> None:
-    """End an activation that runs no call. Remove its cell, unless a supervisor may restart the actor there."""
-    host, life = cell.host, cell.life
+    """Deactivate an actor that runs no call. Remove its cell, unless a supervisor may restart the actor there."""
+    life = cell.life
     await _deactivate(cell, life.reason or "stopped")
-    reason = life.reason or "stopped"  # a permanent stop may have been requested meanwhile
+    reason = life.reason or "stopped"  # read again: a permanent stop may have been requested meanwhile
     if life.stopped() is NextAction.REMOVE:
         await _remove(cell, reason)
         return
+
     cell.task = None
-    host.lifecycle.report_down(cell, "halted" if reason == "restarting" else reason, reason)
+    event = "halted" if reason == "restarting" else reason
+    cell.host.lifecycle.report_down(cell, event, reason)
     if cell.task is None and cell.queue:  # otherwise an actor that is down needs no task
         cell.start()
 
 
 def is_final(cell: Cell, reason: str) -> bool:
-    """Return whether an activation that ends for this reason has no successor on any node."""
-    return cell.spawn_state is not None and not (reason in ("leaving", FENCED) and cell.spawn_state.outlives_its_node)
+    """Return whether an actor whose cell is removed for this reason has no later activation on any node.
+
+    A keyed actor always can have one. A spawned actor only if its node leaves or is lost, and it outlives that.
+    """
+    if cell.spawn_state is None:
+        return False
+    continues_elsewhere = reason in ("leaving", FENCED) and cell.spawn_state.outlives_its_node
+    return not continues_elsewhere
 
 
-async def _end_background(cell: Cell) -> None:
+# ---- the steps of a deactivation -----------------------------------------------------------------
+
+
+async def _end_background_calls(cell: Cell) -> None:
     """Cancel and await the background calls. They end before `on_stop`, because they may still take turns."""
-    if cell.has_background() and (seconds := cell.finishing_seconds()):
-        await _outlast(cell, lambda: bool(cell.finishing_seconds()), seconds)
     if cell.has_background():
-        await run_to_end(_cancel_side_turns(cell, is_all=False))
-        await _outlast(cell, cell.has_background)
+        # The steps of a workflow get some time first, since they would otherwise run again.
+        seconds = cell.finishing_seconds()
+        if seconds:
+            await _wait_while(cell, lambda: bool(cell.finishing_seconds()), seconds)
+    if cell.has_background():
+        await run_to_end(_cancel_side_turns(cell, only_background=True))
+        await _wait_while(cell, cell.has_background)
 
 
 async def _deactivate(cell: Cell, reason: str) -> None:
-    """Stop children, run `on_stop`, and cancel timers and tasks. The cell stays registered."""
+    """Cancel the timers, stop the children, run `on_stop`, end the tasks, and drop the actor. The cell stays."""
     cell.life.deactivating(is_done=False)
     try:
         cell.cancel_timers()
@@ -100,8 +120,9 @@ async def _deactivate(cell: Cell, reason: str) -> None:
 
 
 async def _run_on_stop(cell: Cell, reason: str) -> None:
-    """Run the actor's `on_stop`, in the task that ran its `on_start`."""
-    host, actor = cell.host, cell.actor
+    """Run the actor's `on_stop` under a timeout, in the task that ran its `on_start`. Errors are only logged."""
+    host = cell.host
+    actor = cell.actor
     if actor is None or type(actor).on_stop is Actor.on_stop:
         return
     cell.number += 1
@@ -109,7 +130,10 @@ async def _run_on_stop(cell: Cell, reason: str) -> None:
     hook = partial(cell.run_on_stop, actor, reason)
     try:
         async with asyncio.timeout(host.lifecycle.stop_timeout_of(cell)):
-            await (hook() if cell.lifespan is None else cell.lifespan.run(hook))
+            if cell.lifespan is None:
+                await hook()
+            else:
+                await cell.lifespan.run(hook)
     except (Exception, SystemExit, BaseExceptionGroup) as error:
         host.log.error("on_stop failed", actor=cell.name, reason=reason, exc_info=error)
     except asyncio.CancelledError:
@@ -120,53 +144,72 @@ async def _run_on_stop(cell: Cell, reason: str) -> None:
 
 
 async def _end_tasks(cell: Cell) -> None:
-    """Cancel and await the side turns and the tasks that handlers started, then exit what the activation holds."""
+    """Cancel and await the side turns and the tasks that handlers started. Then exit the actor's context managers."""
     if cell.side:
-        await run_to_end(_cancel_side_turns(cell, is_all=True))
+        await run_to_end(_cancel_side_turns(cell, only_background=False))
     running = set(cancel_tasks(cell))
 
-    def ended(task: asyncio.Task[Any]) -> None:
+    def on_task_done(task: asyncio.Task[Any]) -> None:
         running.discard(task)
         if not running:
             cell.wake()
 
     for task in running:
-        task.add_done_callback(ended)
-    await _outlast(cell, lambda: bool(running or cell.side))
-    for task in (*(cell.tasks or ()), *(task for _, task, _, _ in cell.side_turns)):
-        task.cancel()  # it was started by a cancelled task, or has outlived its cancellation
+        task.add_done_callback(on_task_done)
+    await _wait_while(cell, lambda: bool(running or cell.side))
+
+    # What is left was started by a cancelled task, or has outlived its cancellation. It is not awaited again.
+    survivors = list(cell.tasks or ())
+    survivors += [side_turn.task for side_turn in cell.side_turns]
+    for task in survivors:
+        task.cancel()
     if cell.lifespan is not None:
         await cell.lifespan.close()
 
 
-def _cancel_side_turns(cell: Cell, *, is_all: bool) -> Job:
-    side = cell.side or SideTurns()
-    for turn, (envelope, *_) in list(side.items()):
-        if is_all or envelope.message.options.background:
+def _cancel_side_turns(cell: Cell, *, only_background: bool) -> Job:
+    """Cancel side turns as a job that runs in slices, because there may be very many."""
+    side = cell.side
+    if side is None:
+        return
+    for turn, side_turn in list(side.items()):
+        if not only_background or side_turn.envelope.message.options.background:
             side.cancel(turn)
         yield TASK
 
 
-async def _outlast(cell: Cell, is_running: Callable[[], bool], seconds: float = ENDING) -> None:
-    """Wait for code that is about to end, at most `seconds`, and give it the turns that it asks for."""
-    end = monotonic() + seconds
-    while (cell.requests or is_running()) and (left := end - monotonic()) > 0:
+async def _wait_while(cell: Cell, is_running: Callable[[], bool], seconds: float = CANCEL_TIMEOUT) -> None:
+    """Wait for code that is about to end, for at most `seconds`. Whatever ends that code must call `Cell.wake`.
+
+    Meanwhile the `Context.turn` blocks that it asks for are run, such as one that saves its work in a ``finally``.
+    """
+    deadline = monotonic() + seconds
+    while cell.requests or is_running():
+        seconds_left = deadline - monotonic()
+        if seconds_left <= 0:
+            return
         try:
-            await (cell.run_requested_turn() if cell.requests else cell.sleep(left))
+            if cell.requests:
+                await cell.run_requested_turn()
+            else:
+                await cell.sleep(seconds_left)
         except asyncio.CancelledError:
             if cell.host.runners.is_closed or (task := asyncio.current_task()) is None:
                 raise
-            task.uncancel()  # the node is in a hurry, but the normal shutdown still runs
+            task.uncancel()  # the node cannot wait any longer, but the normal shutdown still runs
             return
 
 
+# ---- removing the cell ---------------------------------------------------------------------------
+
+
 async def _remove(cell: Cell, reason: str) -> None:
+    """Remove the cell of a deactivated actor from the host, and tell supervision that a spawned actor has gone."""
     host = cell.host
-    await host.lifecycle.close(
-        cell, reason if cell.life.is_ending_permanently else "stopped"
-    )  # children kept for a restart
-    if cell.waiting > FEW_WAITING and is_final(cell, reason):
-        with contextlib.suppress(asyncio.CancelledError):  # the node must stop: `Host.remove` does the rest
+    # Stop the children that were kept for a restart, which will not come.
+    await host.lifecycle.close(cell, reason if cell.life.is_ending_permanently else "stopped")
+    if cell.waiting > REFUSED_AT_ONCE and is_final(cell, reason):
+        with contextlib.suppress(asyncio.CancelledError):  # the node must stop: `Host.remove` fails the others
             await run_to_end(_refuse_in_slices(cell))
     cell.task = None
     if cell.life.is_fenced:
@@ -177,6 +220,7 @@ async def _remove(cell: Cell, reason: str) -> None:
 
 
 def _refuse_in_slices(cell: Cell) -> Job:
+    """Fail most of a long mailbox with `ActorStopped`, one batch in each loop iteration."""
     for _ in range(cell.waiting // TASKS_PER_SLICE):
         cell.refuse_waiting(partial(stopped, cell), TASKS_PER_SLICE)
         yield BUDGET

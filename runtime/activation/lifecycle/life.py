@@ -1,10 +1,18 @@
-"""The rules of an activation's life: whether it serves, has failed or ends, and what follows. No I/O and no clock.
+"""The state machine of an activation: whether it serves, has failed or ends, and what follows. No I/O and no clock.
 
     serving ──fail──▶ failed ──recovered──▶ serving again, after a backoff (keyed)
        │                 └─────recovered──▶ down, until the supervisor decides (spawned)
        └────end────▶ ending ────stopped───▶ removed; or down, if a spawned actor may restart
 
-Only the events of `LifeState` change it. `Cell` and `ending` carry out the steps that they return.
+The state is mainly two values: a `reason` to end, and a `fault`. An activation with neither is serving. Only the
+methods of `LifeState` change them. `draining` and `ending` carry out the actions that those methods return.
+
+The reasons are the words that `on_stop` gets:
+
+* "idle", "moved", "leaving": the runtime ends the activation, and the actor lives on. These ends are *graceful*.
+* "ended": the actor has stopped itself. "stopped": something else has stopped it.
+* "failed": it was failed from outside its turns. "restarting": its supervisor restarts it.
+* "lost": its node was declared lost, and is *fenced*.
 
 Invariants: no turn begins unless the life `is_serving`. Once it `is_ending_permanently` it stays so, and a fenced life
 never changes its reason.
@@ -33,24 +41,24 @@ _GRACEFUL_REASONS: Final = frozenset({"idle", "moved", "leaving"})
 
 
 class NextAction(enum.Enum):
-    """A cell's next step."""
+    """What a cell's task does next."""
 
     DRAIN = "drain"
-    """Go on with its work in a fresh runner, and start the actor if there is none."""
+    """Continue with the cell's work in a fresh runner, and start the actor if there is none."""
     WAIT = "wait"
-    """Nothing: its last side turn asks again."""
-    REST = "rest"
+    """Nothing: the activation is ending, and its last side turn will start the task again."""
+    IDLE = "idle"
     """Nothing, until a message comes."""
     STOP = "stop"
-    """Deactivate the actor, and then report `LifeState.stopped`."""
+    """Deactivate the actor, and then call `LifeState.stopped`."""
     REPORT = "report"
     """Tell the supervisor that the actor is down, and keep the cell for a restart."""
     REMOVE = "remove"
-    """Leave the host."""
+    """Remove the cell from the host."""
 
 
 class LifeState:
-    """The life of the activations in one cell. Other code only reads the attributes.
+    """The life of the successive activations in one cell. Other code only reads the attributes.
 
     Attributes:
         is_spawned: Whether a supervisor decides on restarts. A keyed actor restarts by itself.
@@ -59,7 +67,7 @@ class LifeState:
         fault: The error that has failed the actor, until the recovery is over.
         is_deactivating: Whether its children, its `on_stop` and its tasks are being ended.
         is_over: Whether the supervisor has decided against a restart.
-        failures: The number of failures without a long run between them.
+        failures: The number of consecutive failures, without a long healthy time between them.
         not_before: The monotonic time before which the actor does not start.
     """
 
@@ -75,12 +83,12 @@ class LifeState:
     )
 
     def __init__(self, *, is_spawned: bool) -> None:
-        """Begin to serve."""
         self.is_spawned = is_spawned
         self.is_serving = True
         self.reason: str | None = None
         self.fault: BaseException | None = None
-        self.is_deactivating = self.is_over = False
+        self.is_deactivating = False
+        self.is_over = False
         self.failures = 0
         self.not_before = 0.0
 
@@ -91,14 +99,16 @@ class LifeState:
 
     @property
     def is_ending_permanently(self) -> bool:
-        """Whether the activation ends permanently, with no restart in this cell."""
-        if not self.is_spawned:
-            return self.reason not in (None, "failed")
-        return self.reason is not None and (self.is_over or self.reason not in RESTARTABLE_REASONS)
+        """Whether the activation ends with no restart in this cell. The actor may continue in another."""
+        if self.reason is None:
+            return False
+        if self.is_spawned:
+            return self.is_over or self.reason not in RESTARTABLE_REASONS
+        return self.reason != "failed"
 
     @property
     def is_fenced(self) -> bool:
-        """Whether another node may have activated the actor meanwhile."""
+        """Whether the node was declared lost, so that another node may have activated the actor meanwhile."""
         return self.reason == FENCED
 
     @property
@@ -109,27 +119,29 @@ class LifeState:
     # ---- requests, from anywhere -----------------------------------------------------------------
 
     def end(self, reason: str) -> bool:
-        """Ask the activation to end after its running turn; return whether the cell must act on that.
+        """Ask the activation to end after its running turn. Return False if the cell has nothing new to do.
 
-        A final reason replaces one that allows a restart.
+        If it is ending already, a permanent reason replaces one that allows a restart, and otherwise the first stays.
         """
         if not self.is_spawned and self.is_graceful and reason in STOPPED_REASONS:
             self.reason = reason  # a keyed actor that stops while it moves or goes idle has ended, for its watchers
-        if self.is_ending_permanently or (self.reason is not None and reason in RESTARTABLE_REASONS):
+        if self.is_ending_permanently:
+            return False
+        if self.reason is not None and reason in RESTARTABLE_REASONS:
             return False
         self._become(reason, self.fault)
         return True
 
     def cut(self, reason: str) -> None:
-        """End the activation at once: it has nothing to wait for, or it is fenced."""
+        """End the activation at once, whatever its state: it has nothing to wait for, or it is fenced."""
         self._become(reason, self.fault)
 
     def fail(self, error: BaseException) -> None:
-        """Note that a turn or a start has failed the actor."""
+        """Record that a turn or a start has failed the actor."""
         self._become(self.reason, error)
 
     def interrupt(self, error: BaseException) -> bool:
-        """Fail the actor from outside its turns; return False if it has failed already, or ends anyway."""
+        """Fail the actor from outside its turns. Return False if it has failed already, or ends anyway."""
         if not self.is_serving:
             return False
         self._become("failed", error)
@@ -140,11 +152,11 @@ class LifeState:
         self.not_before = when
 
     def stay_down(self) -> None:
-        """Let the actor not start until its supervisor says when."""
+        """Keep the actor from starting until its supervisor calls `start_at`."""
         self.not_before = math.inf
 
     def give_up(self) -> None:
-        """Note that the supervisor has decided against a restart."""
+        """Record that the supervisor has decided against a restart."""
         self.is_over = True
 
     # ---- progress, from the cell's task ----------------------------------------------------------
@@ -153,7 +165,7 @@ class LifeState:
         """Decide what follows when the cell's task has run the turns that it could.
 
         Args:
-            is_held: Whether side turns run that the end must wait for.
+            is_held: Whether side turns run that the end of the activation must wait for.
             has_blocks: Whether `Context.turn` blocks wait. They are served even while the activation ends.
             has_work: Whether messages wait, or an actor waits for a start that needs no message.
         """
@@ -163,42 +175,60 @@ class LifeState:
             return NextAction.DRAIN
         if self.reason is not None:
             return NextAction.WAIT
-        return NextAction.DRAIN if has_work else NextAction.REST
+        return NextAction.DRAIN if has_work else NextAction.IDLE
 
     def recovering(self) -> None:
-        """Note that the cell has taken up the fault, so an interruption need not hold turns back any longer."""
+        """Record that the cell has begun to handle its fault. The reason that `interrupt` has set is no longer needed.
+
+        It stays if the supervisor has given up, so that the cell is removed afterwards.
+        """
         if self.reason == "failed" and not self.is_over:
             self._become(None, self.fault)
 
     def deactivating(self, *, is_done: bool) -> None:
-        """Note the beginning or the end of a deactivation."""
+        """Record the beginning or the end of a deactivation."""
         self.is_deactivating = not is_done
 
     def recovered(self, now: float, strategy: Strategy, rng: random.Random, *, has_moved: bool) -> NextAction:
-        """Count the failure of an actor that is now deactivated. Return `REPORT`, or `DRAIN` if the cell goes on alone.
+        """Count the failure of an actor that is now deactivated, and clear the fault.
 
         Args:
             now: The monotonic time.
             strategy: The class's own, which has the backoff of a keyed actor.
             rng: Draws the backoff's jitter.
             has_moved: Whether the view has meanwhile assigned a keyed actor to another node.
+
+        Returns:
+            `REPORT` if the supervisor must decide what follows. `DRAIN` if the cell continues alone: a keyed actor
+            restarts after its backoff, and an activation that has a reason to end does so.
         """
-        self.failures = 1 if now - self.not_before > strategy.within else self.failures + 1
+        has_run_long = now - self.not_before > strategy.within
+        self.failures = 1 if has_run_long else self.failures + 1
+
         if not self.is_spawned:
             self.not_before = now + strategy.backoff.delay(self.failures, rng)
-            self._become("moved" if self.reason is None and has_moved else self.reason, None)
+            if self.reason is None and has_moved:
+                self._become("moved", None)
+            else:
+                self._become(self.reason, None)
             return NextAction.DRAIN
-        is_down = self.reason in (None, "ended") and not self.is_ending_permanently
-        self._become(None if is_down else self.reason, None)
-        return NextAction.REPORT if is_down else NextAction.DRAIN
+
+        # An actor that has asked to end, and has then failed, is reported as failed.
+        if self.reason in (None, "ended") and not self.is_ending_permanently:
+            self._become(None, None)
+            return NextAction.REPORT
+        self._become(self.reason, None)
+        return NextAction.DRAIN
 
     def stopped(self) -> NextAction:
-        """Note that an ending activation is deactivated. Return `REMOVE`, or `REPORT` if it may restart."""
+        """Record that an ending activation is deactivated. Return `REMOVE`, or `REPORT` if it may restart here."""
         if not self.is_spawned or self.is_ending_permanently or self.is_over:
             return NextAction.REMOVE
         self._become(None, self.fault)
         return NextAction.REPORT
 
     def _become(self, reason: str | None, fault: BaseException | None) -> None:
-        self.reason, self.fault = reason, fault
+        """Set the reason and the fault, and keep `is_serving` in step with them."""
+        self.reason = reason
+        self.fault = fault
         self.is_serving = reason is None and fault is None

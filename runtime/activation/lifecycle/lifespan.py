@@ -3,6 +3,9 @@
 Task groups and cancel scopes must be left in the task that entered them, and cancel that task when a child fails. Turns
 run in pooled tasks that serve many actors, so these get a task of their own. It exists only while the activation holds
 something: a manager from `Context.enter`, or whatever `on_start` has left for `on_stop`.
+
+So if this task is cancelled, and neither a caller of `run` nor the stopping node did it, a task group that the actor
+holds has failed. That fails the actor.
 """
 
 from __future__ import annotations
@@ -12,7 +15,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ....actors.actor import Actor
 from ....actors.turn import Turn, current_turn, running_turn, set_turn
@@ -22,45 +25,73 @@ if TYPE_CHECKING:
     from ..cell import Cell
 
 Work = Callable[[], Awaitable[Any]]
-Outcome = asyncio.Future[tuple[Any, BaseException | None]]
-Manager = AbstractAsyncContextManager[Any] | AbstractContextManager[Any]
+AnyContextManager = AbstractAsyncContextManager[Any] | AbstractContextManager[Any]
+
+
+class _PendingWork(NamedTuple):
+    """A piece of work that `Lifespan.run` has handed to the task.
+
+    Attributes:
+        work: What to run.
+        turn: The caller's turn, as part of which it runs.
+        outcome: Gets its result and its exception, one of which is None.
+    """
+
+    work: Work
+    turn: Turn | None
+    outcome: asyncio.Future[tuple[Any, BaseException | None]]
+
+
+def lifespan_of(cell: Cell) -> Lifespan:
+    """Return the lifespan of an activation, and start one if it has none."""
+    if cell.lifespan is None:
+        cell.lifespan = Lifespan(cell)
+    return cell.lifespan
 
 
 class Lifespan:
     """Runs pieces of work one after another, in one task."""
 
-    __slots__ = ("_cell", "_is_closed", "_is_interrupted", "_jobs", "_stack", "_wake", "task")
+    __slots__ = ("_cell", "_is_closed", "_is_interrupted", "_pending", "_stack", "_wakeup", "task")
 
     def __init__(self, cell: Cell) -> None:
-        """Start the task."""
         self._cell = cell
         self._stack: AsyncExitStack | None = None
-        self._jobs: deque[tuple[Work, Turn | None, Outcome]] = deque()
+        """The context managers that were entered."""
+        self._pending: deque[_PendingWork] = deque()
         """The running piece of work, and those that wait."""
-        self._wake: asyncio.Future[None] | None = None
-        self._is_interrupted = self._is_closed = False
-        self.task = cell.host.background(self._live())
+        self._wakeup: asyncio.Future[None] | None = None
+        """What the task awaits while it has no work."""
+        self._is_interrupted = False
+        """Whether the task was cancelled because the caller of the running work was."""
+        self._is_closed = False
+        """Whether the task ends once it has no work."""
+        self.task = cell.host.background(self._serve())
 
     async def start(self, on_start: Work) -> None:
-        """Run `on_start`. End the task afterwards if the activation has nothing to exit."""
+        """Run `on_start`. End the task afterwards if the actor has no `on_stop` and nothing to exit."""
         await self.run(on_start)
         actor = self._cell.actor
-        if self._stack is None and not self._jobs and (actor is None or type(actor).on_stop is Actor.on_stop):
+        has_on_stop = actor is not None and type(actor).on_stop is not Actor.on_stop
+        if self._stack is None and not self._pending and not has_on_stop:
             self._end()
 
-    async def enter(self, manager: Manager) -> Any:
+    async def enter(self, manager: AnyContextManager) -> Any:
         """Enter a context manager, to be exited by `close`, and return its value."""
         if self._stack is None:
             self._stack = AsyncExitStack()
-        if not self._jobs or asyncio.current_task() is self.task:
+        if not self._pending or asyncio.current_task() is self.task:
             return await self.run(partial(_enter, self._stack, manager))
-        beside = Lifespan(self._cell)  # the running work may be waiting for this, as in a `gather` in `on_start`
-        self._stack.push_async_callback(beside.close)
-        return await beside.enter(manager)
+        # The running work may be waiting for this very call, as in a `gather` in `on_start`. So it cannot queue behind
+        # that work, and gets a second task, which is closed with this one.
+        second = Lifespan(self._cell)
+        self._stack.push_async_callback(second.close)
+        return await second.enter(manager)
 
     async def close(self) -> None:
-        """Exit the context managers in reverse order, and end the task. Errors are logged."""
-        host, stack = self._cell.host, self._stack
+        """Exit the context managers in reverse order, under the actor's stop timeout, and end the task. Log errors."""
+        host = self._cell.host
+        stack = self._stack
         try:
             if stack is not None:
                 async with asyncio.timeout(host.lifecycle.stop_timeout_of(self._cell)):
@@ -74,90 +105,105 @@ class Lifespan:
         """Run `work` in the task, as part of the current turn. Cancelling the caller cancels the work."""
         if asyncio.current_task() is self.task or self.task.done():
             return await work()
-        done: Outcome = self._cell.host.loop.create_future()
-        self._jobs.append((work, running_turn(), done))
-        self._wake_up()
+        outcome: asyncio.Future[tuple[Any, BaseException | None]] = self._cell.host.loop.create_future()
+        self._pending.append(_PendingWork(work, running_turn(), outcome))
+        self._wake()
         try:
-            value, error = await asyncio.shield(done)
+            value, error = await asyncio.shield(outcome)
         except asyncio.CancelledError:
-            if self._wake is None and self._jobs and self._jobs[0][2] is done and not self._is_interrupted:
+            is_running = self._wakeup is None and self._pending and self._pending[0].outcome is outcome
+            if is_running and not self._is_interrupted:
+                # Pass the cancellation on, and wait for the work's clean-up.
                 self._is_interrupted = self.task.cancel()
-                ends: list[asyncio.Future[Any]] = [done, self.task]
+                ends: list[asyncio.Future[Any]] = [outcome, self.task]
                 await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-            done.cancel()
+            outcome.cancel()  # work that has not begun is then skipped
             raise
         if error is not None:
             raise error
         return value
 
     def _end(self) -> None:
+        """Let the task end after its pending work, and detach it from the cell."""
         self._is_closed = True
-        self._wake_up()
+        self._wake()
         if self._cell.lifespan is self:
             self._cell.lifespan = None
 
-    def _wake_up(self) -> None:
-        if self._wake is not None and not self._wake.done():
-            self._wake.set_result(None)
+    def _wake(self) -> None:
+        if self._wakeup is not None and not self._wakeup.done():
+            self._wakeup.set_result(None)
 
-    async def _live(self) -> None:
+    # ---- in the task -----------------------------------------------------------------------------
+
+    async def _serve(self) -> None:
+        """Run the pending work in order, and wait for more until the lifespan is closed or the node stops."""
         host = self._cell.host
-        while self._jobs or not self._is_closed:
-            if self._jobs:
+        while self._pending or not self._is_closed:
+            if self._pending:
                 await self._run_first()
                 continue
-            self._wake = host.loop.create_future()
+            self._wakeup = host.loop.create_future()
             try:
-                await self._wake
+                await self._wakeup
             except asyncio.CancelledError:
+                # A task group that is held here has failed. The task must live on, to exit that group.
                 self.task.uncancel()
                 host.loop.call_soon(self._fail_actor)
             finally:
-                self._wake = None
+                self._wakeup = None
             if host.runners.is_closed:
                 break
         if host.runners.is_closed and not self._is_closed:  # the node has stopped without ending the activation
             await self.close()
 
     async def _run_first(self) -> None:
-        work, turn, done = self._jobs[0]
+        """Run the first piece of pending work, and pass its result or its exception to its caller."""
+        work, turn, outcome = self._pending[0]
         value = None
         failure: BaseException | None = None
         set_turn(turn)
         try:
-            value = None if done.cancelled() else await work()
+            if not outcome.cancelled():
+                value = await work()
         except GeneratorExit:
             raise
         except asyncio.CancelledError as error:
-            failure = self._cancelled()
+            failure = self._cancellation_error()  # a caller that was cancelled itself never sees it
             failure.__cause__ = error
         except BaseException as error:
             failure = error
         set_turn(None)
-        self._jobs.popleft()
-        self._is_closed |= self._cell.host.runners.is_closed and self._stack is None
+        self._pending.popleft()
+
+        if self._cell.host.runners.is_closed and self._stack is None:
+            self._is_closed = True  # the node has stopped, and there is nothing to exit
         if self._is_interrupted:
             self._is_interrupted = False
             self.task.uncancel()
-        if not done.done():
-            done.set_result((value, failure))
+        if not outcome.done():
+            outcome.set_result((value, failure))
 
     def _fail_actor(self) -> None:
-        """End the activation, because a task group that it holds has failed. Its exit then raises the reason."""
+        """End the activation, because a task group that it holds has failed. The group's exit then raises the cause."""
         cell = self._cell
-        if cell.life.is_serving and not (self._is_closed or cell.host.is_leaving or cell.host.ended):
-            cell.host.log.error("actor failed", actor=cell.name, exc_info=(error := self._cancelled()))
-            is_busy = cell.current is not None or bool(cell.side)
-            fail_by_task(cell, error)
-            if is_busy:
-                cell.cancel_turns()
+        host = cell.host
+        if not cell.life.is_serving or self._is_closed or host.is_leaving or host.ended:
+            return  # it is ending anyway
+        error = self._cancellation_error()
+        host.log.error("actor failed", actor=cell.name, exc_info=error)
+        is_busy = cell.current is not None or bool(cell.side)
+        fail_by_task(cell, error)
+        if is_busy:
+            cell.cancel_turns()
 
-    def _cancelled(self) -> RuntimeError:
+    def _cancellation_error(self) -> RuntimeError:
         return RuntimeError(f"a task group or cancel scope that {self._cell.name} holds was cancelled")
 
 
-async def _enter(stack: AsyncExitStack, manager: Manager) -> Any:
-    token = current_turn.set(None)  # the manager's own tasks are ended by its exit, not with those of the handlers
+async def _enter(stack: AsyncExitStack, manager: AnyContextManager) -> Any:
+    """Enter a context manager outside any turn: its tasks are ended by its exit, not with those of the handlers."""
+    token = current_turn.set(None)
     try:
         if isinstance(manager, AbstractAsyncContextManager):
             return await stack.enter_async_context(manager)

@@ -1,4 +1,7 @@
-"""The errors of calls that end without a reply. `Cell` decides when they do."""
+"""The errors of calls that end without a reply. This module words them; its callers decide when they are due.
+
+An error's *place* says how far the call had got, and its *certainty* whether the handler may have run.
+"""
 
 from __future__ import annotations
 
@@ -24,82 +27,99 @@ def classify_error(cell: Cell, message: Message, error: BaseException) -> BaseEx
     return error
 
 
-def where(cell: Cell, what: str) -> str:
-    """Describe the place of a waiting message, given that it is `what`."""
-    if cell.current is not None:
-        what += f" behind {cell.current.message.name}, which has run for {monotonic() - cell.since:.1f} s"
-    elif cell.task is None and not cell.side and (waits_for := cell.host.lease_watch.waits_for()):
-        return f"{what} on node {cell.host.node_id}, which waits for {waits_for}"
-    elif cell.task is None and not cell.side:
-        what += " until the actor may run there: its partition is handed over, or the node has no lease,"
-    return f"{what} on node {cell.host.node_id}"
+def stopped(cell: Cell, envelope: Envelope) -> CallError:
+    """Return the error for a call to a spawned actor that has ended permanently."""
+    return cell.error(ActorStopped, envelope.message, f"{cell.name} has ended and takes no messages: spawn it again")
 
 
-def timed_out(cell: Cell, message: Message, certainty: Certainty, place: str) -> CallError:
-    """Return the error for a call whose time ran out at `place`."""
-    if cell.host.lease_watch.is_overdue:
-        return cell.host.lease_watch.timed_out(cell.name, message.name, certainty)
-    advice = "give it more with using(ref, timeout=…), or look at what the actor does"
-    what = f"{cell.name}.{message.name} did not answer within its time limit; {advice}"
-    return cell.error(CallTimeout, message, what, certainty, place)
-
-
-def crowded_out(cell: Cell, message: Message, waiting: int) -> CallError:
-    """Return the error for a message dropped from a mailbox where it would have timed out."""
-    what = (
-        f"{cell.name} is overloaded: {message.name} was taken out of its mailbox, with {waiting} more waiting there "
-        f"and little of its time limit left; send less, give it more time, or split the actor"
-    )
-    return cell.error(MailboxFull, message, what, place=f"refused at node {cell.host.node_id}")
-
-
-def turned_away(cell: Cell, message: Message, waiting: int, seconds: float) -> CallError:
-    """Return the error for an ask that is refused because too many messages are ahead of it."""
-    what = (
-        f"{cell.name} is overloaded: {message.name} was not queued, because the {waiting} messages in its mailbox take "
-        f"about {seconds:.2g} s; send less, give it more time, or split the actor"
-    )
-    return cell.error(MailboxFull, message, what, place=f"refused at node {cell.host.node_id}")
-
-
-def node_is_crowded(cell: Cell, message: Message, waiting: int) -> CallError:
-    """Return the error for an ask that is refused because too many actors wait for the event loop."""
-    what = (
-        f"{cell.name}.{message.name} was not begun: node {cell.host.node_id} is overloaded, and {waiting} of its "
-        f"actors wait for its event loop; send less, add nodes, or move long computations to tasks"
-    )
-    return cell.error(MailboxFull, message, what, place=f"refused at node {cell.host.node_id}")
-
-
-def not_loaded(cell: Cell, waiting: int, envelope: Envelope) -> CallError:
-    """Return the error for an ask whose durable actor would be loaded too late."""
-    what = (
-        f"{cell.name} was not loaded for {envelope.message.name}: the store is overloaded, and {waiting} more actors "
-        f"of node {cell.host.node_id} wait for it; call fewer inactive actors at once, or give the call more time"
-    )
-    error = cell.error(MailboxFull, envelope.message, what, place=f"refused at node {cell.host.node_id}")
-    return early(error, envelope.deadline - monotonic())
-
-
-def not_saved_in_time(cell: Cell, message: Message, pending: int) -> CallError:
-    """Return the error for an ask whose turn would be saved too late."""
-    what = (
-        f"{cell.name}.{message.name} was not begun: the store is overloaded, and {pending} saves of node "
-        f"{cell.host.node_id} wait for it; send less, or give the call more time"
-    )
-    return cell.error(MailboxFull, message, what, place=f"refused at node {cell.host.node_id}")
-
-
-def cancelled_by_actor(cell: Cell, envelope: Envelope) -> None:
-    """Tell the caller, if there is one, that `Context.cancel` has ended its call."""
-    if isinstance(sink := envelope.sink, DeliveryAttempt) and envelope.message.options.background:
-        sink.reply(envelope.number, None)  # otherwise its sender would deliver it again
+def report_cancelled_by_actor(cell: Cell, envelope: Envelope) -> None:
+    """Tell the caller, if there is one, that the actor has ended its call with `Context.cancel`."""
+    sink = envelope.sink
+    if isinstance(sink, DeliveryAttempt) and envelope.message.options.background:
+        sink.reply(envelope.number, None)  # after a failure, the sender's outbox would deliver the message again
     elif sink is not None:
         method = envelope.message.name
         what = f"{cell.name}.{method} was cancelled by its actor, with context.cancel(self.{method})"
         sink.fail(envelope.number, cell.error(CallError, envelope.message, what, MAYBE_EXECUTED))
 
 
-def stopped(cell: Cell, envelope: Envelope) -> CallError:
-    """Return the error for a call to an actor that has ended permanently."""
-    return cell.error(ActorStopped, envelope.message, f"{cell.name} has ended and takes no messages: spawn it again")
+# ---- timeouts ------------------------------------------------------------------------------------
+
+
+def describe_wait(cell: Cell, state: str) -> str:
+    """Return the place of a message that is `state`, such as "queued", with what it has been waiting for."""
+    node = cell.host.node_id
+    if cell.current is not None:
+        seconds = monotonic() - cell.since
+        return f"{state} behind {cell.current.message.name}, which has run for {seconds:.1f} s on node {node}"
+    if cell.task is not None or cell.side:
+        return f"{state} on node {node}"
+
+    # Nothing runs although a message waits, so the cell has not been admitted.
+    waits_for = cell.host.lease_watch.waits_for()
+    if waits_for:
+        return f"{state} on node {node}, which waits for {waits_for}"
+    until = "until the actor may run there: its partition is handed over, or the node has no lease,"
+    return f"{state} {until} on node {node}"
+
+
+def timed_out(cell: Cell, message: Message, certainty: Certainty, place: str) -> CallError:
+    """Return the error for a call whose time ran out at `place`. If the node's lease is overdue, it blames that."""
+    lease_watch = cell.host.lease_watch
+    if lease_watch.is_overdue:
+        return lease_watch.timed_out(cell.name, message.name, certainty)
+    advice = "give it more with using(ref, timeout=…), or look at what the actor does"
+    what = f"{cell.name}.{message.name} did not answer within its time limit; {advice}"
+    return cell.error(CallTimeout, message, what, certainty, place)
+
+
+# ---- overload ------------------------------------------------------------------------------------
+
+
+def dropped_from_mailbox(cell: Cell, message: Message, waiting: int) -> CallError:
+    """Return the error for a message dropped from a mailbox where it would have timed out, ahead of `waiting` more."""
+    what = (
+        f"{cell.name} is overloaded: {message.name} was taken out of its mailbox, with {waiting} more waiting there "
+        f"and little of its time limit left; send less, give it more time, or split the actor"
+    )
+    return _overloaded(cell, message, what)
+
+
+def not_queued(cell: Cell, message: Message, waiting: int, seconds: float) -> CallError:
+    """Return the error for an ask that is refused because the `waiting` messages ahead of it would take `seconds`."""
+    what = (
+        f"{cell.name} is overloaded: {message.name} was not queued, because the {waiting} messages in its mailbox take "
+        f"about {seconds:.2g} s; send less, give it more time, or split the actor"
+    )
+    return _overloaded(cell, message, what)
+
+
+def node_is_overloaded(cell: Cell, message: Message, waiting: int) -> CallError:
+    """Return the error for an ask that is refused because `waiting` actors wait for the event loop."""
+    what = (
+        f"{cell.name}.{message.name} was not begun: node {cell.host.node_id} is overloaded, and {waiting} of its "
+        f"actors wait for its event loop; send less, add nodes, or move long computations to tasks"
+    )
+    return _overloaded(cell, message, what)
+
+
+def not_loaded(cell: Cell, waiting: int, envelope: Envelope) -> CallError:
+    """Return the error for an ask whose durable actor would be loaded too late, behind `waiting` others."""
+    what = (
+        f"{cell.name} was not loaded for {envelope.message.name}: the store is overloaded, and {waiting} more actors "
+        f"of node {cell.host.node_id} wait for it; call fewer inactive actors at once, or give the call more time"
+    )
+    return early(_overloaded(cell, envelope.message, what), envelope.deadline - monotonic())
+
+
+def not_saved_in_time(cell: Cell, message: Message, pending: int) -> CallError:
+    """Return the error for an ask whose turn would be saved too late, behind `pending` other saves."""
+    what = (
+        f"{cell.name}.{message.name} was not begun: the store is overloaded, and {pending} saves of node "
+        f"{cell.host.node_id} wait for it; send less, or give the call more time"
+    )
+    return _overloaded(cell, message, what)
+
+
+def _overloaded(cell: Cell, message: Message, what: str) -> CallError:
+    return cell.error(MailboxFull, message, what, place=f"refused at node {cell.host.node_id}")

@@ -1,4 +1,7 @@
-"""The sinks of work that has an id instead of a caller: sent messages, and the code of runs."""
+"""The sinks of work that has an id instead of a waiting caller: the code of workflows, and durable messages.
+
+A *sent* message is one of `Context.send`. It stays in its sender's outbox until a delivery has taken effect.
+"""
 
 from __future__ import annotations
 
@@ -11,15 +14,17 @@ if TYPE_CHECKING:
     from ....security.identity import Identity
 
 DeliveryFailure = tuple[str, bool]
-"""Why a delivery failed, and whether that counts as a try of the message."""
+"""Why a delivery failed, and whether that counts as one of the message's limited tries."""
 
 
 @dataclass(slots=True, eq=False)
 class WorkflowSink:
-    """The sink of a run or a step. It takes no answer, because a record does.
+    """The sink of a workflow's run or step. It drops all answers, because the outcome goes into the run's history.
+
+    It exists to tell the running code, through its envelope, on whose behalf it runs.
 
     Attributes:
-        peer: This node.
+        peer: The id of this node.
         message_id: The same each time that the code runs.
         caller: The client that has started the run.
         run_id: The id of the run's handle.
@@ -35,26 +40,30 @@ class WorkflowSink:
     emit: Callable[[object], None] | None = None
 
     def reply(self, number: int, value: Any = None) -> None:
-        """Do nothing."""
+        """Drop a result, an item or the end of a stream."""
 
     def fail(self, number: int, error: BaseException) -> None:
-        """Do nothing."""
+        """Drop an error."""
 
-    item = end = reply
+    item = reply
+    end = reply
 
 
 class DeliveryAttempt:
-    """One attempt to run a sent message on this node. It is never forwarded: if the actor moves, the sender repeats it.
+    """One attempt to run a sent message on this node, and the sink of its turn.
+
+    It is never forwarded: if the actor moves, the attempt fails, and the sender repeats the message.
 
     Attributes:
+        peer: The id of this node.
         message_id: The same in every attempt.
-        sender: Names the sender's line. Empty for a turn of the runtime itself, whose argument is its work.
+        sender: Names the sender's sequence of messages. Empty for a turn of the runtime, whose argument is its work.
         number: Greater than the numbers of the sender's earlier messages.
         is_giving_up: Whether the message will not take effect, and the turn only records that.
-        run_id: The id for a run that the message begins, if its sender may look that run up.
+        run_id: The id for a workflow run that the message begins, if its sender may look that run up.
         has_receipt: Whether the target has stored that it handled the message.
-        follows: The sender's message before it, if that was begun at the same time.
-        is_staged: Whether its turn has ended well, and waits for a shared commit.
+        follows: The attempt of the sender's previous message, if the two were begun together.
+        is_staged: Whether its turn has succeeded, and waits for a shared commit.
         is_over: Whether the attempt has ended.
         failure: None unless it has ended without taking effect.
     """
@@ -85,48 +94,65 @@ class DeliveryAttempt:
         judge: Callable[[BaseException], DeliveryFailure],
         on_end: Callable[[DeliveryAttempt], None] | None = None,
     ) -> None:
-        """Describe the attempt. `judge` is called at the moment when it fails, and `on_end` when it ends."""
-        self.peer, self.message_id, self.sender, self.number = node_id, message_id, sender, number
-        self.is_giving_up = self.has_receipt = self.is_staged = self.is_over = False
+        """Describe the attempt. `judge` classifies its error at the moment when it fails; `on_end` follows its end."""
+        self.peer = node_id
+        self.message_id = message_id
+        self.sender = sender
+        self.number = number
+        self.is_giving_up = False
+        self.has_receipt = False
+        self.is_staged = False
+        self.is_over = False
         self.run_id: str | None = None
         self.follows: DeliveryAttempt | None = None
         self.failure: DeliveryFailure | None = None
-        self._judge, self._on_end = judge, on_end
+        self._judge = judge
+        self._on_end = on_end
         self._waiters: list[asyncio.Future[None]] = []
 
     def is_held_up(self) -> bool:
-        """Return whether it must not run, because the message that it follows has not taken effect."""
-        before, self.follows = self.follows, None
-        if before is None:
+        """Return whether this message must not run, because the sender's previous one has not taken effect.
+
+        Ask once, as the turn begins: the link to the previous attempt is dropped.
+        """
+        previous = self.follows
+        self.follows = None
+        if previous is None:
             return False
-        return before.failure is not None or before.is_giving_up or not (before.is_over or before.is_staged)
+        if previous.failure is not None or previous.is_giving_up:
+            return True
+        return not (previous.is_over or previous.is_staged)
 
     def ended(self) -> asyncio.Future[None]:
         """Return a new future that resolves when the attempt ends. Cancelling it does not affect the attempt."""
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiters = [one for one in self._waiters if not one.done()] if self._waiters else []
+        if self._waiters:  # drop those that were cancelled
+            self._waiters = [other for other in self._waiters if not other.done()]
         self._waiters.append(waiter)
         if self.is_over:
             waiter.set_result(None)
         return waiter
 
     def end_with(self, failure: DeliveryFailure | None) -> None:
-        """End the attempt, unless it has ended."""
+        """End the attempt, with None for a success. Only the first call counts."""
         if self.is_over:
             return
-        self.is_over, self.failure = True, failure
+        self.is_over = True
+        self.failure = failure
         if self._on_end is not None:
             self._on_end(self)
         for waiter in self._waiters:
             if not waiter.done():
                 waiter.set_result(None)
 
+    # ---- as a sink -------------------------------------------------------------------------------
+
     def reply(self, number: int, value: Any) -> None:
-        """Note the success. The handler's result is dropped."""
+        """End the attempt as a success. The handler's result is dropped."""
         self.end_with(None)
 
     def fail(self, number: int, error: BaseException) -> None:
-        """Note the failure."""
+        """End the attempt as a failure."""
         if not self.is_over:
             self.end_with(self._judge(error))
 

@@ -1,4 +1,8 @@
-"""Envelopes, which carry messages through a mailbox, and sinks, which receive their replies."""
+"""Envelopes, which carry messages through a mailbox, and sinks, which receive their replies.
+
+A message is *asked* if its sender waits for a reply, and *told* if not. An ask is identified by its sink together with
+its number, which the caller has chosen.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class Sink(Protocol):
-    """The destination of a call's replies: a peer's link, or a caller on this node."""
+    """The destination of replies: a peer's link, or a caller on this node. `number` says which call is answered."""
 
     peer: str
     """Id of the node that asked."""
@@ -39,23 +43,23 @@ class Sink(Protocol):
         ...
 
     def end(self, number: int) -> None:
-        """End a stream."""
+        """End a stream after its last item."""
         ...
 
 
 class ErrorSink(Sink, Protocol):
-    """A sink that also accepts errors in their wire form."""
+    """A sink that also accepts errors that are encoded already."""
 
     def refuse(self, number: int, error: list[Any]) -> None:
-        """Answer a call with an error."""
+        """Answer a call with an error in its wire form."""
         ...
 
 
 class Sealer(Protocol):
-    """Packs values in the form that clients receive."""
+    """Encodes values in the form that clients receive, so that a gateway can pass them on without decoding them."""
 
     def seal(self, value: object) -> bytes:
-        """Pack a value, or raise `CodecError`."""
+        """Encode a value, or raise `CodecError`."""
         ...
 
     def error(self, error: BaseException) -> list[Any]:
@@ -64,16 +68,22 @@ class Sealer(Protocol):
 
 
 class ClientSink:
-    """Base class of the sinks of calls that a gateway makes for a client."""
+    """Base class of the sinks of calls that a gateway node makes on behalf of a client.
+
+    Attributes:
+        caller: The client.
+        is_told: Whether the client has sent a tell, and so expects no result.
+        arguments: The digest of the arguments as the client sent them, if the call has an idempotency key.
+        inner: The sink that leads to the gateway.
+        seals: Encodes the replies for the client.
+    """
 
     __slots__ = ("arguments", "caller", "inner", "seals")
 
     caller: Identity
     is_told: bool
     arguments: bytes | None
-    """The digest of the arguments as the client sent them, if the call has an idempotency key."""
     inner: ErrorSink
-    """The sink that leads to the gateway."""
     seals: Sealer
 
 
@@ -87,14 +97,15 @@ class Envelope:
         kwargs: Its keyword arguments; None for none.
         sink: Where the answer goes; None for a told message.
         number: The call's number at its caller; 0 for a told message.
-        deadline: Monotonic seconds after which it is not executed; inf for no limit.
-        chain: The waiting turns of the chain of asks that led here.
+        deadline: The monotonic time after which it is not started; infinity for no limit.
+        chain: The turns that wait for the answer, from the first ask that led here. Empty for a call from outside.
         trace: The chain's name for logs; None where the call began outside of actors.
         weight: What a peer's message is charged to its account while it waits; None for a message of this node.
         item_limit: Seconds that each item of a stream may take; None if the caller expects no stream.
         sealed: A client's arguments as it sent them, until the actor's node has decoded them.
-        cause: The span that the turn's span follows; only the node's tracer looks into it.
-        teller: The packed identity of the other node that has told the message, for the hook of a later owner.
+        cause: The span that the turn's span follows. Only the node's tracer reads it.
+        teller: The packed identity of the other node that has told the message. If the message is forwarded, the next
+            owner's authorization hook needs it.
     """
 
     message: Message
@@ -112,7 +123,7 @@ class Envelope:
     teller: bytes | None = None
 
     def copy(self) -> Envelope:
-        """Return what `dataclasses.replace` would, without its checks."""
+        """Return a shallow copy. It is faster than `dataclasses.replace`, whose checks it skips."""
         return Envelope(*_field_values(self))
 
 

@@ -1,7 +1,7 @@
 """Idempotency keys: a retried call gets the first reply, and the handler does not run again.
 
 Each activation caches its last `REMEMBERED_MAX` replies; a durable actor also stores them with its state. The first
-call runs with a `IdempotentCall` as its sink, and duplicates that arrive meanwhile wait for it. Exceptions are not
+call runs with an `IdempotentCall` as its sink, and duplicates that arrive meanwhile wait for it. Exceptions are not
 cached.
 
 Clients choose both keys and actors, so their replies have a second limit. These replies are cached in encoded form and
@@ -11,10 +11,10 @@ actor holds it. So one client cannot use up the bytes of another.
 
 from __future__ import annotations
 
+import weakref
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, cast
-from weakref import WeakKeyDictionary, ref
+from typing import TYPE_CHECKING, Any, TypeAlias, cast
 
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, CodecError, WrongArguments
@@ -34,10 +34,10 @@ REMEMBERED_MAX = 4096
 """Replies that one activation remembers."""
 
 EVICTION_CHECKS = 16
-"""The most keys that one call looks at to make room. Later calls continue from there."""
+"""The most entries that one call examines to make room. Later calls continue from there."""
 
 CLIENT_BYTES_MAX = 16 << 20
-"""Bytes of replies that one node remembers for the clients of one credential; the latest is kept in any case."""
+"""Bytes of replies that one node remembers for the clients of one credential; the latest stays in any case."""
 
 OTHER_ARGUMENTS = (
     "this idempotency key was used with other arguments. Only a different request takes a new key. If this is a retry "
@@ -47,46 +47,93 @@ OTHER_ARGUMENTS = (
 _ENTRY_OVERHEAD = 1000
 """Estimated bytes of overhead per cached reply: its key and its bookkeeping."""
 
-
-class _Sealed(bytes):
-    """An encoded reply to a client."""
-
-
-class _ClientReplies:
-    """The replies that one node caches for one credential, oldest first."""
-
-    def __init__(self) -> None:
-        self._size = 0
-        self._sizes: dict[ref[IdempotentCall], int] = {}
-
-    def add(self, one: IdempotentCall, size: int) -> None:
-        """Count a reply, and evict the oldest replies while the total exceeds the limit."""
-        self._sizes[ref(one, self._remove)] = size
-        self._size += size
-        while self._size > CLIENT_BYTES_MAX and len(self._sizes) > 1:
-            oldest = next(iter(self._sizes))
-            if (found := oldest()) is not None:
-                found.forget()
-            self._remove(oldest)
-
-    def _remove(self, one: ref[IdempotentCall]) -> None:
-        """Stop counting a reply that was evicted, or whose activation has ended."""
-        self._size -= self._sizes.pop(one, 0)
+ReplyCache: TypeAlias = "OrderedDict[tuple[str, str], IdempotentCall]"
+"""The keyed calls of one activation by handler name and idempotency key, oldest reply first."""
 
 
-_of_clients: WeakKeyDictionary[Sealer, dict[str, _ClientReplies]] = WeakKeyDictionary()
-"""The cached replies by node (each node has its own sealer), then by credential name."""
+def apply_key(cell: Cell, envelope: Envelope, once: str | None, codec: Codec) -> bool:
+    """Look up an ask's idempotency key `once` in its actor's cache, before the ask is queued.
+
+    For the first call with a key, the envelope's sink is replaced by an `IdempotentCall`, which caches the reply.
+
+    Returns:
+        Whether the ask is a duplicate. It then gets its answer from the first call, and must not be queued.
+    """
+    sink = envelope.sink
+    if sink is None or (once is None and type(sink) is not IdempotentCall):
+        return False
+    if cell.remembered is None:
+        cell.remembered = OrderedDict()
+    cache = cell.remembered
+    if once is None:  # the call got its sink in the mailbox of an earlier cell, and is being redelivered
+        cast("IdempotentCall", sink).move_to(cache)
+        return False
+
+    cache_key = (envelope.message.name, once)
+    # A digest is enough to tell a retry from a reused key, and a client's arguments may be large.
+    digest = codec.digest([list(envelope.args), envelope.kwargs or {}])
+    first_call = cache.get(cache_key)
+    if first_call is not None and first_call.expires > monotonic():
+        first_call.join(digest, envelope, cell.name, codec)
+        return True
+    make_room(cache)
+    first_call = IdempotentCall(cache, cache_key, digest, sink, envelope.number, codec.copy)
+    cache[cache_key] = first_call
+    envelope.sink = first_call
+    return False
+
+
+def make_room(cache: ReplyCache) -> None:
+    """Evict the oldest replies to make room for one more. A call that has not ended moves to the back instead."""
+    for _ in range(EVICTION_CHECKS):
+        if len(cache) < REMEMBERED_MAX:
+            return
+        cache_key, oldest = cache.popitem(last=False)
+        if not oldest.is_done:
+            cache[cache_key] = oldest
+
+
+def forget_replies(cache: ReplyCache | None) -> None:
+    """Forget the replies of an activation that ends. The keys of waiting calls stay, for the next activation."""
+    if cache:
+        waiting = [(cache_key, call) for cache_key, call in cache.items() if not call.is_done]
+        cache.clear()
+        cache.update(waiting)
+
+
+def callers_of(envelope: Envelope) -> list[tuple[Sink, int]]:
+    """Return the sink and the number of each call that waits for a message's reply, duplicates included."""
+    sink = envelope.sink
+    if isinstance(sink, IdempotentCall):
+        return sink.waiting()
+    return [] if sink is None else [(sink, envelope.number)]
+
+
+def is_step_ask(envelope: Envelope) -> bool:
+    """Return whether an ask is a step of a workflow. Its key alone finds its call, whatever the arguments are now."""
+    if len(envelope.chain) != 1:
+        return False
+    class_name, _, _, _ = envelope.chain[0]
+    return class_name == STEP_ASK
 
 
 class IdempotentCall:
-    """The single execution of a call with an idempotency key, and the `Sink` for its reply."""
+    """The single execution of a call with an idempotency key. It is the turn's sink, and answers all duplicates.
+
+    Attributes:
+        key: The idempotency key.
+        arguments: The digest of the first call's arguments.
+        peer: The id of the first caller's node.
+        is_done: Whether the handler has returned, so that duplicates are answered at once.
+        expires: The monotonic time after which the key counts as unused.
+    """
 
     __slots__ = (
         "__weakref__",
         "_cache",
+        "_cache_key",
+        "_copy",
         "_dismissed",
-        "_keep",
-        "_place",
         "_value",
         "_waiting",
         "arguments",
@@ -98,24 +145,26 @@ class IdempotentCall:
 
     def __init__(
         self,
-        cache: OrderedDict[tuple[str, str], IdempotentCall],
-        place: tuple[str, str],
+        cache: ReplyCache,
+        cache_key: tuple[str, str],
         arguments: bytes,
         sink: Sink,
         number: int,
-        keep: Callable[[Any], Any],
+        copy: Callable[[Any], Any],
     ) -> None:
         """Register the first caller.
 
         Args:
-            cache: The calls that the activation remembers, oldest reply first.
-            place: The key in `cache`: the handler's name and the idempotency key.
+            cache: The cache of the activation.
+            cache_key: The handler's name and the idempotency key.
             arguments: The digest of the call's arguments, which tells a retry from a reused key.
             sink: The first caller's sink.
             number: The first caller's call number.
-            keep: Copies the reply, so that the actor cannot change it afterwards.
+            copy: Copies the reply, so that the actor cannot change it afterwards.
         """
-        self._cache, self._place, self.key = cache, place, place[1]
+        self._cache = cache
+        self._cache_key = cache_key
+        _, self.key = cache_key
         self.arguments = _arguments_digest(arguments, sink)
         self.peer = sink.peer
         self.is_done = False
@@ -123,24 +172,39 @@ class IdempotentCall:
         self._value: Any = None
         self._waiting = [(sink, number)]
         self._dismissed: list[tuple[Sink, int]] = []
-        self._keep = keep
+        self._copy = copy
 
-    def move_to(self, cache: OrderedDict[tuple[str, str], IdempotentCall]) -> None:
+    def move_to(self, cache: ReplyCache) -> None:
         """Enter a call that has not run yet into the cache of the activation that takes it over."""
         self._cache = cache
-        cache.setdefault(self._place, self)
+        cache.setdefault(self._cache_key, self)
 
     def forget(self) -> None:
-        """Remove the key from the cache."""
-        if self._cache.get(self._place) is self:
-            del self._cache[self._place]
+        """Remove this call from the cache, unless a later call has taken its key."""
+        if self._cache.get(self._cache_key) is self:
+            del self._cache[self._cache_key]
+
+    # ---- the callers -----------------------------------------------------------------------------
 
     def join(self, arguments: bytes, envelope: Envelope, actor: str, codec: Codec) -> None:
-        """Answer a duplicate from memory, or have it wait for the first."""
-        method, sink, number = envelope.message.name, envelope.sink, envelope.number
+        """Answer a duplicate from memory, or have it wait for the first call. Refuse it if its arguments differ.
+
+        Args:
+            arguments: The digest of the duplicate's arguments.
+            envelope: The duplicate.
+            actor: The actor's name, for the error.
+            codec: The node's codec.
+        """
+        sink = envelope.sink
+        number = envelope.number
         assert sink is not None, "only an ask has a key"
-        is_same = _arguments_digest(arguments, sink) == self.arguments or is_step_ask(envelope)
-        if not is_same and not is_retry(self.arguments, envelope, codec):
+        is_same_call = (
+            _arguments_digest(arguments, sink) == self.arguments
+            or is_step_ask(envelope)
+            or is_retry(self.arguments, envelope, codec)  # a deployment has added fields with defaults
+        )
+        if not is_same_call:
+            method = envelope.message.name
             what = f"{actor}.{method}: {OTHER_ARGUMENTS}"
             sink.fail(number, WrongArguments(what, certainty=NOT_SENT, actor=actor, method=method))
         elif self.is_done:
@@ -151,37 +215,44 @@ class IdempotentCall:
     @property
     def first(self) -> Sink | None:
         """The sink of the first caller; None once the call has finished."""
-        return self._waiting[0][0] if self._waiting else None
+        if not self._waiting:
+            return None
+        sink, _ = self._waiting[0]
+        return sink
 
     def waiting(self) -> list[tuple[Sink, int]]:
-        """Return the sink and call number of each waiting caller."""
-        return [one for one in self._waiting if one not in self._dismissed]
+        """Return the sink and the call number of each caller that still wants the reply."""
+        return [caller for caller in self._waiting if caller not in self._dismissed]
 
     def dismiss(self, sink: Sink, number: int) -> None:
         """Exclude a waiting caller from the reply. `first` is not affected."""
         self._dismissed.append((sink, number))
 
+    # ---- as a sink -------------------------------------------------------------------------------
+
     def reply(self, number: int, value: Any) -> None:
         """Cache the reply and send it to all waiting callers."""
         self.is_done = True
-        if self._place in self._cache:
-            self._cache.move_to_end(self._place)
+        if self._cache_key in self._cache:
+            self._cache.move_to_end(self._cache_key)
         first = self.first
         try:
             if isinstance(first, ClientSink):
-                self._value = value = _Sealed(first.seals.seal(value))
-                names = _of_clients.setdefault(first.seals, {})
-                names.setdefault(first.caller.name, _ClientReplies()).add(self, len(value) + _ENTRY_OVERHEAD)
+                value = _SealedReply(first.seals.seal(value))
+                self._value = value
+                _client_replies_of(first).add(self, len(value) + _ENTRY_OVERHEAD)
             else:
-                self._value = self._keep(value)
+                self._value = self._copy(value)
         except CodecError:
             self.forget()  # the reply cannot be encoded; each sink reports that below
-        waiting, self._waiting = self.waiting(), []
-        for sink, waiter in waiting:
-            self._answer(sink, waiter, value)
+        callers = self.waiting()
+        self._waiting = []
+        for sink, call_number in callers:
+            self._answer(sink, call_number, value)
 
     def _answer(self, sink: Sink, number: int, value: Any) -> None:
-        if not isinstance(value, _Sealed):
+        """Send a reply to one caller. One that was encoded for a client can only go to a client."""
+        if not isinstance(value, _SealedReply):
             sink.reply(number, value)
         elif isinstance(sink, ClientSink):
             sink.inner.reply(number, bytes(value))
@@ -189,11 +260,12 @@ class IdempotentCall:
             sink.fail(number, CallError("this idempotency key is a client's; take another one", certainty=NOT_SENT))
 
     def fail(self, number: int, error: BaseException) -> None:
-        """Remove the key and send the error to all waiting callers."""
+        """Send the error to all waiting callers, and free the key, so that a retry runs the handler again."""
         self.forget()
-        waiting, self._waiting = self.waiting(), []
-        for sink, waiter in waiting:
-            sink.fail(waiter, error)
+        callers = self.waiting()
+        self._waiting = []
+        for sink, call_number in callers:
+            sink.fail(call_number, error)
 
     def item(self, number: int, value: Any) -> None:
         """Raise `AssertionError`: streams cannot have idempotency keys."""
@@ -204,59 +276,52 @@ class IdempotentCall:
         raise AssertionError("a stream takes no idempotency key")
 
 
-def is_step_ask(envelope: Envelope) -> bool:
-    """Return whether an ask is a step of a run. Its key alone finds its call, whatever the arguments are now."""
-    return len(envelope.chain) == 1 and envelope.chain[0][0] == STEP_ASK
-
-
-def make_room(remembered: OrderedDict[tuple[str, str], IdempotentCall]) -> None:
-    """Evict the oldest replies to make room for one more. Running calls are kept."""
-    for _ in range(EVICTION_CHECKS):
-        if len(remembered) < REMEMBERED_MAX:
-            return
-        place, oldest = remembered.popitem(last=False)
-        if not oldest.is_done:
-            remembered[place] = oldest
-
-
-def forget_replies(remembered: OrderedDict[tuple[str, str], IdempotentCall] | None) -> None:
-    """Forget the replies of an activation that ends. The keys of waiting calls stay, for the next activation."""
-    if remembered:
-        waiting = [(place, one) for place, one in remembered.items() if not one.is_done]
-        remembered.clear()
-        remembered.update(waiting)
-
-
 def _arguments_digest(arguments: bytes, sink: Sink) -> bytes:
-    """Return the digest of a call's arguments; for a client, the digest of the bytes that it sent."""
-    return sink.arguments or arguments if isinstance(sink, ClientSink) else arguments
+    """Return the digest by which a call is compared: for a client that of the bytes it sent, otherwise `arguments`."""
+    if isinstance(sink, ClientSink) and sink.arguments:
+        return sink.arguments
+    return arguments
 
 
-def apply_key(cell: Cell, envelope: Envelope, once: str | None, codec: Codec) -> bool:
-    """Apply a call's idempotency key `once`; return whether an earlier call answers it, so that it must not run."""
-    sink = envelope.sink
-    if sink is None or (once is None and type(sink) is not IdempotentCall):
-        return False
-    if cell.remembered is None:
-        cell.remembered = OrderedDict()
-    remembered = cell.remembered
-    if once is None:  # the call has waited in the mailbox of an earlier cell
-        cast("IdempotentCall", sink).move_to(remembered)
-        return False
-    place = (envelope.message.name, once)
-    # A digest is enough to tell a retry from a reused key, and a client's arguments may be large.
-    arguments = codec.digest([list(envelope.args), envelope.kwargs or {}])
-    known = remembered.get(place)
-    if known is not None and known.expires > monotonic():
-        known.join(arguments, envelope, cell.name, codec)
-        return True
-    make_room(remembered)
-    envelope.sink = remembered[place] = IdempotentCall(remembered, place, arguments, sink, envelope.number, codec.copy)
-    return False
+# ---- the limit for clients -----------------------------------------------------------------------
 
 
-def callers_of(envelope: Envelope) -> list[tuple[Sink, int]]:
-    """Return the sink and the number of each call that waits for a message's reply."""
-    if isinstance(sink := envelope.sink, IdempotentCall):
-        return sink.waiting()
-    return [] if sink is None else [(sink, envelope.number)]
+class _SealedReply(bytes):
+    """A reply in the encoded form that a client receives."""
+
+
+class _ClientReplies:
+    """Counts the bytes of the replies that one node caches for one credential, across all actors.
+
+    It refers to the calls weakly. So a reply stops counting by itself when its actor evicts it or ends.
+    """
+
+    def __init__(self) -> None:
+        self._total = 0
+        self._sizes: dict[weakref.ref[IdempotentCall], int] = {}
+        """The bytes of each reply, oldest first."""
+
+    def add(self, call: IdempotentCall, size: int) -> None:
+        """Count a reply, and evict the oldest replies while the total exceeds the limit."""
+        self._sizes[weakref.ref(call, self._remove)] = size
+        self._total += size
+        while self._total > CLIENT_BYTES_MAX and len(self._sizes) > 1:
+            oldest = next(iter(self._sizes))
+            oldest_call = oldest()
+            if oldest_call is not None:
+                oldest_call.forget()
+            self._remove(oldest)
+
+    def _remove(self, call: weakref.ref[IdempotentCall]) -> None:
+        """Stop counting a reply that was evicted, or whose activation has ended."""
+        self._total -= self._sizes.pop(call, 0)
+
+
+_client_replies: weakref.WeakKeyDictionary[Sealer, dict[str, _ClientReplies]] = weakref.WeakKeyDictionary()
+"""By node (each node has its own sealer), and then by the name of the credential."""
+
+
+def _client_replies_of(sink: ClientSink) -> _ClientReplies:
+    """Return the count for the credential of a client's call, on the node that runs the call."""
+    by_credential = _client_replies.setdefault(sink.seals, {})
+    return by_credential.setdefault(sink.caller.name, _ClientReplies())

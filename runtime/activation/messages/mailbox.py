@@ -2,9 +2,15 @@
 
 A message enters in one of two ways: `Host.admit` takes those that are routed here, and `post` the runtime's own.
 
-When the mailbox is full, local senders are parked in FIFO order. Remote senders spend credit, which is returned at once
-while there is room and otherwise as the mailbox drains (see `flow.in_flight`). The effective bound is therefore the
-class's ``mailbox`` option plus one credit window per peer.
+The bound is the class's ``mailbox`` option. It slows senders down in two ways:
+
+* A message from this node that finds the queue full is *parked*, and enters in FIFO order as room is freed.
+* A remote sender spends one *credit* for each message, and stops when it has none. While there is room, the credit is
+  returned as the message arrives. Otherwise it is *withheld* until a message leaves the queue. The effective bound is
+  therefore the option plus one credit window per peer.
+
+The bytes of a peer's queued messages are also *charged* to that peer's account, which limits its use of memory across
+all mailboxes (`flow.in_flight`).
 """
 
 from __future__ import annotations
@@ -33,26 +39,26 @@ SCANNED = 32
 """The messages at the head of a queue that a search compares one by one. Calls mostly expire in order."""
 
 Parked = tuple[Envelope, asyncio.Future[None] | None]
-"""A message, and for a tell that waits for room, the future that its sender awaits."""
+"""A message, and the future that its sender awaits until the message is queued, if it awaits one."""
 
 
 class CreditGranter(Protocol):
     """The link through which credit is returned to a remote sender."""
 
     def grant(self, message: Message, key: Any, count: int) -> None:
-        """Give back credit for `count` messages to an actor."""
+        """Give back credit for `count` messages to the actor of this key. `message` identifies its class."""
         ...
 
 
 class Mailbox:
-    """The waiting messages of one activation. The queue is created lazily."""
+    """The waiting messages of one activation. Each collection is None until it is needed."""
 
     __slots__ = ("host", "key", "kind", "parked", "queue", "task", "unsent_credit", "withheld_credit")
 
     def __init__(self, host: Host, kind: HostedClass, key: Any) -> None:
-        """Start empty."""
         self.host = host
         self.kind = kind
+        """The actor's class."""
         self.key = key
         self.queue: Queue | None = None
         self.task: asyncio.Task[None] | None = None
@@ -60,17 +66,24 @@ class Mailbox:
         self.parked: OrderedDict[object, Parked] | None = None
         """The local messages that wait for room, by `key_of`."""
         self.withheld_credit: deque[CreditGranter] | None = None
+        """One entry for each remote message that arrived above the bound, oldest first."""
         self.unsent_credit: dict[CreditGranter, int] | None = None
+        """The credit that is due to each peer, and waits for its batch to fill."""
 
     @property
     def name(self) -> str:
-        """The actor's display name."""
+        """The actor's name in logs and errors."""
         return display(self.kind.actor.name, self.key)
+
+    @property
+    def waiting(self) -> int:
+        """The number of messages that are queued or wait for room."""
+        return len(self.queue or ()) + len(self.parked or ())
 
     def error(
         self, kind: type[E], message: Message, what: str, certainty: Certainty = NOT_SENT, place: str | None = None
     ) -> E:
-        """Return an error about a message to this actor."""
+        """Return an error of the class `kind` with the text `what`, which names this actor, method and node."""
         return kind(
             what, certainty=certainty, actor=self.name, method=message.name, node=self.host.node_id, place=place
         )
@@ -79,24 +92,28 @@ class Mailbox:
         """Start draining the mailbox. `Cell` implements this."""
         raise AssertionError("a mailbox is drained by its cell")
 
+    # ---- adding messages -------------------------------------------------------------------------
+
     def post(
         self, message: Message, args: tuple[Any, ...] = (), *, sink: Sink | None = None, cause: object = None
     ) -> Envelope:
-        """Queue a message of the runtime itself, such as a tick or a hook, regardless of the bound."""
-        self.put(envelope := Envelope(message, args, sink=sink, cause=cause))
+        """Queue a message of the runtime itself, such as a timer's tick or a hook, regardless of the bound."""
+        envelope = Envelope(message, args, sink=sink, cause=cause)
+        self.put(envelope)
         return envelope
 
     def put_back(self, envelope: Envelope) -> None:
-        """Queue a message again that an ending activation has taken, for the next one."""
+        """Queue a message again that an ending activation has taken, so that it is handed to the next one."""
         if self.queue is None:
             self.queue = deque()
-        envelope.weight = None
+        envelope.weight = None  # it is not charged a second time
         self.queue.append(envelope)
 
-    # ---- for `post` and `Host.admit` only ----------------------------------------------------------
-
     def put(self, envelope: Envelope, granter: CreditGranter | None = None) -> None:
-        """Queue a message and start draining. A peer's `granter` gets its credit back, now or when there is room."""
+        """Queue a message and start draining. Only `post` and `Host.admit` call this.
+
+        `granter` is the link of a remote sender. It gets its credit back now, or else when there is room.
+        """
         weight = envelope.weight
         if weight is not None:
             weight.account.add(weight.bytes)
@@ -106,121 +123,141 @@ class Mailbox:
         queue.append(envelope)
         if self.task is None:
             self.start()
+
+        # A weight with `repay` returns its message's credit itself, when the message leaves the queue.
         if granter is None or (weight is not None and weight.repay is not None):
             return
-        debts = self.unsent_credit
+        unsent = self.unsent_credit
         if len(queue) > self.kind.bound:
             if self.withheld_credit is None:
                 self.withheld_credit = deque()
             self.withheld_credit.append(granter)
-        elif debts is None or (count := debts.get(granter, 0) + 1) == GRANT_EVERY:
+        elif unsent is None or (count := unsent.get(granter, 0) + 1) == GRANT_EVERY:
             self.return_credit(granter, envelope.message)
         else:
-            debts[granter] = count  # the usual case of `owe`
+            unsent[granter] = count  # the usual case of `return_credit`, without a call
 
     def park(self, envelope: Envelope, accepted: asyncio.Future[None] | None) -> asyncio.Future[None] | None:
-        """Keep a message until there is room. Return the future that resolves then; a tell always gets one."""
+        """Hold a local message until there is room. Only `Host.admit` calls this.
+
+        Returns:
+            The future that resolves when the message is queued: `accepted` if that is given, a new one for a tell, and
+            None for an ask, whose sender waits for the reply anyway.
+        """
         if self.parked is None:
             self.parked = OrderedDict()
         if accepted is None and envelope.sink is None:
             accepted = self.host.loop.create_future()
-        self.parked[key_of(envelope)] = envelope, accepted
+        self.parked[key_of(envelope)] = (envelope, accepted)
         return accepted
 
-    # ---- credit and room ---------------------------------------------------------------------------
+    # ---- credit and room -------------------------------------------------------------------------
 
     def return_credit(self, granter: CreditGranter, message: Message) -> None:
-        """Record one message's credit as owed. Credit is granted in batches of `GRANT_EVERY`."""
-        debts = self.unsent_credit
-        if debts is None:
-            debts = self.unsent_credit = {}
-        count = debts.get(granter, 0) + 1
+        """Return the credit of one message to a remote sender. It is sent in batches of `GRANT_EVERY`."""
+        unsent = self.unsent_credit
+        if unsent is None:
+            unsent = self.unsent_credit = {}
+        count = unsent.get(granter, 0) + 1
         if count == GRANT_EVERY:
             granter.grant(message, self.key, count)
             count = 0
-        debts[granter] = count
+        unsent[granter] = count
 
     def use_freed_room(self) -> None:
-        """Return one deferred credit and admit parked senders, after a message has left the mailbox."""
+        """After a message has left the queue, return one withheld credit, and queue the parked messages that fit."""
         if self.withheld_credit:
             self.return_credit(self.withheld_credit.popleft(), self.kind.any_message)
         parked = self.parked
         while parked and self.queue is not None and len(self.queue) < self.kind.bound:
-            envelope, accepted = parked.popitem(last=False)[1]
+            _, (envelope, accepted) = parked.popitem(last=False)
             if accepted is not None:
                 if accepted.done():
-                    continue
+                    continue  # its sender has given up
                 accepted.set_result(None)
             charge(envelope)
             self.queue.append(envelope)
 
     def flush_credit(self) -> None:
-        """Grant all owed credit before the cell is removed."""
+        """Send all withheld and unsent credit now, because the cell is being removed."""
         for granter in self.withheld_credit or ():
             self.return_credit(granter, self.kind.any_message)
         for granter, count in (self.unsent_credit or {}).items():
             if count:
                 granter.grant(self.kind.any_message, self.key, count)
-        self.withheld_credit = self.unsent_credit = None
+        self.withheld_credit = None
+        self.unsent_credit = None
 
-    @property
-    def waiting(self) -> int:
-        """The number of messages that are queued or wait for room."""
-        return len(self.queue or ()) + len(self.parked or ())
+    # ---- searching the queue ---------------------------------------------------------------------
 
     def is_queued(self, key: object) -> bool:
         """Return whether the message with this `key_of` is queued."""
-        queue = self._searchable(key)
-        return queue.has(key) if isinstance(queue, KeyedQueue) else key in map(key_of, queue or ())
+        queue = self._queue_for_search(key)
+        if isinstance(queue, KeyedQueue):
+            return queue.has(key)
+        return key in map(key_of, queue or ())
+
+    def find(self, key: object) -> Envelope | None:
+        """Return the message with this `key_of`, if it is queued."""
+        queue = self._queue_for_search(key)
+        if isinstance(queue, KeyedQueue):
+            return queue.get(key)
+        for envelope in queue or ():
+            if key_of(envelope) == key:
+                return envelope
+        return None
 
     def withdraw(self, key: object) -> Envelope | None:
-        """Remove and return the message with this `key_of`, if it is queued."""
-        queue = self._searchable(key)
-        if not isinstance(queue, deque):
-            return None if queue is None else queue.take(key)
+        """Remove and return the message with this `key_of`, if it is queued. Its charge and credit are not released."""
+        queue = self._queue_for_search(key)
+        if queue is None:
+            return None
+        if isinstance(queue, KeyedQueue):
+            return queue.take(key)
         for position, envelope in enumerate(queue):
             if key_of(envelope) == key:
                 del queue[position]
                 return envelope
         return None
 
-    def find(self, key: object) -> Envelope | None:
-        """Return the message with this `key_of`, if it is queued."""
-        queue = self._searchable(key)
-        if not isinstance(queue, deque):
-            return None if queue is None else queue.get(key)
-        return next((envelope for envelope in queue if key_of(envelope) == key), None)
+    def _queue_for_search(self, key: object) -> Queue | None:
+        """Return the queue. If a scan for `key` would go beyond its head, it becomes a `KeyedQueue` until it is empty.
 
-    def _searchable(self, key: object) -> Queue | None:
-        """Return the queue. If a search would go beyond its head, it becomes a `KeyedQueue` until it is empty."""
+        Otherwise cancelling all calls of a long queue would take quadratic time.
+        """
         queue = self.queue
         if isinstance(queue, deque) and len(queue) > SCANNED and key not in map(key_of, islice(queue, SCANNED)):
             self.queue = KeyedQueue(queue)
-            queue.clear()  # a running drain finds its deque empty, and starts again
+            queue.clear()  # a running drain finds its deque empty, and starts again with the new queue
         return self.queue
 
     def promote(self, method: str) -> bool:
-        """Move the calls of one method to the head of the queue, in order; return whether there are any."""
+        """Move the calls of one method to the head of the queue, in order. Return whether there are any."""
         queue = self.queue
         if not queue or all(envelope.message.name != method for envelope in queue):
             return False
-        ordered = sorted(queue, key=lambda envelope: envelope.message.name != method)
-        queue.clear()
+        ordered = sorted(queue, key=lambda envelope: envelope.message.name != method)  # the sort is stable
+        queue.clear()  # in place, because a running drain refers to this object
         queue.extend(ordered)
         return True
 
+    # ---- emptying the mailbox --------------------------------------------------------------------
+
     def refuse_waiting(self, make: Callable[[Envelope], RingcastError], limit: int | None = None) -> None:
-        """Fail the waiting messages, or the first `limit`, with `make`'s error. Queued tells become dead letters."""
+        """Fail the waiting messages, or the first `limit` of them, each with the error that `make` returns for it.
+
+        The error goes to whoever waits: a parked sender, or the caller of an ask. A queued tell becomes a dead letter.
+        """
         for envelope, accepted in self._take(limit):
             if accepted is not None:
                 accepted.set_exception(make(envelope))
-            elif (sink := envelope.sink) is not None:
-                sink.fail(envelope.number, make(envelope))
+            elif envelope.sink is not None:
+                envelope.sink.fail(envelope.number, make(envelope))
             else:
                 self.host.dead_letter(self, envelope, str(make(envelope)))
 
     def take_waiting(self) -> list[Envelope]:
-        """Remove and return the waiting messages for redelivery, and release parked senders."""
+        """Remove and return the waiting messages for redelivery. Parked senders are released as if there were room."""
         taken = self._take(None)
         for _, accepted in taken:
             if accepted is not None:
@@ -228,31 +265,38 @@ class Mailbox:
         return [envelope for envelope, _ in taken]
 
     def _take(self, limit: int | None) -> list[Parked]:
-        """Remove waiting messages in order, and return their credit. Tells whose sender has given up are dropped."""
-        queue, parked, taken = self.queue, self.parked, list[Parked]()
+        """Remove up to `limit` messages, the queued before the parked, and release their charge and credit."""
+        queue = self.queue
+        parked = self.parked
+        taken: list[Parked] = []
         for _ in range(self.waiting if limit is None else limit):
             if queue:
-                taken.append((envelope := queue.popleft(), None))
+                envelope = queue.popleft()
+                taken.append((envelope, None))
                 uncharge(envelope)
                 if self.withheld_credit:
                     self.return_credit(self.withheld_credit.popleft(), self.kind.any_message)
             elif parked:
-                envelope, accepted = parked.popitem(last=False)[1]
-                if accepted is None or not accepted.done():
+                _, (envelope, accepted) = parked.popitem(last=False)
+                has_given_up = accepted is not None and accepted.done()
+                if not has_given_up:
                     taken.append((envelope, accepted))
         if not (queue or parked):
-            self.queue = self.parked = None
+            self.queue = None
+            self.parked = None
         return taken
 
 
 def charge(envelope: Envelope) -> None:
-    """Charge a queued message to its peer's in-flight account."""
-    if (weight := envelope.weight) is not None:
+    """Charge the bytes of a queued message to its peer's account. A local message has none."""
+    weight = envelope.weight
+    if weight is not None:
         weight.account.add(weight.bytes)
 
 
 def uncharge(envelope: Envelope) -> None:
-    """Take a message that has left the queue off its peer's in-flight account."""
-    if (weight := envelope.weight) is not None:
+    """Take a message that has left the queue off its peer's account, and return any credit that has waited for that."""
+    weight = envelope.weight
+    if weight is not None:
         weight.account.remove(weight.bytes)
         weight.leave()

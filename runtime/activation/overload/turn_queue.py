@@ -1,11 +1,13 @@
-"""The event loop as a line under the rule of `flow.overload`, for a node with more busy actors than it can serve.
+"""Load shedding for a node with more busy actors than its event loop can serve.
 
 All actors with a message take a turn in one iteration of the loop. If those turns are many and long, the loop reads its
-sockets so seldom that requests grow old before they are calls, and no mailbox looks long. So once an iteration has used
-a part of a call's time, actors wait here in order, and only a few go on in each iteration. A call that would not get
-through the line in time is refused.
+sockets so seldom that requests grow old before they reach a mailbox, and no mailbox looks long.
 
-A call from a running turn passes the line, because its caller has had its place in it.
+So once an iteration has used up a part of a call's time, the node is *overloaded*. Actors then wait here in order for
+each time slice of turns, and only a few are released in each *round*. A call that would not get through this queue in
+time is refused. `Line`, from `flow.overload`, measures the slices and decides that.
+
+A call from a running turn, which has a `chain`, skips the queue, because its caller has already waited in it.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from ringcast.clock import monotonic
 
 from ...flow.overload import CALM, FULL, Line
 from ...flow.refusals import early
-from ..messages.call_errors import node_is_crowded
+from ..messages.call_errors import node_is_overloaded
 from ..messages.envelope import Envelope
 from ..tasks.runner import WHOLE_SLICES, RunnerPool
 from .backlog import drop_head
@@ -28,128 +30,161 @@ from .backlog import drop_head
 if TYPE_CHECKING:
     from ..cell import Cell
 
-LONG: Final = 0.05
-"""The line begins when one iteration has lasted this fraction of the time that a call has left."""
+LONG_ITERATION: Final = 0.05
+"""The node is overloaded when one iteration has lasted this fraction of the time that a call has left."""
 
 ROUND: Final = 0.02
-"""Seconds of turns in each iteration while there is a line. At least one actor goes on."""
+"""Seconds of turns in each round. At least one actor is released."""
 
-AT_ONCE_MAX: Final = 32
-"""The most actors that go on in one iteration, in case their turns are longer than the last ones."""
+ROUND_ACTORS_MAX: Final = 32
+"""The most actors that are released in one round, in case their turns are longer than the last ones."""
 
-MEASURED: Final = 10
-"""Slices of turns after which the line's estimate counts like a missed deadline."""
+SLICES_FOR_ESTIMATE: Final = 10
+"""Measured slices after which an estimate that calls will be late counts like a missed deadline."""
 
-REST: Final = 8
+PAUSE_ITERATIONS: Final = 8
 """Iterations without turns after a long round. A request takes several to get from its socket to an actor."""
 
 _SLICE: Final = "slice"
+"""`Line` keeps its measurements by handler. Here all slices are measured together, under this name."""
 
 
 class TurnQueue:
     """The actors of one node that wait for the event loop.
 
     Attributes:
-        line: The measurements; None while the loop keeps up.
+        line: The measurements while the node is overloaded; None while the loop keeps up.
     """
 
     def __init__(self, runners: RunnerPool) -> None:
-        """Start without a line."""
         self.line: Line | None = None
         self._runners = runners
         self._waiting: OrderedDict[Cell, asyncio.Future[None]] = OrderedDict()
-        self._began: float | None = None
-        """When the first busy actor of this iteration went on."""
-        self._crowded_at = self._latest = 0.0
-        """When the line was last longer than a round, and the deadline of the newest call."""
-        self._is_due = self._was_busy = False
-        self._turns = 0
-        """How many slices of turns the line has measured."""
+        self._iteration_began: float | None = None
+        """When the first busy actor of this loop iteration asked to run."""
+        self._last_long_at = 0.0
+        """When the queue last held more than one round of work."""
+        self._newest_deadline = 0.0
+        """The deadline of the newest call."""
+        self._is_round_scheduled = False
+        self._was_busy = False
+        """Whether others were waiting when the last slice began, so that the time since was spent on that slice."""
+        self._measured_slices = 0
+
+    # ---- noticing overload -----------------------------------------------------------------------
 
     def holds(self, cell: Cell) -> bool:
-        """Return whether a cell must wait in the line before its next slice of turns."""
+        """Return whether a cell must call `wait` before its next slice of turns."""
         if self.line is None and len(self._runners.tasks) - len(self._runners.parked) <= WHOLE_SLICES:
-            return False
+            return False  # only a few actors are busy
         queue = cell.queue
         return queue is not None and len(queue) > 0 and self.must_queue(queue[0], monotonic())
 
     def must_queue(self, envelope: Envelope, now: float) -> bool:
-        """Return whether there is a line for a message, and begin one if this iteration has taken too long for it."""
+        """Return whether a message must wait here. Declare overload if this iteration has taken too long for it."""
         if self.line is None:
-            if self._began is None:
-                self._began = now
+            if self._iteration_began is None:
+                self._iteration_began = now
                 self._runners.loop.call_soon(self._end_iteration, context=Context())
-            if 0 < LONG * (envelope.deadline - now) < now - self._began:
-                self.line, self._crowded_at, self._turns = Line(now), now, 0
+            if 0 < LONG_ITERATION * (envelope.deadline - now) < now - self._iteration_began:
+                self.line = Line(now)
+                self._last_long_at = now
+                self._measured_slices = 0
         return self.line is not None and not envelope.chain
 
     def _end_iteration(self) -> None:
-        self._began = None
-
-    def turns_away(self, cell: Cell, envelope: Envelope) -> bool:
-        """Fail an ask that arrives now, if it would be late; return whether it was."""
-        line, sink, now = self.line, envelope.sink, monotonic()
-        if line is None or sink is None or envelope.chain or envelope.deadline == math.inf or envelope.message.streams:
-            return False
-        self._latest, left = envelope.deadline, envelope.deadline - now
-        if not line.is_refusing and self._turns >= MEASURED and line.wait(len(self._waiting)) > FULL * left:
-            line.missed(now)  # by the first real miss, all calls in the line would be as late
-        if line.admits(len(self._waiting), left, now):
-            return False
-        sink.fail(envelope.number, early(node_is_crowded(cell, envelope.message, len(self._waiting)), left))
-        return True
+        self._iteration_began = None
 
     def missed(self, cell: Cell) -> None:
-        """Note that a call has missed its deadline in a cell's mailbox."""
+        """Record that a call has missed its deadline in a cell's mailbox. It counts if the cell was waiting here."""
         if self.line is not None and cell in self._waiting:
             self.line.missed(monotonic())
 
+    # ---- refusing calls --------------------------------------------------------------------------
+
+    def refuse_if_late(self, cell: Cell, envelope: Envelope) -> bool:
+        """Fail an arriving ask if it would not get through this queue in time. Return whether it was failed."""
+        line = self.line
+        sink = envelope.sink
+        now = monotonic()
+        if line is None or sink is None or envelope.chain or envelope.deadline == math.inf or envelope.message.streams:
+            return False
+        self._newest_deadline = envelope.deadline
+        seconds_left = envelope.deadline - now
+        ahead = len(self._waiting)
+
+        # A line refuses nothing before a call has missed its deadline. But by the first real miss, all calls in this
+        # queue would be as late, so a well-founded estimate counts as one.
+        has_estimate = self._measured_slices >= SLICES_FOR_ESTIMATE
+        if not line.is_refusing and has_estimate and line.wait(ahead) > FULL * seconds_left:
+            line.missed(now)
+        if line.admits(ahead, seconds_left, now):
+            return False
+        sink.fail(envelope.number, early(node_is_overloaded(cell, envelope.message, ahead), seconds_left))
+        return True
+
+    def _drop_late_asks(self, cell: Cell, line: Line, now: float) -> None:
+        """Fail the asks at the head of a cell's mailbox that have too little time left for their turns."""
+        while cell.queue:
+            head = cell.queue[0]
+            if head.sink is None or now >= head.deadline:
+                return  # nobody waits for a tell, and the cell itself lets a call expire
+            behind = len(self._waiting)
+            if line.starts(_SLICE, head.deadline - now, behind, self._newest_deadline - now, now):
+                return
+            drop_head(cell, now, node_is_overloaded(cell, head.message, behind))
+
+    # ---- taking turns ----------------------------------------------------------------------------
+
     async def wait(self, cell: Cell) -> None:
-        """Wait for a cell's place, and then fail its next messages if they would be late."""
-        place = self._waiting[cell] = self._runners.loop.create_future()
-        self._let_on_soon()
+        """Wait until a cell may run its next slice of turns, and fail its next asks if they would now be late."""
+        released = self._runners.loop.create_future()
+        self._waiting[cell] = released
+        if not self._is_round_scheduled:
+            self._is_round_scheduled = True
+            self._runners.loop.call_soon(self._run_round, context=Context())
         try:
-            await place
+            await released
         finally:
             self._waiting.pop(cell, None)
-        line, now = self.line, monotonic()
+
+        line = self.line
+        now = monotonic()
         if line is None:
             return
-        while (queue := cell.queue) and queue[0].sink is not None and now < queue[0].deadline:
-            if line.starts(_SLICE, queue[0].deadline - now, len(self._waiting), self._latest - now, now):
-                break
-            drop_head(cell, now, node_is_crowded(cell, queue[0].message, len(self._waiting)))
-        if cell.queue:
+        self._drop_late_asks(cell, line, now)
+        if cell.queue:  # a slice begins now, which ends the measurement of the previous one
             if self._was_busy:
                 line.served(_SLICE, now)
-                self._turns += 1
+                self._measured_slices += 1
             line.advance(now, was_busy=False)
             self._was_busy = bool(self._waiting)
 
-    def _let_on_soon(self) -> None:
-        if not self._is_due:
-            self._is_due = True
-            self._runners.loop.call_soon(self._let_on, context=Context())
-
-    def _let_on(self) -> None:
-        """Let the first actors go on in the next iteration, and end a line that has long been short."""
-        line, now, count = self.line, monotonic(), len(self._waiting)
+    def _run_round(self) -> None:
+        """Release as many actors as fit into one round. End the overload if the queue has long been short."""
+        line = self.line
+        now = monotonic()
+        count = len(self._waiting)
         if line is not None:
             if line.wait(count) > ROUND:
-                self._crowded_at = now
-            count = min(count, AT_ONCE_MAX, max(int(ROUND / line.wait(1)), 1) if line.wait(1) else 1)
-            if now >= self._crowded_at + CALM and count == len(self._waiting):
-                self.line, self._was_busy = None, False
+                self._last_long_at = now
+            slice_seconds = line.wait(1)  # 0 until enough slices were measured
+            fitting = max(int(ROUND / slice_seconds), 1) if slice_seconds else 1
+            count = min(count, ROUND_ACTORS_MAX, fitting)
+            if now >= self._last_long_at + CALM and count == len(self._waiting):
+                self.line = None
+                self._was_busy = False
         for _ in range(count):
-            if not (place := self._waiting.popitem(last=False)[1]).done():
-                place.set_result(None)
-        self._runners.loop.call_soon(self._rest, now, REST, context=Context())
+            _, released = self._waiting.popitem(last=False)
+            if not released.done():
+                released.set_result(None)
+        self._runners.loop.call_soon(self._after_round, now, PAUSE_ITERATIONS, context=Context())
 
-    def _rest(self, began: float, iterations: int) -> None:
-        """Leave the loop to others after a long round."""
+    def _after_round(self, began: float, iterations: int) -> None:
+        """Start the next round. If the last, which `began` then, was long, first leave some `iterations` to I/O."""
         if iterations and monotonic() - began >= ROUND / 2:
-            self._runners.loop.call_soon(self._rest, began, iterations - 1, context=Context())
+            self._runners.loop.call_soon(self._after_round, began, iterations - 1, context=Context())
         elif self._waiting:
-            self._let_on()
+            self._run_round()
         else:
-            self._is_due = False
+            self._is_round_scheduled = False

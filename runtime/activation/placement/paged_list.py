@@ -1,7 +1,7 @@
-"""A collection that can be walked in slices while it changes.
+"""A collection that can be walked a little at a time while it changes.
 
-A dict must be copied for that, which touches every value and blocks the loop for 20 ms per million. Here only the list
-of pages is copied at once, and each page when the walk reaches it.
+A dict must be copied for that, which touches every value and blocks the loop for 20 ms per million. Here the items lie
+in small lists, the *pages*. Only the list of pages is copied at once, and each page when the walk reaches it.
 """
 
 from __future__ import annotations
@@ -22,12 +22,13 @@ class PagedList(Generic[T]):
     __slots__ = ("_closed", "_open")
 
     def __init__(self) -> None:
-        """Start empty."""
         self._closed: dict[int, list[T]] = {}
+        """The pages that were once full, by their `id`. They only shrink, and are dropped when they are empty."""
         self._open: list[T] = []
+        """The page that takes new items."""
 
     def add(self, item: T) -> list[T]:
-        """Add an item and return its page, which `remove` needs."""
+        """Add an item and return its page, which the caller must store for `remove`."""
         page = self._open
         page.append(item)
         if len(page) == PAGE:
@@ -36,11 +37,13 @@ class PagedList(Generic[T]):
         return page
 
     def remove(self, item: T, page: list[T]) -> None:
-        """Remove an item from its page."""
+        """Remove an item from the page that `add` has returned for it."""
         page.remove(item)
         if not page:
             self._closed.pop(id(page), None)
 
     def walk(self) -> Iterator[T]:
-        """Return the present items, each once. Those that are removed during the walk may be left out."""
-        return chain.from_iterable(map(list[T].copy, [*self._closed.values(), self._open.copy()]))
+        """Return the present items, each once. Those that are removed during the walk may or may not appear."""
+        # The open page is copied now, so that the walk sees no later addition.
+        pages = [*self._closed.values(), self._open.copy()]
+        return chain.from_iterable(map(list[T].copy, pages))

@@ -1,4 +1,8 @@
-"""`ClassTraits`: the ways in which the actors behind ringcast's shared objects are treated unlike an application's."""
+"""The ways in which the runtime treats ringcast's own actors unlike an application's.
+
+Shared objects, such as locks, queues and topics, are implemented by built-in actor classes. The rest of the runtime
+does not test for these classes: it asks for the one trait that matters to it.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +19,10 @@ class ClassTraits(NamedTuple):
         group: The partition group that it shares with other classes; None if it has its own.
         is_intercepted: Whether the application's middleware runs around its handlers.
         may_linger: Whether it may finish long work on a node that no longer owns it.
-        may_hold_data: Whether ``__holds_data__`` can keep it from going idle.
+        may_hold_data: Whether its property ``__holds_data__`` can keep it from going idle.
         leaves_last: Whether it serves on a leaving node until the other actors have ended, whose turns may need it.
-        is_guarded: Whether its use of the state and of the date is watched for mistakes.
-        has_hooks: Whether its `on_start` and `on_stop` have effects, which a wake-up for mere chores should spare.
+        is_guarded: Whether its use of its state and of the wall clock is watched for mistakes.
+        has_hooks: Whether its `on_start` and `on_stop` have effects, which a wake-up for housekeeping should avoid.
         is_inspectable: Whether its state is one that users show, export, erase and let expire.
         has_own_rows: Whether the application names its rows, so that other clusters or former names may have them.
         fails_by_outage: Whether a failed call or save in its handler is always an outage, and no fault of the message.
@@ -36,8 +40,8 @@ class ClassTraits(NamedTuple):
     fails_by_outage: bool = False
 
 
-_OF_APPLICATIONS = ClassTraits()
-_OF_STORED_OBJECTS = ClassTraits(
+_APPLICATION_CLASS = ClassTraits()
+_STORED_BUILT_IN = ClassTraits(
     group=BUILT_IN_DURABLE,
     is_intercepted=False,
     may_linger=False,
@@ -48,15 +52,15 @@ _OF_STORED_OBJECTS = ClassTraits(
     has_own_rows=False,
     fails_by_outage=True,
 )
-_OF_OBJECTS_IN_MEMORY = _OF_STORED_OBJECTS._replace(group=BUILT_IN, leaves_last=True)
+_IN_MEMORY_BUILT_IN = _STORED_BUILT_IN._replace(group=BUILT_IN, leaves_last=True)
 
 
 def traits_of(class_name: str, *, is_durable: bool = True) -> ClassTraits:
-    """Return the traits of the class that has this name on the wire or in rows."""
+    """Return the traits of the class that has this name on the wire or in rows. Built-in classes have a prefix."""
     if not class_name.startswith(BUILT_IN):
-        return _OF_APPLICATIONS
-    if class_name == TOPIC_ENDPOINT:
-        return _OF_STORED_OBJECTS._replace(group=None)
-    if class_name == ENQUEUE_GROUP:
-        return _OF_STORED_OBJECTS._replace(group=ENQUEUE_GROUP)
-    return _OF_STORED_OBJECTS if is_durable else _OF_OBJECTS_IN_MEMORY
+        return _APPLICATION_CLASS
+    if class_name == TOPIC_ENDPOINT:  # each node runs its own endpoints, so they need no partitions
+        return _STORED_BUILT_IN._replace(group=None)
+    if class_name == ENQUEUE_GROUP:  # this class is alone in a group of its own name
+        return _STORED_BUILT_IN._replace(group=ENQUEUE_GROUP)
+    return _STORED_BUILT_IN if is_durable else _IN_MEMORY_BUILT_IN

@@ -1,4 +1,7 @@
-"""`Context.create_task`: tasks whose exceptions fail their actor. `handler_tasks` ends them with the activation."""
+"""`Context.create_task`: tasks whose exceptions fail their actor, like those of a told handler.
+
+Like all tasks of an actor they are cancelled when the activation ends; `handler_tasks` does that.
+"""
 
 from __future__ import annotations
 
@@ -18,43 +21,57 @@ T = TypeVar("T")
 
 
 def create_supervised(cell: Cell, coroutine: Coroutine[Any, Any, T], name: str | None) -> asyncio.Task[T]:
-    """Start a task of the activation in `cell`; see `Context.create_task`."""
+    """Start a task that ends with the activation in `cell`, and fails the actor if it raises.
+
+    Raises:
+        TypeError: If it is not given a coroutine.
+        RuntimeError: If the activation has ended, or the running code belongs to an earlier one in this cell.
+    """
     if not asyncio.iscoroutine(coroutine):
         raise TypeError(f"context.create_task takes a coroutine, such as self._pump(), not {coroutine!r:.100}")
     turn = current_turn.get()
-    is_own = turn is not None and turn.cell is cell
-    is_stale = turn is not None and is_own and turn.number < cell.first_turn
-    if is_stale or not cell.is_registered or (cell.actor is None and cell.current is None):
+    if turn is not None and turn.cell is not cell:
+        turn = None
+    is_from_earlier_activation = turn is not None and turn.number < cell.first_turn
+    is_deactivated = cell.actor is None and cell.current is None  # during `__init__` there is a turn, but no actor yet
+    if is_from_earlier_activation or not cell.is_registered or is_deactivated:
         coroutine.close()
         raise RuntimeError(f"context.create_task came too late: this activation of {cell.name} has ended")
-    name = name or getattr(coroutine, "__qualname__", None)
-    task = cell.host.loop.create_task(coroutine, name=name, context=None if is_own else Context())
+
+    # Called from other code than the actor's own, the task must not inherit that code's turn.
+    context = Context() if turn is None else None
+    task = cell.host.loop.create_task(coroutine, name=name or getattr(coroutine, "__qualname__", None), context=context)
     adopt(cell, task)
-    task.add_done_callback(partial(_ended, cell, cell.first_turn), context=Context())
+    task.add_done_callback(partial(_on_task_done, cell, cell.first_turn), context=Context())
     return task
 
 
-def _ended(cell: Cell, activation: int, task: asyncio.Task[Any]) -> None:
-    if task.cancelled() or (error := task.exception()) is None:
+def _on_task_done(cell: Cell, first_turn: int, task: asyncio.Task[Any]) -> None:
+    """Fail the actor if its task has raised. `first_turn` identifies the activation that has started the task."""
+    error = None if task.cancelled() else task.exception()
+    if error is None:
         return
-    host, name = cell.host, task.get_name()
+    host = cell.host
+    name = task.get_name()
     error.add_note(f"in the task {name} of {cell.name}")
-    if not (cell.first_turn == activation and cell.is_registered and cell.life.is_serving):
+    is_still_serving = cell.first_turn == first_turn and cell.is_registered and cell.life.is_serving
+    if not is_still_serving:
         host.log.error("a task failed while its actor was ending", actor=cell.name, task=name, exc_info=error)
         return
     host.log.error("actor failed", actor=cell.name, task=name, exc_info=error)
     fail_by_task(cell, error)
-    if cell.current is not None or cell.side:  # the running turn may be waiting for the task
-        host.loop.call_later(host.lifecycle.stop_timeout, _hurry, cell, error)
+    if cell.current is not None or cell.side:  # the running turn may be waiting for the task, and never end
+        host.loop.call_later(host.lifecycle.stop_timeout, _cancel_turns_if_stuck, cell, error)
 
 
 def fail_by_task(cell: Cell, error: BaseException) -> None:
-    """Fail an actor because one of its tasks has failed."""
+    """Fail an actor because one of its tasks has failed, and record that cause for a spawned actor's supervisor."""
     if cell.spawn_state is not None:
         cell.spawn_state.has_failed_task = True
     cell.fail(error)
 
 
-def _hurry(cell: Cell, error: BaseException) -> None:
+def _cancel_turns_if_stuck(cell: Cell, error: BaseException) -> None:
+    """Cancel the turns of an actor that has still not recovered from `error`."""
     if cell.life.fault is error and cell.is_registered:
         cell.host.cancel_overdue_turns(cell)

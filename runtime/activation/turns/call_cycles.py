@@ -1,7 +1,8 @@
-"""Detection of call cycles: chains of asks that return to an actor which is waiting in the same chain.
+"""Detects call cycles: chains of asks that return to an actor which is waiting in the same chain.
 
-The target checks whether the waiting turn is still running. The chain alone is not enough, because a task that a
-handler started carries the chain and may outlive its turn.
+Each ask carries a *chain*, the turns that wait for its answer. The chain alone does not prove a cycle, because a task
+that a handler started carries the chain too, and may outlive its turn. So the target checks whether its own turn in
+the chain is still running.
 """
 
 from __future__ import annotations
@@ -19,34 +20,45 @@ if TYPE_CHECKING:
     from ..cell import Cell
 
 
-def enter(cell: Cell, envelope: Envelope) -> bool:
-    """Check a message for a cycle. In a cycle, a reentrant handler runs at once and any other call fails.
+def handle_cycle(cell: Cell, envelope: Envelope) -> bool:
+    """Deal with an ask if it closes a cycle, since it would deadlock in the mailbox behind the turn that awaits it.
+
+    A reentrant handler runs at once, as a side turn. Any other call fails with `CallCycle`.
 
     Returns:
-        Whether the message was handled here and must not be queued.
+        Whether the ask closes a cycle, so that it must not be queued.
     """
-    message, sink, number, chain = envelope.message, envelope.sink, envelope.number, envelope.chain
-    if not any(_waits(cell, *entry) for entry in chain):
+    if not any(_is_waiting_turn(cell, *entry) for entry in envelope.chain):
         return False
+    message = envelope.message
+    sink = envelope.sink
     if message.options.reentrant and cell.host.gate.is_open:
         side_runner.start(cell, envelope)
-    elif message.options.reentrant:  # queued behind the turn that awaits it, the call would deadlock
-        if sink is not None:
-            sink.fail(number, cell.host.lease_watch.refusal(cell.name, message.name))
+    elif sink is not None and message.options.reentrant:
+        # The node has no lease, so no turn may start. The call cannot wait for the lease in the mailbox either.
+        sink.fail(envelope.number, cell.host.lease_watch.refusal(cell.name, message.name))
     elif sink is not None:
-        way = " -> ".join([*(display(name, key) for name, key, _, _ in chain if name != STEP_ASK), cell.name])
-        instead = "use context.send()" if cell.kind.is_durable else "mark the handler @handler(reentrant=True)"
-        what = (
-            f"{cell.name}.{message.name} was called by a chain of asks that waits for {cell.name} itself: {way}; "
-            f"make the call with tell(), or {instead}"
-        )
-        node = cell.host.node_id
-        sink.fail(number, CallCycle(what, certainty=NOT_SENT, actor=cell.name, method=message.name, node=node))
+        sink.fail(envelope.number, _cycle_error(cell, envelope))
     return True
 
 
-def _waits(cell: Cell, name: str, key: object, epoch: int, turn: int) -> bool:
-    """Whether an entry of a chain is a turn that still holds this activation."""
-    if name != cell.kind.name or key != cell.key or epoch != cell.epoch:
+def _is_waiting_turn(cell: Cell, class_name: str, key: object, epoch: int, turn: int) -> bool:
+    """Return whether an entry of a chain is a turn of this very activation that still keeps other turns out."""
+    if class_name != cell.kind.name or key != cell.key or epoch != cell.epoch:
         return False
-    return (cell.current is not None and turn == cell.turn) or bool(cell.side and cell.side.blocks(turn))
+    if cell.current is not None and turn == cell.turn:
+        return True
+    return cell.side is not None and cell.side.blocks(turn)
+
+
+def _cycle_error(cell: Cell, envelope: Envelope) -> CallCycle:
+    """Return the error that shows the actors of the cycle, and says how to break it."""
+    method = envelope.message.name
+    callers = [display(class_name, key) for class_name, key, _, _ in envelope.chain if class_name != STEP_ASK]
+    path = " -> ".join([*callers, cell.name])
+    remedy = "use context.send()" if cell.kind.is_durable else "mark the handler @handler(reentrant=True)"
+    what = (
+        f"{cell.name}.{method} was called by a chain of asks that waits for {cell.name} itself: {path}; "
+        f"make the call with tell(), or {remedy}"
+    )
+    return CallCycle(what, certainty=NOT_SENT, actor=cell.name, method=method, node=cell.host.node_id)

@@ -1,8 +1,11 @@
-"""`CarriedVariables`: context variables that follow a call from its sender into the handler.
+"""Context variables that follow a call from its sender into the handler: ``Node(carry=[…])``.
 
-The values ride at the end of a message's trace field, after `MARK`. Every node, also one of an earlier release, copies
-that field into the messages that a handler sends, so they pass through nodes that do not know them. Clients may carry
-values too, so all are decoded under the limits for clients.
+The values are sent at the end of a message's trace field::
+
+    <name of the chain of calls> MARK <the packed values by name, as Latin-1 text>
+
+Every node, also one of an earlier release, copies that field into the messages that a handler sends. So the values pass
+through nodes that do not know them. Clients may carry values too, so all are decoded under the limits for clients.
 """
 
 from __future__ import annotations
@@ -21,70 +24,89 @@ if TYPE_CHECKING:
     from ..cell import Cell
 
 MARK = " \0"
+"""Separates the carried values from what comes before them in a trace field."""
+
 CARRIED_MAX = 900
 """Maximum bytes of all names and values, encoded."""
+
 FIELD_MAX = 1024
 """Maximum characters in a trace field."""
 
-Pairs = list[tuple[ContextVar[Any], Any]]
+SHORT_NAME_MAX = 64
+"""The characters of a chain's name that remain if the whole name does not fit beside the values."""
+
+Bindings = list[tuple[ContextVar[Any], Any]]
+"""Variables with their values."""
 
 _UNSET: Any = object()
 _IMMUTABLE = frozenset({str, int, float, bool, bytes, type(None)})
 
 
 def checked_variables(owner: str, given: Iterable[ContextVar[Any]]) -> tuple[ContextVar[Any], ...]:
-    """Return the variables of a ``carry=`` argument.
+    """Return the variables of the ``carry=`` argument of the class named `owner`.
 
     Raises:
         ConfigError: If it is not a list of context variables with different names.
     """
-    variables: tuple[Any, ...] = tuple(given) if isinstance(given, Iterable) else (None,)
-    names = {variable.name for variable in variables if isinstance(variable, ContextVar)}
-    if len(names) != len(variables):
-        raise ConfigError(f"{owner}(carry={given!r:.200}): it takes a list of ContextVars with different names")
-    return variables
+    if isinstance(given, Iterable):
+        variables = tuple(given)
+        names = {variable.name for variable in variables if isinstance(variable, ContextVar)}
+        if len(names) == len(variables):
+            return variables
+    raise ConfigError(f"{owner}(carry={given!r:.200}): it takes a list of ContextVars with different names")
 
 
 class CarriedVariables:
-    """The carried variables of one node or client. They are matched by name."""
+    """The carried variables of one node or client. Sender and receiver match them by name.
+
+    One request usually makes many calls with the same values, so the last encoding and the last decoding are cached.
+    Only immutable values are: any other could have changed in place.
+    """
 
     def __init__(self, variables: Iterable[ContextVar[Any]], codec: Codec) -> None:
-        """Carry `variables`, whose values `codec` packs."""
         self._variables = {variable.name: variable for variable in variables}
         self._codec = codec
-        self._sent: tuple[Pairs, str] = [(variable, _UNSET) for variable in self._variables.values()], ""
-        """The last values that were all immutable, and their end of a trace field: a request makes many calls."""
-        self._last: tuple[str, Pairs] = "", []
-        """The last text that was decoded, and its values, if they are immutable."""
+        unset: Bindings = [(variable, _UNSET) for variable in self._variables.values()]
+        self._last_encoded: tuple[Bindings, str] = (unset, "")
+        """The last values that were sent, and the end of a trace field that carries them."""
+        self._last_decoded: tuple[str, Bindings] = ("", [])
+        """The last text that was received, and its values."""
 
     def values(self) -> dict[str, Any]:
-        """Return the variables that are set, by name."""
-        return {name: value for name, one in self._variables.items() if (value := one.get(_UNSET)) is not _UNSET}
+        """Return the values of the variables that are set, by name."""
+        values = {name: variable.get(_UNSET) for name, variable in self._variables.items()}
+        return {name: value for name, value in values.items() if value is not _UNSET}
+
+    # ---- sending ---------------------------------------------------------------------------------
 
     def added_to(self, trace: str | None) -> str | None:
-        """Return a trace field with the current values.
+        """Return a trace field with the current values in place of any that it had; None if it would be empty.
 
         Raises:
             CodecError: If a value cannot be encoded, or they are too large together.
         """
-        pairs, tail = self._sent
-        for variable, value in pairs:
+        bindings, suffix = self._last_encoded
+        for variable, value in bindings:
             if variable.get(_UNSET) is not value:
-                tail = self._new_tail()
+                suffix = self._new_suffix()
                 break
         if not trace:
-            return tail or None
+            return suffix or None
         name = trace.partition(MARK)[0]
-        return (name if len(name) + len(tail) <= FIELD_MAX else name.partition(" ")[0][:64]) + tail or None
+        if len(name) + len(suffix) > FIELD_MAX:
+            name = name.partition(" ")[0][:SHORT_NAME_MAX]  # without the tracer's baggage, which follows a space
+        return name + suffix or None
 
-    def _new_tail(self) -> str:
+    def _new_suffix(self) -> str:
+        """Encode the current values as the end of a trace field, and cache that if they are immutable."""
         values = self.values()
-        tail = MARK + self._encoded(values) if values else ""
+        suffix = MARK + self._encode(values) if values else ""
         if _IMMUTABLE.issuperset(map(type, values.values())):
-            self._sent = [(variable, values.get(name, _UNSET)) for name, variable in self._variables.items()], tail
-        return tail
+            bindings = [(variable, values.get(name, _UNSET)) for name, variable in self._variables.items()]
+            self._last_encoded = (bindings, suffix)
+        return suffix
 
-    def _encoded(self, values: dict[str, Any]) -> str:
+    def _encode(self, values: dict[str, Any]) -> str:
         try:
             packed = self._codec.pack(values)
         except CodecError:
@@ -94,38 +116,46 @@ class CarriedVariables:
                 f"the carried variables ({', '.join(values)}) take {len(packed)} bytes; the most is {CARRIED_MAX}: "
                 f"carry an id, and pass the rest as an argument"
             )
-        return packed.decode("latin-1")
+        return packed.decode("latin-1")  # one character for each byte
+
+    # ---- receiving -------------------------------------------------------------------------------
 
     def around(self, invoke: Invoke) -> Invoke:
-        """Return `invoke`, with a message's variables set for as long as its handler runs."""
+        """Wrap `invoke`, so that the variables which a message carries are set for as long as its handler runs."""
 
-        async def run(cell: Cell, envelope: Envelope, text: str) -> Any:
-            known, pairs = self._last
+        async def run_with_values(cell: Cell, envelope: Envelope, text: str) -> Any:
+            cached_text, bindings = self._last_decoded
+            if text != cached_text:
+                bindings = self._decode(cell, text)
             tokens: list[Token[Any]] = []
-            for variable, value in pairs if text == known else self._decoded(cell, text):
+            for variable, value in bindings:
                 tokens.append(variable.set(value))
             try:
                 return await invoke(cell, envelope)
-            except GeneratorExit:  # the garbage collector closes the turn, in another context
-                tokens.clear()
+            except GeneratorExit:
+                tokens.clear()  # the garbage collector closes the turn in another context, where they are not valid
                 raise
             finally:
                 for token in tokens:  # leaves the context clean, so that the runner can be used again
                     token.var.reset(token)
 
-        def carrying(cell: Cell, envelope: Envelope) -> Awaitable[Any]:
+        def invoke_with_values(cell: Cell, envelope: Envelope) -> Awaitable[Any]:
             text = (envelope.trace or "").partition(MARK)[2]
-            return run(cell, envelope, text) if text else invoke(cell, envelope)
+            if text:
+                return run_with_values(cell, envelope, text)
+            return invoke(cell, envelope)
 
-        return carrying
+        return invoke_with_values
 
-    def _decoded(self, cell: Cell, text: str) -> Pairs:
+    def _decode(self, cell: Cell, text: str) -> Bindings:
+        """Return the values in the end of a trace field, without those of variables that this node does not carry."""
         try:
             values: dict[str, Any] = dict(self._codec.unpack(text.encode("latin-1")))
-        except (CodecError, TypeError, ValueError) as error:  # the call goes on: a client must not fail an actor
+        except (CodecError, TypeError, ValueError) as error:
+            # The call runs without them: a client must not be able to fail an actor.
             cell.host.log.warning("carried variables could not be decoded", actor=cell.name, error=str(error))
             return []
-        pairs = [(self._variables[name], value) for name, value in values.items() if name in self._variables]
+        bindings = [(self._variables[name], value) for name, value in values.items() if name in self._variables]
         if _IMMUTABLE.issuperset(map(type, values.values())):
-            self._last = text, pairs
-        return pairs
+            self._last_decoded = (text, bindings)
+        return bindings

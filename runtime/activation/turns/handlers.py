@@ -1,6 +1,6 @@
 """`call_handler`: the one place that calls an actor's handler, however its turn has started.
 
-`Host.invoke` is this function, inside the node's carried variables and middleware if it has any.
+`Host.invoke` is this function, wrapped in the node's carried variables and middleware if it has any.
 """
 
 from __future__ import annotations
@@ -29,40 +29,54 @@ Invoke = Callable[["Cell", Envelope], Awaitable[Any]]
 
 def call_handler(cell: Cell, envelope: Envelope) -> Awaitable[Any]:
     """Return the coroutine that handles a message. It raises `WrongArguments` if the arguments do not fit."""
-    message, args, kwargs = envelope.message, envelope.args, envelope.kwargs
+    message = envelope.message
+    args = envelope.args
+    kwargs = envelope.kwargs
     actor = cell.actor
+
+    # The function was found when the class was defined. A test may have patched the class since.
     function: Any = message.function
     if getattr(type(actor), message.name, None) is not function:
-        function = _present_function(type(actor), message)
+        function = _current_function(type(actor), message)
+
+    # Calling an `async def` only binds its arguments.
     try:
         if kwargs:
             running = function(actor, *args, **kwargs)
-        else:  # unpacking one argument would take a tenth of the turn's time
-            running = function(actor, args[0]) if len(args) == 1 else function(actor, *args)
+        elif len(args) == 1:  # unpacking one argument would take a tenth of the turn's time
+            running = function(actor, args[0])
+        else:
+            running = function(actor, *args)
     except TypeError as error:
         return raising(classify_error(cell, message, error))
+
     if message.streams:
         return serve_stream(cell, envelope, running)
-    if (instrument := cell.host.instrument) is not None:
+    instrument = cell.host.instrument
+    if instrument is not None:  # the node's timings are being sampled
         running = instrument.wrap_turn(cell, message, running)
-    return running if message.options.timeout is None else _bounded(cell, running, message)
+    return running if message.options.timeout is None else _run_with_timeout(cell, running, message)
 
 
-def _present_function(cls: type, message: Message) -> Callable[..., Any] | None:
+def _current_function(cls: type, message: Message) -> Callable[..., Any] | None:
     """Return a message's function, or whatever has replaced its handler on the class, such as a test's mock."""
-    if message.attribute is None:
+    if message.attribute is None:  # the message is the runtime's own, and no attribute of the class
         return message.function
     for base in cls.__mro__:
-        if (value := base.__dict__.get(message.name)) is message.attribute:
-            break
-        if value is not None:
-            method = method_of(message.name, value) if inspect.isfunction(value) else None
-            return stand_in(value, streams=message.streams) if method is None else method.function
+        value = base.__dict__.get(message.name)
+        if value is message.attribute:
+            break  # the original declaration comes first, so nothing has replaced it
+        if value is None:
+            continue
+        method = method_of(message.name, value) if inspect.isfunction(value) else None
+        if method is None:
+            return stand_in(value, streams=message.streams)
+        return method.function
     return message.function
 
 
-async def _bounded(cell: Cell, running: Any, message: Message) -> Any:
-    """Run a handler under its ``@handler(timeout=…)``. The timer is set only if the handler suspends.
+async def _run_with_timeout(cell: Cell, running: Any, message: Message) -> Any:
+    """Run a handler under its ``@handler(timeout=…)``. Its first step runs by hand: most handlers need no timer.
 
     Raises:
         CallTimeout: If the timeout expired and the handler was cancelled.
@@ -72,6 +86,7 @@ async def _bounded(cell: Cell, running: Any, message: Message) -> Any:
         yielded = running.send(None)
     except StopIteration as stop:
         return stop.value
+
     limit = message.options.timeout or 0.0
     scope = asyncio.timeout(began + limit - monotonic())
     try:
@@ -79,7 +94,7 @@ async def _bounded(cell: Cell, running: Any, message: Message) -> Any:
             return await resumed(running, yielded)
     except TimeoutError:
         if not scope.expired():
-            raise
+            raise  # it is the handler's own error
         advice = "raise @handler(timeout=…) or split the work"
         what = f"{cell.name}.{message.name} ran for its limit of {limit} s and was cancelled; {advice}"
         place = f"cancelled after running for {limit} s on node {cell.host.node_id}"

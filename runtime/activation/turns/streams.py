@@ -1,8 +1,11 @@
 """The sending side of streamed replies, with flow control.
 
-The reader starts with room for `WINDOW` items and grants more as it consumes them (PULL). The ask's timeout applies to
-each item on both sides: a stalled generator fails the reader with `CallTimeout`, and a stalled reader ends the stream
-at the owner.
+The reader starts with room for `WINDOW` items, and grants more as it consumes them (a PULL frame). The ask's timeout
+applies to each item on both sides: a stalled generator fails the reader with `CallTimeout`, and a stalled reader ends
+the stream here.
+
+A *feed* is a stream whose handler has no real time limit, so that it may be quiet for ever. Other streams are allowed
+to finish before their actor moves, but a quiet feed is not.
 """
 
 from __future__ import annotations
@@ -28,33 +31,39 @@ WINDOW = 32
 """Maximum number of items in flight to one reader."""
 
 QUIET = 2.0
-"""Seconds without an item after which feeds no longer hold an actor that is to move."""
+"""Seconds without an item after which feeds no longer delay an actor that is to move."""
 
 
 class StreamWindow:
-    """The sender's flow control window for one stream."""
+    """The sender's flow control window for one stream.
+
+    Attributes:
+        cell: The activation that streams.
+        limit: Seconds that the reader may take to make room for an item.
+        items: The number of items that have taken room so far.
+        has_timed_out: Whether the reader has made no room in time.
+        has_gap: Whether an item was dropped, so that the reader must get an error and no further items.
+    """
 
     __slots__ = ("_room", "_waiter", "cell", "has_gap", "has_timed_out", "items", "limit")
 
     def __init__(self, cell: Cell, limit: float) -> None:
-        """Start with a full window. `cell` is the streaming activation, and `limit` the seconds for each item."""
         self.cell = cell
         self.limit = limit
         self.items = 0
         self.has_timed_out = False
         self.has_gap = False
-        """Whether an item was dropped, so that the reader must get an error and no further items."""
         self._room = WINDOW
         self._waiter: asyncio.Future[None] | None = None
 
     def pull(self, count: int) -> None:
-        """Add room for `count` items, up to `WINDOW`."""
+        """Add room for `count` items, up to `WINDOW`, and wake the sender."""
         self._room = min(self._room + count, WINDOW)
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
     async def take(self) -> bool:
-        """Wait for room for one item; return False if the reader grants none within `limit` seconds."""
+        """Wait for room for one item, and take it. Return False if the reader grants none within `limit` seconds."""
         while self._room <= 0:
             self._waiter = asyncio.get_running_loop().create_future()
             try:
@@ -70,70 +79,92 @@ class StreamWindow:
         return True
 
 
-def end_quiet_feeds(cell: Cell, items: int | None = None) -> None:
-    """Let a retiring activation end once only quiet feeds hold it: it answers nobody, and they may never end.
-
-    A feed is a stream that may be quiet for ever. The streams of an actor that keeps running get no time at all.
-    """
-    calls = [envelope for envelope, *_ in cell.side_turns]
-    if not calls or not cell.is_registered or not cell.life.is_graceful:
-        return
-    flows = [cell.host.outflows.get(call.sink, {}).get(call.number) for call in calls if call.sink is not None]
-    sent = sum(flow.items for flow in flows if flow is not None)
-    are_feeds = all(map(_is_feed, calls))
-    if cell.task is None and (cell.is_always_on or (are_feeds and sent == items)):
-        cell.start()
-    else:
-        cell.host.loop.call_later(QUIET, end_quiet_feeds, cell, sent, context=Context())
-
-
-def warn_of_feeds(host: Host) -> None:
-    """Say that feeds hold a leaving node, if they do: whatever has stopped the process may not wait that long."""
-    cells = {flow.cell: None for flows in host.outflows.values() for flow in flows.values()}
-    if held := [cell.name for cell in cells if any(_is_feed(envelope) for envelope, *_ in cell.side_turns)]:
-        what = "streams without a time limit hold the leaving node, for up to drain_timeout"
-        advice = "allow the process that long to stop, or lower drain_timeout"
-        host.log.warning(what, actors=len(held), actor=held[0], advice=advice)
-
-
-def _is_feed(call: Envelope) -> bool:
-    return call.message.streams and (call.message.options.timeout or 0) >= TIMEOUT_MAX
-
-
 async def stream_turn(cell: Cell, envelope: Envelope, run: Callable[[Envelope], Awaitable[Any]]) -> None:
-    """Run the turn of a stream, and only then end the stream: middleware or a save may fail after the last item."""
-    sink, number = envelope.sink, envelope.number
+    """Open a stream's window, `run` its whole turn, and only then end the stream.
+
+    The end cannot be sent with the last item, because middleware or a save may still fail after that.
+    """
+    sink = envelope.sink
+    number = envelope.number
     assert sink is not None, "a stream is never told"
-    # A caller unaware that the method streams sends a plain deadline. It gets an error and cancels the call.
-    limit = max(envelope.deadline - monotonic(), 0.0) if envelope.item_limit is None else envelope.item_limit
+    limit = envelope.item_limit
+    if limit is None:
+        # A caller unaware that the method streams sends a plain deadline. It gets an error and cancels the call.
+        limit = max(envelope.deadline - monotonic(), 0.0)
     envelope.deadline = math.inf  # a stream outlives the deadline of its request, so its calls must not inherit that
-    flows = cell.host.outflows
-    outflow = flows.setdefault(sink, {})[number] = StreamWindow(cell, limit)
-    cell.host.on_stream(sink, number, limit)
+
+    host = cell.host
+    windows = host.outflows
+    window = StreamWindow(cell, limit)
+    windows.setdefault(sink, {})[number] = window
+    host.on_stream(sink, number, limit)
     try:
         await run(envelope)
-        if outflow.has_gap:
-            sink.fail(number, cell.host.lost(cell, envelope, "lost items while its reader's node was not connected"))
-        elif not outflow.has_timed_out:
+        if window.has_gap:
+            why = "lost items while its reader's node was not connected"
+            sink.fail(number, host.aborted_error(cell, envelope, why))
+        elif not window.has_timed_out:  # otherwise `serve_stream` has sent an error
             sink.end(number)
     finally:
-        if sink in flows:
-            flows[sink].pop(number, None)
-            if not flows[sink]:
-                del flows[sink]
+        if sink in windows:
+            windows[sink].pop(number, None)
+            if not windows[sink]:
+                del windows[sink]
 
 
 async def serve_stream(cell: Cell, envelope: Envelope, items: AsyncGenerator[object, None]) -> None:
-    """Run the generator of a streaming handler within its `stream_turn`, and send what it yields."""
-    method, sink, number = envelope.message.name, envelope.sink, envelope.number
+    """Send what a streaming handler yields, as fast as the reader makes room. It runs within `stream_turn`."""
+    sink = envelope.sink
+    number = envelope.number
     assert sink is not None, "a stream is never told"
-    outflow = cell.host.outflows[sink][number]
+    window = cell.host.outflows[sink][number]
     async with aclosing(items):
         async for item in items:
-            if not await outflow.take():
-                what = f"{cell.name}.{method}: the reader took no item for {outflow.limit:.1f} s, so it was ended"
+            if not await window.take():
+                method = envelope.message.name
+                what = f"{cell.name}.{method}: the reader took no item for {window.limit:.1f} s, so it was ended"
                 sink.fail(number, CallTimeout(what, actor=cell.name, method=method, certainty=MAYBE_EXECUTED))
                 return
-            if outflow.has_gap:
+            if window.has_gap:
                 return
             sink.item(number, item)
+
+
+def is_feed(call: Envelope) -> bool:
+    """Return whether a call is a stream that may be quiet for ever."""
+    return call.message.streams and (call.message.options.timeout or 0) >= TIMEOUT_MAX
+
+
+def end_quiet_feeds(cell: Cell, items_before: int | None = None) -> None:
+    """Poll an activation that waits for its side turns before it moves, and end it once only quiet feeds are left.
+
+    While it waits it answers nobody, and feeds may never end. The streams of an always-on actor get no time at all.
+
+    Args:
+        cell: The activation.
+        items_before: The number of items that its streams had sent at the last poll, `QUIET` seconds ago.
+    """
+    calls = [side_turn.envelope for side_turn in cell.side_turns]
+    if not calls or not cell.is_registered or not cell.life.is_graceful:
+        return
+    host = cell.host
+    windows = [host.stream_window(call.sink, call.number) for call in calls if call.sink is not None]
+    items_sent = sum(window.items for window in windows if window is not None)
+    are_quiet_feeds = all(map(is_feed, calls)) and items_sent == items_before
+    if cell.task is None and (cell.is_always_on or are_quiet_feeds):
+        cell.start()  # the cell's task ends the activation, which cancels the streams
+    else:
+        host.loop.call_later(QUIET, end_quiet_feeds, cell, items_sent, context=Context())
+
+
+def warn_of_feeds(host: Host) -> None:
+    """Log that feeds delay a leaving node, if they do: whatever has stopped the process may not wait that long."""
+    streaming = {window.cell: None for windows in host.outflows.values() for window in windows.values()}
+    names = [cell.name for cell in streaming if any(is_feed(side_turn.envelope) for side_turn in cell.side_turns)]
+    if names:
+        host.log.warning(
+            "streams without a time limit hold the leaving node, for up to drain_timeout",
+            actors=len(names),
+            actor=names[0],
+            advice="allow the process that long to stop, or lower drain_timeout",
+        )

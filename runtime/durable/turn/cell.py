@@ -21,7 +21,7 @@ from ...activation.cell import NOT_NOW, Cell
 from ...activation.context.activation_context import open_transaction
 from ...activation.messages.delivery import DeliveryAttempt, WorkflowSink
 from ...activation.messages.envelope import Envelope
-from ...activation.tasks.handler_tasks import GuardedCoroutine
+from ...activation.tasks.guarded_coroutine import GuardedCoroutine
 from ...stores import Claimed
 from ..rows.row_items import RowItems
 from .maintenance import MaintenanceTurns

@@ -132,7 +132,7 @@ class SharedCommit:
             timer.cancel()
             cell.shared = None
             for envelope, _, _ in self._held:
-                lost = cell.host.lost(cell, envelope, "was cancelled because its activation is ending")
+                lost = cell.host.aborted_error(cell, envelope, "was cancelled because its activation is ending")
                 cell.host.refuse(envelope, cell.key, lost)
         cell.current = None
         await asyncio.sleep(0)  # those who were answered often call again at once, and then share the next commit

@@ -15,6 +15,7 @@ import pydantic
 import pytest
 
 from ringcast import Actor, Node
+from ringcast.interpreter.current_task import swap_by_protocol
 from ringcast.runtime.activation.tasks import runner
 
 
@@ -100,7 +101,7 @@ class Timed(Actor):
 async def test_inline_turns_work_with_the_documented_switch_alone(
     ringcast_node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(runner, "swap_task", runner._swap_by_protocol)
+    monkeypatch.setattr(runner, "swap_task", swap_by_protocol)
     task = asyncio.current_task()
     assert [await ringcast_node.ref(Timed, 1).expires() for _ in range(3)] == [True] * 3
     assert asyncio.current_task() is task

@@ -6,7 +6,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from ringcast import Actor
-from ringcast.runtime.activation.tasks import handler_tasks
+from ringcast.runtime.activation.tasks import guarded_coroutine
 from tests.unit.runtime.places import Place, eventually
 
 
@@ -22,7 +22,7 @@ class Starter(Actor):
 
 
 async def test_only_a_failure_that_nothing_awaits_is_logged(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(handler_tasks, "UNAWAITED", 0.01)
+    monkeypatch.setattr(guarded_coroutine, "UNAWAITED", 0.01)
     with capture_logs() as logs:
         await here.node.ref(Starter, "a").begin()
         await eventually(lambda: any("nothing awaits it" in entry["event"] for entry in logs))

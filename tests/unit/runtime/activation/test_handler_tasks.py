@@ -13,7 +13,8 @@ from typing import Any
 import pytest
 
 from ringcast import Actor, Backoff, Node, OneForOne, props, tell
-from ringcast.runtime.activation.tasks import handler_tasks, thread_starts
+from ringcast.interpreter import thread_starts
+from ringcast.runtime.activation.tasks import handler_tasks
 from tests.unit.runtime.places import Place, eventually, gates
 
 Task = asyncio.Task[Any]

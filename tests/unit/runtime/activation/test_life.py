@@ -89,7 +89,7 @@ def test_an_actor_that_is_down_waits_for_its_supervisor() -> None:
 
 def test_blocks_are_served_while_side_turns_hold_the_end_back() -> None:
     life = LifeState(is_spawned=False)
-    assert [drained(life), drained(life, has_work=True)] == [NextAction.REST, NextAction.DRAIN]
+    assert [drained(life), drained(life, has_work=True)] == [NextAction.IDLE, NextAction.DRAIN]
     life.end("idle")
     assert drained(life, is_held=True, has_work=True) is NextAction.WAIT
     assert drained(life, is_held=True, has_blocks=True) is NextAction.DRAIN
@@ -146,4 +146,4 @@ def test_the_invariants_hold_in_every_state(is_spawned: bool) -> None:
     assert {reason for life, _ in waiting if (reason := life.reason)} == {*REASONS, "failed", FENCED}
     for (life, _), flags in itertools.product(waiting, itertools.product((False, True), repeat=3)):
         step = life.drained(is_held=flags[0], has_blocks=flags[1], has_work=flags[2])
-        assert step is not NextAction.REST or not life.is_ending
+        assert step is not NextAction.IDLE or not life.is_ending

@@ -127,7 +127,7 @@ async def test_answers_of_messages_that_wait_leave_together(there: Place, monkey
     echo, link = there.node.ref(Echo, "e"), link_from(there)
     await echo.say("defined")
     now = monotonic()
-    monkeypatch.setattr("ringcast.runtime.activation.cell.monotonic", lambda: now)  # no time slice ends meanwhile
+    monkeypatch.setattr("ringcast.runtime.activation.draining.monotonic", lambda: now)  # no time slice ends meanwhile
     waiting = submit(echo.wait, "gate")
     await gates.entered("gate")
     number = message_number(link, "say")

@@ -1,4 +1,7 @@
-"""Middleware: the application's functions that run around each of its handlers."""
+"""Middleware: the application's functions that run around each of its handlers, from ``Node(middleware=[…])``.
+
+`Call` and `Proceed` are public, and pickled code names them by this module. So it must not move.
+"""
 
 from __future__ import annotations
 
@@ -8,15 +11,16 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.errors import ConfigError
+from ringcast.interpreter.task_state import is_plain_async_def
 
-from ....actors.actor import Actor
-from ..messages.envelope import Envelope
-from ..turns.handlers import Invoke
-from .activation_context import ActivationContext, caller_of
+from ...actors.actor import Actor
+from .context.activation_context import ActivationContext, caller_of
+from .messages.envelope import Envelope
+from .turns.handlers import Invoke
 
 if TYPE_CHECKING:
-    from ....security.identity import Identity
-    from ..cell import Cell
+    from ...security.identity import Identity
+    from .cell import Cell
 
 
 class Call:
@@ -85,34 +89,35 @@ def checked_middleware(given: Iterable[Middleware]) -> tuple[Middleware, ...]:
         raise ConfigError(f"Node(middleware={given!r:.200}): it takes a list of functions")
     functions = tuple(given)
     for function in functions:
-        try:
-            inspect.signature(function).bind(None, None)
-            fits = not inspect.isasyncgenfunction(function) and not inspect.isclass(function)
-        except (TypeError, ValueError):
-            fits = False
-        if not fits or (inspect.isfunction(function) and not inspect.iscoroutinefunction(function)):
+        if not _can_be_middleware(function):
             raise ConfigError(f"Node(middleware=…): {function!r} is not an `async def` that takes (call, proceed)")
     return functions
 
 
-def _is_async_def(function: object) -> bool:
-    """Return whether a function is a plain ``async def``: neither marked as one, nor hiding its signature."""
-    return (
-        inspect.isfunction(function) and not vars(function) and bool(function.__code__.co_flags & inspect.CO_COROUTINE)
-    )
+def _can_be_middleware(function: Any) -> bool:
+    """Return whether something takes two arguments and may return an awaitable. Callable objects are trusted to."""
+    try:
+        inspect.signature(function).bind(None, None)
+    except (TypeError, ValueError):
+        return False
+    if inspect.isasyncgenfunction(function) or inspect.isclass(function):
+        return False
+    return not inspect.isfunction(function) or inspect.iscoroutinefunction(function)
 
 
 def around(invoke: Invoke, middleware: Middleware) -> Invoke:
-    """Return `invoke`, with `middleware` around the application's handlers."""
+    """Wrap `invoke` in one middleware. Hooks, and the actors behind ringcast's shared objects, are not intercepted."""
 
-    async def awaiting(call: Call, proceed: Proceed) -> Any:
+    async def call_when_awaited(call: Call, proceed: Proceed) -> Any:
         return await middleware(call, proceed)
 
-    begin = middleware if _is_async_def(middleware) else awaiting  # a call must run none of its code
+    # None of the application's code may run before the turn's coroutine is awaited. Only a plain `async def` is sure
+    # to keep to that, so anything else gets a wrapper.
+    create_coroutine = middleware if is_plain_async_def(middleware) else call_when_awaited
 
-    def intercepting(cell: Cell, envelope: Envelope) -> Awaitable[Any]:
+    def invoke_with_middleware(cell: Cell, envelope: Envelope) -> Awaitable[Any]:
         if envelope.message.attribute is None or not cell.kind.traits.is_intercepted:
             return invoke(cell, envelope)
-        return begin(Call(cell, envelope), partial(invoke, cell, envelope))
+        return create_coroutine(Call(cell, envelope), partial(invoke, cell, envelope))
 
-    return intercepting
+    return invoke_with_middleware

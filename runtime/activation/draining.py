@@ -1,0 +1,235 @@
+"""What a cell's task does: it starts the actor, runs the queued turns in order, and then ends itself or the activation.
+
+A cell has a task only while it has work. `drain` is the whole of that task's job. Whenever it cannot continue, it
+returns, and `LifeState.drained` decides whether a new task takes over.
+
+Every queued message passes through `_run_mailbox`, which is therefore one function with headings.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from typing import TYPE_CHECKING, Any
+
+from ringcast.clock import boot_time, monotonic
+
+from ...actors.turn import Turn, set_turn
+from ..flow.in_flight import LIGHT
+from .lifecycle import ending, starting
+from .lifecycle.life import NextAction
+from .messages.envelope import Envelope
+from .messages.keyed_queue import Queue
+from .overload.backlog import updated_backlog
+from .turns import handler_errors, side_runner
+from .turns.streams import stream_turn
+
+if TYPE_CHECKING:
+    from .cell import Cell
+
+UPKEEP = "ringcast:upkeep"
+"""The name of the turns that a durable actor takes without a message."""
+
+
+async def drain(cell: Cell, begun: Awaitable[Any] | None = None) -> None:
+    """Run turns until the mailbox is empty, and then let the cell go idle, continue in a new task, or stop.
+
+    Args:
+        cell: The activation. The running task is its `task`.
+        begun: The remainder of an inline turn that has suspended. It is finished first.
+    """
+    life = cell.life
+    try:
+        # Finish the inline turn. After each turn, a waiter of `Context.until` that it has woken runs before the next.
+        if begun is not None:
+            assert cell.current is not None
+            if cell.transaction is not None:
+                begun = cell.transaction.finish(begun)
+            await _finish_inline_turn(cell, begun, cell.current)
+            cell.current = None
+            if cell.cancelling:
+                await handler_errors.absorb_late_cancellation(cell)
+            if cell.conditions and cell.check_conditions():
+                await asyncio.sleep(0)
+
+        # Run one requested turn. Only one, so that such turns and the mailbox alternate.
+        if cell.requests and life.fault is None:
+            await cell.run_requested_turn()
+            if cell.conditions and cell.check_conditions():
+                await asyncio.sleep(0)
+
+        # Start the actor if there is none, and run its messages.
+        if life.fault is None and (cell.actor is not None or await starting.start_actor(cell)) and cell.queue:
+            try:
+                await _run_mailbox(cell, cell.queue)
+            except asyncio.CancelledError:
+                if not life.is_ending or cell.host.runners.is_closed or cell.task is None:
+                    raise
+                # An overdue activation was cancelled between two turns. Its normal shutdown must still run.
+                cell.task.uncancel()
+        cell.current = None
+
+        if life.fault is not None:
+            await ending.recover(cell)
+    finally:
+        if cell.cancelling and cell.task is not None:
+            handler_errors.withdraw_cancellation(cell, cell.task)
+        cell.task = None
+        cell.current = None
+        if cell.charged is not None:
+            cell.uncharge_current()
+
+    # Spawned and always-on actors start without a message, so for them a missing instance is work too.
+    action = life.drained(
+        is_held=cell.side is not None and _end_waits_for_side_turns(cell),
+        has_blocks=bool(cell.requests),
+        has_work=bool(cell.queue)
+        or (cell.actor is None and (life.is_spawned or cell.is_always_on) and cell.is_registered),
+    )
+    if action is NextAction.IDLE:
+        cell.queue = None
+        cell.backlog = None
+        cell.last_used = monotonic()
+    elif action is NextAction.DRAIN:  # a failure has left work behind, or this runner's context is dirty
+        cell.start()
+    elif action is NextAction.STOP:
+        cell.task = asyncio.current_task()
+        await ending.stop(cell)
+
+
+def _end_waits_for_side_turns(cell: Cell) -> bool:
+    """Return whether side turns delay the end of the activation. Background calls delay only a graceful end."""
+    if cell.has_readers():
+        return True
+    return cell.has_background() and cell.life.is_graceful and cell.is_sound
+
+
+async def _finish_inline_turn(cell: Cell, remainder: Awaitable[Any], envelope: Envelope) -> None:
+    """Await the remainder of a turn that began inline, and answer its caller."""
+    sink = envelope.sink
+    number = envelope.number
+    try:
+        value = await remainder
+        if sink is not None:
+            sink.reply(number, value)
+    except BaseException as error:
+        cell.handle_error(envelope, error)
+
+
+async def _run_mailbox(cell: Cell, mailbox: Queue) -> None:
+    """Run the queued messages in order.
+
+    It returns when the mailbox is empty, or the actor fails or must end, or the node loses its lease. It also returns
+    to give way to a requested turn or to a woken waiter of `Context.until`; `drain` then starts over.
+    """
+    assert cell.task is not None
+    host = cell.host
+    runners = host.runners
+    life = cell.life
+    context = runners.tasks[cell.task].context
+    gate = host.gate
+    turn_queue = host.turn_queue
+    slice_end = 0.0 if turn_queue.holds(cell) else monotonic() + runners.share()
+
+    # The runner's context has one variable, the current turn. If a handler has set another, the next turn needs a new
+    # runner, so that it does not see the value.
+    while mailbox and life.is_serving and len(context) <= 1:
+        cell.current = None
+        now = monotonic()
+
+        # The time slice is over: let other actors run. Anything may change meanwhile, so start from the top.
+        if now > slice_end:
+            if turn_queue.line is None or mailbox[0].chain:
+                await asyncio.sleep(0)
+            if turn_queue.holds(cell):  # the node is overloaded, and its actors wait in line for the event loop
+                await turn_queue.wait(cell)
+            now = monotonic()
+            slice_end = now + runners.share()
+            cell.backlog = updated_backlog(cell, now)
+            continue
+
+        # Can the next message start?
+        if cell.side is not None and side_runner.must_wait(cell, cell.side, mailbox[0].message):
+            if cell.requests or not await side_runner.wait(cell, cell.side):
+                return
+            continue  # the next call may have been cancelled meanwhile
+        if boot_time() >= gate.until:  # the node's lease has expired
+            return
+        if cell.is_dormant and mailbox[0].message.name != UPKEEP:  # the first real message: `on_start` is due
+            if not await starting.start_actor(cell):
+                return
+            continue
+        if cell.backlog is not None and cell.backlog.drop_head_if_late(cell, now):
+            continue
+
+        # Take it, and release what it held for flow control. A large message stays charged until its turn has ended.
+        envelope = mailbox.popleft()
+        message = envelope.message
+        if envelope.weight is not None:
+            weight = envelope.weight
+            if weight.is_light:
+                weight.account.remove(LIGHT)
+            else:
+                cell.charged = envelope
+                weight.leave()
+        if cell.parked or cell.withheld_credit:
+            cell.use_freed_room()
+
+        # Run it. `has_company` marks side turns and shared commits, so a plain handler pays one test for both.
+        if now > envelope.deadline:
+            cell.expire(envelope)
+        elif message.has_company and (message.is_side or (mailbox and cell.can_share_commit(envelope, mailbox[0]))):
+            if message.is_side:
+                side_runner.start(cell, envelope)
+            elif await cell.run_shared_commit(envelope):
+                return  # the actor has failed
+        else:
+            number = cell.number + 1
+            cell.number = number
+            cell.turn = number
+            cell.current = envelope
+            cell.since = now
+            set_turn(Turn(cell, number, envelope))
+            try:
+                if message.streams:
+                    await stream_turn(cell, envelope, cell.run_handler)
+                else:
+                    value = await cell.run_handler(envelope)
+                    if envelope.sink is not None:
+                        envelope.sink.reply(envelope.number, value)
+            except BaseException as error:
+                has_failed = cell.handle_error(envelope, error)
+                if has_failed:
+                    return
+
+        if cell.charged is not None:
+            cell.uncharge_current()
+        if cell.conditions is not None and not message.is_side and cell.check_conditions():
+            return
+        if cell.requests:
+            return
+
+
+async def run_requested_turn(cell: Cell) -> None:
+    """Run the first of the cell's `requests`, such as a `Context.turn` block, as an exclusive turn."""
+    assert cell.requests, "a block is waiting"
+    request = cell.requests[0]
+    envelope = request.envelope
+    try:
+        while cell.side is not None and cell.side.blocking:
+            await cell.side.unblocked(is_timed=False)
+        if request.may_begin():
+            cell.number += 1
+            cell.turn = cell.number
+            cell.current = envelope
+            cell.since = monotonic()
+            set_turn(Turn(cell, cell.turn, envelope))
+            await request.run(cell.run_handler(envelope))
+    except BaseException as error:
+        cell.handle_error(envelope, error)
+    finally:
+        request.close()
+        cell.current = None
+        cell.requests.popleft()
+        if not cell.requests:
+            cell.requests = None

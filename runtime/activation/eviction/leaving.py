@@ -1,0 +1,213 @@
+"""Ends the activations of a node that leaves its cluster, within a time limit.
+
+While other members remain, actors are retired at once, and their queued messages go to the new owners. The *last node*
+has nobody to hand them to, so each actor first works through its mailbox. Callers that never stop could then keep it
+from leaving, in two ways: they *revive* an actor that has ended, or *refill* the mailbox of one that is about to. After
+a few of either, their asks are refused. An ask that a turn waits for is not, because that turn must finish.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+from collections import Counter
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from ringcast.clock import monotonic
+from ringcast.errors import NOT_SENT, NodeStopped
+
+from ....actors.turn import current_turn
+from ...flow.slices import TASK, Job, run_to_end
+from ..messages.delivery import DeliveryAttempt
+from ..messages.envelope import Envelope
+from ..turns.streams import QUIET, warn_of_feeds
+from .lingering import long_side_turn
+
+if TYPE_CHECKING:
+    from ..cell import Cell
+    from ..host import Host
+    from ..placement.hosted_classes import HostedClass
+
+POLL_INTERVAL = 0.02
+"""Seconds between checks on actors that must finish some work before they are retired."""
+
+SLOW_POLL_INTERVAL = 0.5
+"""Seconds between checks while all remaining actors are retiring, whose ends wake the drain anyway."""
+
+FEW_CELLS = 50
+"""Up to this many remaining cells are checked again after each one that ends."""
+
+CHECKS_PER_SECOND = 100_000
+"""Maximum cells checked per second while the node waits for them to end."""
+
+REVIVALS_MAX = 5
+"""How often the last node activates one actor while it leaves, before it refuses asks from outside any turn."""
+
+QUEUES_FOR = 2.0
+"""Seconds for which a busy actor of the last node takes all asks from outside any turn."""
+
+REFILLS_MAX = 10
+"""The number of such asks that it takes even after that, during the first half of the drain."""
+
+LAST_TURNS = 2.0
+"""Seconds at the end of a drain in which feeds hold no actor, so that its last turn is not cut off with them."""
+
+FINAL_POLLS = 50
+"""How many times the node waits for `POLL_INTERVAL` after it has cancelled the remaining turns."""
+
+
+class NodeDrain:
+    """The departure of one host's activations. It does nothing until the node leaves.
+
+    Attributes:
+        is_over: Whether the wait for the activations has ended, so that no actor is activated for redelivery.
+        has_ended_feeds: Whether streams that may be quiet for ever no longer delay their actors.
+        retired: Set whenever an activation ends.
+    """
+
+    def __init__(self, host: Host) -> None:
+        self.is_over = False
+        self.has_ended_feeds = False
+        self.retired = asyncio.Event()
+        self._host = host
+        self._revivals: Counter[tuple[HostedClass, Any]] = Counter()
+        """The activations of each keyed actor since the node began to leave."""
+        self._refills: Counter[tuple[HostedClass, Any]] = Counter()
+        """The asks from outside any turn to each actor since then."""
+        self._overfilled: set[tuple[HostedClass, Any]] = set()
+        """The actors that take no further asks from outside any turn."""
+        self._queues_until = math.inf
+        """The monotonic time at which `QUEUES_FOR` is over."""
+        self._refills_until = math.inf
+        """The monotonic time at which the first half of the drain is over."""
+
+    # ---- the drain -------------------------------------------------------------------------------
+
+    async def run(self, seconds: float) -> None:
+        """Retire all activations and wait up to `seconds` for them. Then cancel the remaining turns."""
+        await self._wait_for_activations(seconds)
+        self.is_over = True
+        await run_to_end(self._cancel_remaining())
+        for _ in range(FINAL_POLLS):
+            if not self._host.count() and self._host.kinds.pins.is_clear:
+                break
+            await asyncio.sleep(POLL_INTERVAL)
+
+    async def _wait_for_activations(self, seconds: float) -> None:
+        """Retire the activations that are ready for it, again and again, until none is left or `seconds` are over."""
+        host = self._host
+        began = monotonic()
+        deadline = began + seconds
+        self._queues_until = began + QUEUES_FOR
+        self._refills_until = deadline - seconds / 2
+        warn_at = began + 2 * QUIET
+        while True:
+            host.lifecycle.refuse_spawns()
+            self.retired.clear()
+            activations_before = host.activations
+            must_poll = await self._retire_all()
+            if host.activations != activations_before:
+                # A node that is cut off still owns its keys, so queued messages recreate each retired cell at once.
+                # Those retirements are no progress, and must not end the wait below.
+                self.retired.clear()
+                must_poll = True
+
+            seconds_left = deadline - monotonic()
+            count = host.count()
+            if seconds_left < min(LAST_TURNS, seconds / 2) and not self.has_ended_feeds:
+                self.has_ended_feeds = True
+                host.lingering.check_all()
+            if monotonic() > warn_at and host.serves_feeds:
+                warn_at = math.inf
+                warn_of_feeds(host)
+            if seconds_left <= 0 or not count:
+                return
+
+            interval = POLL_INTERVAL if must_poll else SLOW_POLL_INTERVAL
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(min(seconds_left, interval)):
+                    await self.retired.wait()
+            if count > FEW_CELLS:  # a pass over all cells after each retirement would take quadratic time
+                await asyncio.sleep(min(count / CHECKS_PER_SECOND, deadline - monotonic()))
+
+    async def _retire_all(self) -> bool:
+        """Retire the activations that need not stay any longer. Return whether some must be checked again soon."""
+        host = self._host
+        must_poll = False
+        has_application_actors = any(kind.cells and not kind.traits.leaves_last for kind in host.kinds.by_name.values())
+
+        def may_retire(cell: Cell) -> bool:
+            nonlocal must_poll
+            if cell.life.is_ending_permanently or host.lifecycle.stops_with_its_parent(cell):
+                return False
+            if host.kinds.pins.is_mine((cell.kind.name, cell.key)):
+                return False  # it lingers, and is retired when its long work is done
+            if long_side_turn(cell) is not None:
+                must_poll = True
+                return False
+            # The last turns may need their locks and topics. A pool must not wait, because it stops its children.
+            if has_application_actors and cell.kind.traits.leaves_last and cell.spawn_state is None:
+                return False
+            # If no other member can take over, an actor first handles its queued messages, new local calls included.
+            if cell.queue and not host.lifecycle.has_successors():
+                is_in_backoff = cell.pause is not None
+                if not is_in_backoff:
+                    must_poll = True
+                    return False
+                cell.refuse_waiting(partial(self.not_begun, cell.name))
+            return True
+
+        await run_to_end(host.retire_each(host.walk(), "leaving", may_retire))
+        return must_poll
+
+    def _cancel_remaining(self) -> Job:
+        """Retire the activations that have outlasted the drain, and cancel their turns."""
+        lifecycle = self._host.lifecycle
+        for cell in self._host.walk():
+            if cell.is_registered:
+                if not cell.life.is_ending_permanently and not lifecycle.stops_with_its_parent(cell):
+                    cell.retire("leaving")
+                cell.cancel_turns()
+            yield 2 * TASK
+
+    # ---- callers that would keep the last node from leaving --------------------------------------
+
+    def count_revival(self, kind: HostedClass, key: Any) -> None:
+        """Record that a keyed actor is activated although the node is leaving."""
+        self._revivals[kind, key] += 1
+
+    def refuse_if_insistent(self, cell: Cell, envelope: Envelope) -> bool:
+        """Refuse an ask to the last node if its actor was revived or refilled too often. Return whether it was."""
+        is_overfilled = self._count_refill(cell)
+        is_revived_too_often = self._revivals[cell.kind, cell.key] > REVIVALS_MAX
+        if not (is_overfilled or is_revived_too_often):
+            return False
+        if isinstance(envelope.sink, DeliveryAttempt) or self._host.lifecycle.has_successors():
+            return False
+        self._host.refuse(envelope, cell.key, self.not_begun(cell.name, envelope))
+        return True
+
+    def _count_refill(self, cell: Cell) -> bool:
+        """Count an ask if it comes from outside any turn. Return whether it is one, and the actor takes no more."""
+        if cell.kind.traits.leaves_last or current_turn.get() is not None:
+            return False
+        actor = (cell.kind, cell.key)
+        now = monotonic()
+        self._refills[actor] += 1
+        is_busy = (cell.queue or cell.current) and not cell.life.is_ending
+        has_had_enough = self._refills[actor] > REFILLS_MAX or now > self._refills_until
+        if is_busy and has_had_enough and now > self._queues_until:
+            self._overfilled.add(actor)  # for good, or the last of its callers would continue alone
+        return actor in self._overfilled
+
+    def not_begun(self, actor: str, envelope: Envelope) -> NodeStopped:
+        """Return the error for a message to the actor of this name, which no remaining node can take."""
+        node = self._host.node_id
+        method = envelope.message.name
+        what = (
+            f"{actor}.{method} was not begun: node {node} leaves, and no other can run it; let callers finish before "
+            f"the node leaves"
+        )
+        return NodeStopped(what, certainty=NOT_SENT, actor=actor, method=method, node=node)

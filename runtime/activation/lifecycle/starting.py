@@ -1,0 +1,162 @@
+"""Starts the actor in a cell: instantiates it, runs `on_start`, and takes up its children and its stored work.
+
+The usual way is `start_actor`, in the cell's task. An actor with no `on_start`, no children and no stored state has
+nothing to await, so `create_inline` can make it on the stack of its first caller.
+
+``__init__`` and `on_start` count as the activation's first turn, so they can use the actor's context like a handler.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from ringcast.clock import monotonic
+
+from ....actors.actor import Actor
+from ....actors.context import Context
+from ....actors.supervisor import Supervisor
+from ....actors.turn import Turn, set_turn
+from ..messages.envelope import Envelope
+from ..placement.ownership import NOT_ADMITTED
+from ..tasks.runner import TurnRunner, raising
+from .lifespan import lifespan_of
+
+if TYPE_CHECKING:
+    from ..cell import Cell
+
+
+async def start_actor(cell: Cell) -> bool:
+    """Instantiate and start the actor, once its restart backoff is over.
+
+    A dormant actor exists already, and only has its hooks run now.
+
+    Returns:
+        False if the actor cannot start now: the node may not run it yet, or its start has failed. True if it has
+        started, and also if the activation is ending and so needs no start.
+    """
+    life = cell.life
+    host = cell.host
+    while (backoff := life.not_before - monotonic()) > 0 and not life.is_ending:
+        await cell.sleep(backoff)
+    if life.is_ending:
+        return True
+    if not host.ownership.admits(cell):
+        return False
+
+    has_run_on_start = False
+    try:
+        if cell.actor is not None:  # a message wakes a dormant actor
+            _begin_start_turn(cell, monotonic())
+        elif await cell.prepare_start():
+            with host.span("make", cell):
+                _instantiate(cell, monotonic())
+        else:
+            return False
+        assert cell.actor is not None
+        if cell.is_dormant and cell.stays_dormant():
+            return True
+
+        if cell.children is not None:
+            cell.children.reopen()  # the children were kept across the restart
+        if type(cell.actor).on_start is not Actor.on_start:
+            # It may enter a task group that `on_stop` exits, so both must run in one task.
+            await lifespan_of(cell).start(partial(_run_on_start, cell, cell.actor))
+        elif not cell.kind.can_start_inline:
+            await _run_on_start(cell, cell.actor)  # the hook is empty, but a durable cell has work around it
+        has_run_on_start = True
+
+        if isinstance(cell.actor, Supervisor):
+            await host.lifecycle.declare(cell, cell.actor)
+        elif cell.children is not None:
+            host.lifecycle.adopt_children(cell)
+        if cell.kind.is_durable:
+            await cell.resume_work()
+    except asyncio.CancelledError:
+        if life.is_ending and not host.runners.is_closed and cell.task is not None:
+            cell.task.uncancel()  # the start took too long; the normal shutdown still runs
+            return True
+        cell.actor = None
+        raise
+    except (Exception, SystemExit, BaseExceptionGroup) as error:
+        if not has_run_on_start:  # otherwise the actor stays, so that `on_stop` releases what `on_start` has taken
+            cell.actor = None
+        host.start_failed(cell, error)
+        return False
+
+    cell.check_conditions()
+    host.started(cell)
+    return True
+
+
+def can_create_inline(cell: Cell) -> bool:
+    """Return whether a keyed actor can be instantiated at once. If so, the cell is now counted in its partition."""
+    return (
+        cell.kind.can_start_inline
+        and cell.spawn_state is None
+        and not cell.life.not_before  # it has failed before, and has a backoff
+        and not cell.host.is_leaving  # while the node leaves, `Host.admit` decides
+        and (cell.partition != NOT_ADMITTED or cell.host.ownership.enter(cell))
+    )
+
+
+def create_inline(cell: Cell, runner: TurnRunner, envelope: Envelope, now: float) -> Awaitable[Any] | None:
+    """Instantiate the actor on the caller's stack, with `runner` as the current task.
+
+    Returns:
+        None if that has worked. Otherwise a coroutine to run in place of the turn of `envelope`, which raises the
+        error for its caller.
+    """
+
+    async def create() -> Awaitable[Any] | None:
+        try:
+            _instantiate(cell, now)
+        except KeyboardInterrupt as error:
+            return raising(error)
+        except BaseException as error:
+            make_refusal = cell.host.start_failed(cell, error)
+            return raising(make_refusal(envelope))
+        cell.host.started(cell)
+        return None
+
+    # `create` never suspends, so `begin` returns a remainder only if it has raised. Its result is in `runner.value`.
+    return cell.host.runners.begin(runner, None, create()) or runner.value
+
+
+def _instantiate(cell: Cell, now: float) -> None:
+    """Create the actor in a turn of its own. It has its context and its stored state before ``__init__`` runs."""
+    cell.epoch = cell.next_epoch()
+    # The same as `_begin_start_turn`, without a call: each activation comes here.
+    number = cell.number + 1
+    cell.number = number
+    cell.turn = number
+    cell.first_turn = number
+    cell.since = now
+    cell.current = Envelope(cell.kind.hooks["on_start"])
+    set_turn(Turn(cell, number, cell.current))
+
+    cls = cell.kind.actor.cls
+    actor = cls.__new__(cls)
+    actor.context = Context(cell)
+    cell.load_state(actor)
+    if cell.spawn_state is None:
+        actor.__init__()  # type: ignore[misc]
+    else:
+        actor.__init__(*cell.spawn_state.args, **cell.spawn_state.kwargs)  # type: ignore[misc]
+    cell.actor = actor
+
+
+def _begin_start_turn(cell: Cell, now: float) -> None:
+    """Begin the turn in which a dormant actor runs `on_start`."""
+    cell.number += 1
+    cell.turn = cell.number
+    cell.since = now
+    cell.current = Envelope(cell.kind.hooks["on_start"])
+    set_turn(Turn(cell, cell.turn, cell.current))
+
+
+async def _run_on_start(cell: Cell, actor: Actor) -> None:
+    with cell.host.span("start", cell):
+        await cell.run_on_start(actor)

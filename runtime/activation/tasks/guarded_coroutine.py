@@ -1,0 +1,100 @@
+"""The proxy that surrounds the coroutine of each task which an actor starts. It does three things:
+
+* asyncio lets `SystemExit` escape from any task and end the loop. Here it is raised inside a `BaseExceptionGroup`,
+  which ``except Exception`` does not catch and which counts as the actor's failure.
+* A failed task that nothing awaits is logged. asyncio does that only when the task is collected, so never while the
+  actor keeps it in an attribute.
+* A durable actor hears of each step of the task, because that may change its state outside a turn.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import weakref
+from collections.abc import Coroutine, Generator
+from typing import TYPE_CHECKING, Any
+
+from ringcast.interpreter.task_state import has_unretrieved_exception
+
+if TYPE_CHECKING:
+    from ..cell import Cell
+
+UNAWAITED = 1.0
+"""Seconds after which the exception of a task is logged, unless something has retrieved it."""
+
+
+class GuardedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
+    """A proxy for a task's coroutine. Unlike an ``async def`` wrapper, it preserves the task's repr and stack."""
+
+    __slots__ = ("_cell", "_coro", "_durable")
+
+    def __init__(self, coro: Any, cell: Cell, *, is_writing: bool) -> None:
+        """Wrap code of the actor in `cell`. `is_writing` says whether that code may change the actor's state."""
+        self._coro = coro
+        self._cell = cell
+        self._durable = cell if cell.kind.is_durable and is_writing else None
+        """The cell, if it must hear of each step."""
+
+    def send(self, value: Any = None, /) -> Any:
+        """Run one step of the coroutine."""
+        if self._durable is not None:
+            self._durable.record_task_step()
+        try:
+            return self._coro.send(value)
+        except StopIteration:
+            raise
+        except SystemExit as error:
+            raise _as_group(error) from None
+        except Exception as error:
+            self._log_later_if_unawaited(error)
+            raise
+
+    __next__ = send  # pyright: ignore[reportAssignmentType]
+
+    def throw(self, *thrown: Any) -> Any:
+        """Run one step of the coroutine that begins with an exception."""
+        if self._durable is not None:
+            self._durable.record_task_step()
+        try:
+            return self._coro.throw(*thrown)
+        except SystemExit as error:
+            raise _as_group(error) from None
+        except Exception as error:
+            self._log_later_if_unawaited(error)
+            raise
+        finally:
+            del thrown  # its traceback refers to this frame
+
+    def close(self) -> None:
+        self._coro.close()
+
+    def __await__(self) -> Generator[Any, Any, Any]:
+        return self
+
+    def __getattr__(self, name: str) -> Any:
+        """Show the frame and the name of the coroutine, for the task's repr and for debuggers."""
+        return getattr(self._coro, name)
+
+    def _log_later_if_unawaited(self, error: Exception) -> None:
+        """Schedule the check whether anything retrieves the exception that is ending the running task."""
+        if isinstance(error, StopIteration):
+            return  # the coroutine has returned
+        task = asyncio.current_task()
+        if task is not None:
+            loop = task.get_loop()
+            loop.call_later(UNAWAITED, _log_if_unawaited, self._cell, weakref.ref(task), context=contextvars.Context())
+
+
+def _as_group(error: SystemExit) -> BaseExceptionGroup[SystemExit]:
+    """Wrap a `SystemExit`, so that asyncio treats it as the task's exception instead of ending the loop."""
+    return BaseExceptionGroup(f"a task of the actor raised SystemExit: {error}", [error])
+
+
+def _log_if_unawaited(cell: Cell, failed: weakref.ref[asyncio.Task[Any]]) -> None:
+    """Log the exception of a task that nothing has awaited. If the task has been collected, asyncio has done so."""
+    task = failed()
+    if task is not None and has_unretrieved_exception(task):
+        cell.host.log.error(
+            "a task of an actor failed, and nothing awaits it", actor=cell.name, exc_info=task.exception()
+        )
