@@ -13,7 +13,7 @@ from ringcast import MAYBE_EXECUTED, CallError, StoreError, tell
 from ringcast.runtime.activation.tasks.runner import RunnerPool
 from ringcast.runtime.durable.turn.inline_save import InlineSave
 from ringcast.runtime.stores.interfaces import COMMITTED, Outcome, Told, Write, Written
-from tests.unit.runtime.activation.test_fence import fence
+from tests.unit.runtime.activation.eviction.test_fencing import fence
 from tests.unit.runtime.ledgers import Book, Ledger, books
 from tests.unit.runtime.places import LOCAL, REMOTE, WAIT_LIMIT, Place, gates
 from tests.unit.runtime.troubles import PromptTroubledStore, Trouble
