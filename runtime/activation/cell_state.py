@@ -85,58 +85,61 @@ class CellState(Mailbox):
     )
 
     def __init__(self, host: Host, kind: HostedClass, key: Any) -> None:
-        """Create an empty cell. The actor is instantiated before its first turn."""
+        """Create an empty cell. The actor is instantiated before its first turn.
+
+        The attributes have comments, since a docstring here would cost each activation an instruction.
+        """
         super().__init__(host, kind, key)
+        # The instance; None before the start, and between a failure and the restart.
         self.actor: Actor | None = None
-        """The instance; None before the start, and between a failure and the restart."""
+        # The activation's fencing token, which is greater than that of any earlier activation of the actor.
         self.epoch = 0
-        """The activation's fencing token, which is greater than that of any earlier activation of the actor."""
         self.life = LifeState(is_spawned=False)
+        # The partition that counts this activation, or one of the negative constants of `ownership`.
         self.partition = NOT_ADMITTED
-        """The partition that counts this activation, or one of the negative constants of `ownership`."""
+        # The monotonic time from which the idle timeout counts.
         self.last_used = monotonic()
-        """The monotonic time from which the idle timeout counts."""
 
-        # Turns.
+        # ---- turns ----
+        # The last turn number that was given out, to a turn of any sort.
         self.number = 0
-        """The last turn number that was given out, to a turn of any sort."""
+        # The number of the running exclusive turn, or else of the last one.
         self.turn = 0
-        """The number of the running exclusive turn, or else of the last one."""
+        # The number of the turn that created the actor. Lower numbers belong to earlier activations in this cell.
         self.first_turn = 0
-        """The number of the turn that created the actor. Lower numbers belong to earlier activations in this cell."""
+        # The message of the running exclusive turn.
         self.current: Envelope | None = None
-        """The message of the running exclusive turn."""
+        # The monotonic time at which that turn began.
         self.since = 0.0
-        """The monotonic time at which that turn began."""
+        # The number of the exclusive turn for whose call `task` was cancelled; 0 if there is none.
         self.cancelling = 0
-        """The number of the exclusive turn for whose call `task` was cancelled; 0 if there is none."""
+        # The running turn's message, if it is large and still charged to its peer's account.
         self.charged: Envelope | None = None
-        """The running turn's message, if it is large and still charged to its peer's account."""
+        # The running side turns.
         self.side: SideTurns | None = None
-        """The running side turns."""
+        # The turns that go ahead of the mailbox, such as `Context.turn` blocks. The first may be running.
         self.requests: deque[TurnRequest] | None = None
-        """The turns that go ahead of the mailbox, such as `Context.turn` blocks. The first may be running."""
+        # The future that the cell's task awaits in `Cell.sleep`, as during a restart backoff.
         self.pause: asyncio.Future[None] | None = None
-        """The future that the cell's task awaits in `Cell.sleep`, as during a restart backoff."""
+        # Present while the mailbox has fallen behind.
         self.backlog: MailboxBacklog | None = None
-        """Present while the mailbox has fallen behind."""
 
-        # What the activation has acquired. All of it ends with the activation.
+        # ---- what the activation has acquired, which ends with it ----
+        # The unfinished tasks that handlers have started.
         self.tasks: dict[asyncio.Task[Any], None] | None = None
-        """The unfinished tasks that handlers have started."""
+        # The calls of `Context.until` that wait.
         self.conditions: WaitingConditions | None = None
-        """The calls of `Context.until` that wait."""
+        # The task that runs `on_start` and `on_stop`, and holds the context managers of `Context.enter`.
         self.lifespan: Lifespan | None = None
-        """The task that runs `on_start` and `on_stop`, and holds the context managers of `Context.enter`."""
         self.timers: set[Timer] | None = None
+        # The recent calls that had an idempotency key, by handler name and key.
         self.remembered: OrderedDict[tuple[str, str], IdempotentCall] | None = None
-        """The recent calls that had an idempotency key, by handler name and key."""
 
-        # Supervision.
+        # ---- supervision ----
+        # The actors that this actor supervises.
         self.children: ChildrenPort | None = None
-        """The actors that this actor supervises."""
+        # The arguments and the parent of a spawned actor; None for a keyed one.
         self.spawn_state: SpawnStatePort | None = None
-        """The arguments and the parent of a spawned actor; None for a keyed one."""
 
     @property
     def is_registered(self) -> bool:

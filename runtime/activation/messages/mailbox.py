@@ -57,18 +57,18 @@ class Mailbox:
 
     def __init__(self, host: Host, kind: HostedClass, key: Any) -> None:
         self.host = host
+        # The actor's class.
         self.kind = kind
-        """The actor's class."""
         self.key = key
         self.queue: Queue | None = None
+        # The task that is draining the mailbox, if any. An `InlineSave` may stand in for it, and has only `cancel`.
         self.task: asyncio.Task[None] | None = None
-        """The task that is draining the mailbox, if any. An `InlineSave` may stand in for it, and has only `cancel`."""
+        # The local messages that wait for room, by `key_of`.
         self.parked: OrderedDict[object, Parked] | None = None
-        """The local messages that wait for room, by `key_of`."""
+        # One entry for each remote message that arrived above the bound, oldest first.
         self.withheld_credit: deque[CreditGranter] | None = None
-        """One entry for each remote message that arrived above the bound, oldest first."""
+        # The credit that is due to each peer, and waits for its batch to fill.
         self.unsent_credit: dict[CreditGranter, int] | None = None
-        """The credit that is due to each peer, and waits for its batch to fill."""
 
     @property
     def name(self) -> str:

@@ -33,8 +33,8 @@ class GuardedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
         """Wrap code of the actor in `cell`. `is_writing` says whether that code may change the actor's state."""
         self._coro = coro
         self._cell = cell
+        # The cell, if it must hear of each step.
         self._durable = cell if cell.kind.is_durable and is_writing else None
-        """The cell, if it must hear of each step."""
 
     def send(self, value: Any = None, /) -> Any:
         """Run one step of the coroutine."""

@@ -7,8 +7,8 @@ neither streams nor background calls. A background call waits if too many others
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.clock import monotonic
 
@@ -25,7 +25,7 @@ from .streams import stream_turn
 if TYPE_CHECKING:
     from ..cell import Cell
 
-_new_tuple = tuple.__new__
+_new_tuple: Callable[[type[SideTurn], tuple[object, ...]], SideTurn] = cast("Any", tuple).__new__
 """Creates a named tuple without the Python call of its constructor."""
 
 
