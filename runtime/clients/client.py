@@ -43,8 +43,8 @@ from ..activation.turns.carry import CarriedVariables, checked_variables
 from ..codec.codec import Codec
 from ..flow.dead_letters import DeadLetters
 from ..logs.setup import set_up_logs
-from ..routing.deadlines import GATEWAY
 from ..routing.router import Router
+from ..routing.timeout_errors import GATEWAY
 from ..tasks.api import TaskMethods
 from ..tasks.kept import Kept
 from ..tasks.relay import Relay, through_gateway

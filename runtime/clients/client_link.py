@@ -215,7 +215,7 @@ class ClientLink(PeerLink):
         """Close the connection after writing the queued frames."""
         if self.connection is not None:
             self.flush()
-            if self._out:
+            if self._batch:
                 self._deferred_close = why  # deferred until the lease is renewed or lost
             else:
                 self.down(self.connection, why)
@@ -497,7 +497,7 @@ class ClientLink(PeerLink):
             return
         frame, buffers = self.gateway.host.codec.pack_parts(head)
         call.outbound = outbound = OutboundMessage(CLIENT_CALL, call.number, frame, buffers, call.receipt)
-        self._router.routes.send(route, outbound)
+        self._router.sender.send(route, outbound)
 
     def start_inline(self, call: RelayedCall, cell: Cell, envelope: Envelope) -> bool:
         """Start the turn of the call that is being read, as `PeerLink.deliver` does for a member; return whether so."""

@@ -85,7 +85,7 @@ class RelayedCall(OutstandingCall):
 
     def fail(self, error: BaseException) -> None:
         """Seal and forward an error raised on this node."""
-        self._refuse(self.client.seals.error(self._for_all_attempts(error)))
+        self._refuse(self.client.seals.error(self._error_of_all_attempts(error)))
 
     def _refuse(self, error: list[Any]) -> None:
         client, message = self.client, self.message

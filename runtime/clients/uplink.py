@@ -36,7 +36,7 @@ from ..codec.buffers import OUT_OF_BAND
 from ..links.calls import OutboundMessage, OutstandingCall, unencodable_arguments, unencodable_reply
 from ..links.hello import check_protocol
 from ..links.link import PeerLink
-from ..routing.deadlines import GATEWAY
+from ..routing.timeout_errors import GATEWAY
 from ..transport import frames as wire
 from ..transport.connection import Connection
 from ..transport.dial import dial
@@ -181,7 +181,7 @@ class GatewayLink(PeerLink):
             self._take(frame)
 
     def _take(self, frame: list[Any]) -> None:
-        calls, routes = self.router.calls, self.router.routes
+        calls = self.router.calls
         match frame:
             case [wire.REPLY, number, sealed]:
                 call = calls.pop(number, None)
@@ -196,7 +196,7 @@ class GatewayLink(PeerLink):
                 elif (reader := call.reader()) is not None and (item := self._opened(call, sealed)) is not None:
                     reader.feed(item[0])
             case [wire.GRANT, class_name, key, node, int() as count]:
-                routes.granted(class_name, key, node, self, count)
+                self.router.sender.granted(class_name, key, node, self, count)
             case [wire.LOST, class_name, method, key, reason]:
                 self.router.host.dead.record(unknown_messages(class_name, method), key, reason)
             case [wire.AUTHORITIES, bytes() as nodes]:

@@ -1,1 +1,10 @@
-"""Links between this node and its peers: handshakes, sending and receiving frames, and authorization."""
+"""The links between this node and its peers, over which all messages to remote actors go.
+
+* `peers` keeps one link per peer, and dials and accepts their connections, with the rules of `hello`,
+  `slow_handshakes` and `certificate_renewal`.
+* `link` dispatches the frames that arrive, and `outbound` batches and writes those that leave. `receipts` detects the
+  tells that a broken connection may have lost.
+* `route` and `calls` are the records of the sending side, which the layer above shares: see `interfaces`.
+* `authorization` checks each message against its sender's rights, and `revocation` does so again while it waits.
+* `sealed_calls` and `withheld` serve the calls that a gateway makes for clients.
+"""

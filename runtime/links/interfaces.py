@@ -1,4 +1,4 @@
-"""The interfaces through which a link calls the layer above it. `routing` implements them."""
+"""The interfaces through which a link calls the layer above it. `routing` implements them, and has the details."""
 
 from __future__ import annotations
 
@@ -24,18 +24,18 @@ if TYPE_CHECKING:
     from .sealed_calls import SealedCodec
 
 
-class Routes(Protocol):
-    """The routes of a node, which hold outgoing messages until their link can take them."""
+class RouteTablePort(Protocol):
+    """The routes of a node."""
 
     view_number: int
-    ping_after: float
+    """The number of the node's current view of the cluster, which each message carries."""
 
-    def link_down(self, link: PeerLink, why: str) -> None:
-        """Resend or fail the calls that were pending on a closed connection."""
-        ...
+
+class RouteSenderPort(Protocol):
+    """Holds outgoing messages in their routes until their link can take them."""
 
     def hold(self, link: PeerLink) -> None:
-        """Queue new messages to a peer, because its mailboxes or the connection's send buffer are full."""
+        """Queue new messages to a peer, because it is under backpressure or may be gone."""
         ...
 
     def release(self, link: PeerLink) -> None:
@@ -43,28 +43,36 @@ class Routes(Protocol):
         ...
 
     def renew_credit(self, link: PeerLink) -> None:
-        """Give a link's routes whole windows, because it has dropped messages that the peer will never grant."""
+        """Give a link's routes their whole credit, because it has dropped messages that the peer will never grant."""
         ...
 
     def granted(self, kind_name: str, key: Any, node: str | None, link: PeerLink, count: int) -> None:
-        """Add credit for `count` messages to an actor's route. `node` is the node of a spawned actor."""
-        ...
-
-    def moved(self, number: int, node: str, view: int) -> None:
-        """Record that a peer forwarded a pending call to `node` under view number `view`."""
+        """Take the credit for `count` messages that a peer has returned. `node` is the node of a spawned actor."""
         ...
 
     def bulk_sent(self, route: Route, link: PeerLink) -> None:
-        """Send the messages that were queued behind a large message."""
+        """Send the messages that were queued behind a large message, which has been sent in full."""
+        ...
+
+
+class RecoveryPort(Protocol):
+    """Resends or fails the calls whose replies will not come."""
+
+    def link_down(self, link: PeerLink, why: str) -> None:
+        """Resend or fail the calls that were outstanding on a connection which has closed."""
+        ...
+
+    def moved(self, number: int, node: str, view: int) -> None:
+        """Record that a peer has forwarded the call `number` to `node`, under the view numbered `view`."""
         ...
 
     def peer_gone(self, link: PeerLink) -> None:
-        """Resend or fail the calls that were forwarded to a removed member that was not connected."""
+        """Resend or fail the calls that were forwarded to a member which was removed while it was not connected."""
         ...
 
 
-class Router(Protocol):
-    """The sending side of a node or client: its pending calls, its routes and its limits."""
+class RouterPort(Protocol):
+    """The sending side of a node or client: its outstanding calls, its routes and its limits."""
 
     calls: dict[int, OutstandingCall]
     gate: Gate
@@ -75,20 +83,30 @@ class Router(Protocol):
     lease_watch: LeaseWatch
 
     @property
-    def routes(self) -> Routes:
+    def routes(self) -> RouteTablePort:
         """The routes to actors."""
         ...
 
+    @property
+    def sender(self) -> RouteSenderPort:
+        """The queues and the credit of those routes."""
+        ...
 
-class Incoming(Protocol):
-    """Handles the frames that a link does not deliver to a mailbox or a pending call by itself."""
+    @property
+    def recovery(self) -> RecoveryPort:
+        """Handles the calls of lost connections."""
+        ...
+
+
+class IncomingPort(Protocol):
+    """Handles the frames that a link does not deliver to a mailbox or an outstanding call by itself."""
 
     guard: AuthorizationGuard
     host: Host
     seals: SealedCodec
 
     def message(self, link: PeerLink | None, kind: HostedClass, message: Message, frame: list[Any]) -> None:
-        """Deliver or forward an ask or a tell. `link` is None if this node reroutes the message itself."""
+        """Deliver or forward an ask or a tell. `link` is None if it comes from this node."""
         ...
 
     def for_client(self, link: PeerLink | None, frame: list[Any]) -> None:
@@ -96,7 +114,7 @@ class Incoming(Protocol):
         ...
 
     def system(self, link: PeerLink, number: int, method: str, args: list[Any]) -> None:
-        """Run a node-to-node call and send its reply."""
+        """Run a peer's RPC and send its reply."""
         ...
 
     def cancel(self, link: PeerLink, kind: HostedClass, message: Message, number: int, key: Any, expired: bool) -> None:
@@ -104,15 +122,15 @@ class Incoming(Protocol):
         ...
 
     def asker(self, link: PeerLink, frame: list[Any]) -> ErrorSink:
-        """Return the sink for errors about a request that is not delivered, which may have been forwarded."""
+        """Return where to send an error about a request that is not delivered: to the caller, not to a forwarder."""
         ...
 
     def forget_old_cancels(self, link: PeerLink, now: float) -> None:
-        """Drop expired records of cancels. Most belong to calls that had already been answered."""
+        """Drop the remembered cancellations that have expired."""
         ...
 
     def place_again(self, outbound: OutboundMessage) -> None:
-        """Reroute a message that was waiting to be forwarded to a node that is no longer a member."""
+        """Find a new owner for a message that was waiting to be forwarded to a node which is no longer a member."""
         ...
 
     def undeliverable(self, outbound: OutboundMessage, reason: str, certainty: Certainty = ...) -> None:

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from ...security.trust import Trust
     from ..activation.host_services import HostServices
     from ..config import NodeConfig
-    from .interfaces import Incoming, Router
+    from .interfaces import IncomingPort, RouterPort
 
 FIRST_RETRY = 0.05
 LAST_RETRY = 2.0
@@ -81,9 +81,9 @@ class PeerConnections:
         config: NodeConfig,
         codec: Codec,
         plain_codec: Codec,
-        router: Router,
+        router: RouterPort,
         host: HostServices,
-        incoming: Incoming,
+        incoming: IncomingPort,
     ) -> None:
         """Start with no links. The node's address and incarnation are set from the view."""
         self.node_id = trust.node_id
@@ -99,7 +99,6 @@ class PeerConnections:
         self._codec = codec
         self._plain_codec = plain_codec
         self._kinds = host.kinds
-        self._routes = router.routes
         self.handshake = HelloRules(trust, config, lambda: self._kinds.members, self._mark_expired)
         self._refused = 0
         self._dials: dict[str, asyncio.Task[None]] = {}
@@ -312,7 +311,7 @@ class PeerConnections:
             link.drop(connection, "the node has left the cluster or was lost")
         else:
             link.give_up()
-            self._routes.peer_gone(link)
+            self.router.recovery.peer_gone(link)
 
     def resume(self) -> None:
         """Do nothing when the lease is regained: waiting links are notified directly."""

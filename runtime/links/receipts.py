@@ -1,8 +1,9 @@
-"""`TellReceipts`: remembers the tells written to a connection until the peer has confirmed that it read them.
+"""Remembers the tells that were written to a connection until the peer has confirmed that it read them.
 
 A tell has no reply, so a broken connection could lose it without a trace. Shortly after tells were written, the sender
-asks for a receipt, which the peer returns in order. What is unconfirmed when the connection ends may have been lost.
-The report that a tell of the peer was dropped has no reply either, and is kept like a tell.
+asks for a *receipt*, which the peer returns in order. What is unconfirmed when the connection ends may have been lost,
+and becomes a dead letter. A LOST frame, which reports a dropped tell of the peer, has no reply either and counts as a
+tell here.
 """
 
 from __future__ import annotations
@@ -17,65 +18,82 @@ from ..transport.frames import CALL, LOST, TELL, TELL_X
 from .calls import BacklogMessage
 
 Tell: TypeAlias = bytes | BacklogMessage
-"""A tell's frame, or a client's tell that this node passes on."""
+"""A tell's frame, or a client's tell that this node forwards."""
 
 DELAY = 0.02
 """Seconds from writing a tell to asking for its receipt. One receipt covers all tells of that time."""
 
+_TELL_TYPES = frozenset({TELL, TELL_X, LOST, 0})
+"""The second bytes of the frames that may be tells. A 0 begins the length of a frame with very many fields."""
+
 
 def may_be_tell(frame: bytes) -> bool:
-    """Return whether a packed frame may be a tell, by its first bytes. A 0 begins the length of a very long frame."""
-    return frame[1] in _CODES or (frame[1] == CALL and frame[2] == 0)
+    """Return whether a packed frame may be a tell, without decoding it.
 
-
-_CODES = frozenset({TELL, TELL_X, LOST, 0})
+    A frame is a msgpack array, so its first byte is its length and its second byte its type. A client's CALL is a tell
+    if its call number, the third byte, is 0.
+    """
+    return frame[1] in _TELL_TYPES or (frame[1] == CALL and frame[2] == 0)
 
 
 class TellReceipts:
-    """The unconfirmed tells of one connection."""
+    """The unconfirmed tells of one connection.
 
-    __slots__ = ("_ask", "_asked", "_loop", "_timer", "_written", "sending")
+    Attributes:
+        sending: The large tells that are still being sent in pieces, by transfer number. A request for a receipt
+            would overtake them, so they are added only when their last piece is written.
+    """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, ask: Callable[[], None]) -> None:
-        """Start with none. `ask` writes a request for a receipt, behind all that was written."""
-        self._loop, self._ask = loop, ask
-        self._written: list[Tell] = []
-        self._asked: deque[list[Tell]] = deque()
-        """The tells that each outstanding receipt covers."""
-        self._timer: asyncio.TimerHandle | None = None
+    __slots__ = ("_loop", "_not_requested", "_requested", "_send_request", "_timer", "sending")
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, send_request: Callable[[], None]) -> None:
+        """Create the record. `send_request` writes a request for a receipt, behind all that was written before."""
         self.sending: dict[int, Tell] = {}
-        """Large tells that are still being sent in pieces, which a request would overtake, by transfer number."""
+        self._loop = loop
+        self._send_request = send_request
+        self._not_requested: list[Tell] = []
+        """The tells that were written since the last request."""
+        self._requested: deque[list[Tell]] = deque()
+        """The tells that each outstanding receipt covers, oldest first."""
+        self._timer: asyncio.TimerHandle | None = None
+        """Sends the next request. It is set exactly while `_not_requested` has tells."""
 
     def written(self, frames: Iterable[bytes]) -> None:
-        """Remember the tells among frames that are being written."""
+        """Remember the tells among frames that are being written, and schedule a request for their receipt."""
         for frame in frames:
-            if frame[1] in _CODES or (frame[1] == CALL and frame[2] == 0):  # `may_be_tell`, without a call per frame
-                self._written.append(frame)
-        if self._written and self._timer is None:
+            if frame[1] in _TELL_TYPES or (frame[1] == CALL and frame[2] == 0):  # `may_be_tell`, without a call
+                self._not_requested.append(frame)
+        if self._not_requested and self._timer is None:
+            # The empty context keeps the timer from holding on to the variables of whoever sent the tell.
             self._timer = self._loop.call_later(DELAY, self.request, context=Context())
 
     def add(self, tell: Tell) -> None:
-        """Remember one tell that is being written."""
-        self._written.append(tell)
+        """Remember one tell that is being written, and schedule a request for its receipt."""
+        self._not_requested.append(tell)
         self.written(())
 
     def request(self, *, is_ping: bool = False) -> None:
-        """Ask for a receipt now, if tells were written since the last request, or as a sign of life."""
+        """Ask for a receipt now, if tells were written since the last request. As a ping, ask in any case."""
         if self._timer is not None:
             self._timer.cancel()
-        if self._timer is not None or is_ping:
-            self._asked.append(self._written)
-            self._written, self._timer = [], None
-            self._ask()
+        elif not is_ping:
+            return
+        self._requested.append(self._not_requested)
+        self._not_requested = []
+        self._timer = None
+        self._send_request()
 
     def confirmed(self) -> None:
-        """Forget the tells that the oldest outstanding receipt covers."""
-        if self._asked:
-            self._asked.popleft()
+        """Take a receipt: forget the tells that the oldest outstanding request covers."""
+        if self._requested:
+            self._requested.popleft()
 
     def close(self, *, is_read: bool) -> Iterator[Tell]:
-        """Stop asking, and return the unconfirmed tells. If all that was written `is_read`, only the unfinished."""
+        """Stop asking, and return the tells that may have been lost.
+
+        If the peer is known to read all that was written (`is_read`), those are only the unfinished large ones.
+        """
         if self._timer is not None:
             self._timer.cancel()
-        written = () if is_read else (*self._asked, self._written)
-        return (tell for tells in (*written, self.sending.values()) for tell in tells)
+        unconfirmed = () if is_read else (*self._requested, self._not_requested)
+        return (tell for tells in (*unconfirmed, self.sending.values()) for tell in tells)

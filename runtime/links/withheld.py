@@ -1,4 +1,8 @@
-"""`WithheldTracebacks`: logs the handlers' exceptions whose traceback no caller gets."""
+"""Logs the exceptions of handlers whose traceback the caller does not get.
+
+A client gets no traceback by default, since that would show it the application's code, and nobody waits for the result
+of a tell. Without this log, such an exception could not be found.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ from ringcast.repeated_lines import repeated_lines
 
 
 class WithheldTracebacks:
-    """The log of one node for calls from outside the cluster."""
+    """The log of one node for failed calls from outside the cluster."""
 
     def __init__(self, node_id: str) -> None:
         """Log under the id of this node."""
@@ -18,14 +22,19 @@ class WithheldTracebacks:
         self._node_id = node_id
 
     def add(self, error: BaseException, handler: str, caller: str, *, is_told: bool) -> None:
-        """Log an error for a tell, of which nobody else hears, and a warning for an ask, whose caller may expect it."""
-        frames = [
+        """Log an error for a tell, of which nobody else hears, and a warning for an ask, whose caller may expect it.
+
+        Nothing is logged if the error's text says it all: it was not raised in the application's code, or it is one of
+        ringcast's own and the caller gets it.
+        """
+        application_lines = [
             (frame.f_code, line)
             for frame, line in traceback.walk_tb(error.__traceback__)
             if not frame.f_globals.get("__name__", "").startswith("ringcast.")
         ]
-        if not frames or (isinstance(error, RingcastError) and not isinstance(error, RemoteError) and not is_told):
-            return  # the text says it all
+        is_ringcast_error = isinstance(error, RingcastError) and not isinstance(error, RemoteError)
+        if not application_lines or (is_ringcast_error and not is_told):
+            return
 
         def write(skipped: int) -> None:
             log = self._log.bind(handler=handler, caller=caller, skipped=skipped)
@@ -35,5 +44,5 @@ class WithheldTracebacks:
                 log.warning("a client's call failed", exc_info=error)
 
         # Clients can cause any number, so exceptions of one class from one line count as a flood from the second.
-        kind: tuple[object, ...] = type(error), handler, frames[0], frames[-1], is_told
-        repeated_lines.offer(self._node_id, kind, write, burst=1)
+        signature: tuple[object, ...] = (type(error), handler, application_lines[0], application_lines[-1], is_told)
+        repeated_lines.offer(self._node_id, signature, write, burst=1)

@@ -118,7 +118,8 @@ class Parts:
         system.peers = self.peers
         routes = router.routes
         routes.peers, routes.incoming, routes.has_registry = self.peers, incoming, True
-        routes.forwarded_calls = ForwardedCalls(host, router.calls, system, routes.lost_in_move)
+        forwarded_calls = ForwardedCalls(host, router.calls, system, router.recovery.lost_in_move)
+        router.recovery.forwarded_calls = router.forwarder.forwarded_calls = forwarded_calls
         host.on_stream = GoneReaders(host, router.calls, system).watch
         incoming.peers, incoming.rpc_handlers = self.peers, system.rpc_handlers
         incoming.seals = seals = self._make_seals()
@@ -141,7 +142,7 @@ class Parts:
         self.durable = DurableLayer(host, self.store, system, locate, is_limited=is_limited)
         self.durable.relay.receiver.read_json = SQLArguments(config.client_max_values)
         self.durable.enqueuing.hosts_by_value = options.hosts is None
-        host.forward = routes.forward
+        host.forward = router.forwarder.forward
         self.peers.on_up, self.peers.on_expired = registry.linked, registry.shut_out
         self.shared = shared
         shared.attach(host, router, system, self.durable)
@@ -156,7 +157,7 @@ class Parts:
         self.services = services(self.tasks, self.gateway, shared)
         self.features = self._features()
         lease_watch.waits_out_gaps = self._waits_out_gaps
-        lease_watch.refused += [ownership, routes, self.peers]
+        lease_watch.refused += [ownership, router.sender, self.peers]
         self._wrap_turns(options.carry, options.middleware)
 
     def _waits_out_gaps(self) -> bool:

@@ -197,7 +197,7 @@ class ClusterEvents:
         parts.lifecycle.watchers.fenced()
         parts.lifecycle.watched.fenced()
         parts.registry.fenced()
-        parts.router.routes.fenced()
+        parts.router.recovery.fenced()
         parts.router.sink.give_up()
         for link in [*parts.peers.links.values(), *parts.gateway.links]:
             link.give_up()

@@ -20,8 +20,8 @@ from ...actors.ref import display
 from ..activation.messages.envelope import Envelope
 from ..activation.messages.mailbox import charge, uncharge
 from ..links.link import PeerLink
-from ..routing.deadlines import NO_NODE
 from ..routing.node_calls import NodeCalls, TryAgain
+from ..routing.timeout_errors import NO_NODE
 from ..transport import rpc
 from .rows import partition_of_path
 
@@ -122,7 +122,7 @@ class Locator:
             if link is not None:
                 link.grant(envelope.message, key, 1)
             try:
-                self._routes.forward(kind, key, envelope, hops, once, to)
+                self._router.forwarder.forward(kind, key, envelope, hops, once, to)
             except CallError as error:
                 incoming.refuse(None, key, envelope, error)
 

@@ -1,59 +1,83 @@
-"""The caller's deadlines for pending calls, and for tells that wait for mailbox space.
+"""Times out a node's outstanding calls, and the tells whose senders wait for room in a mailbox.
 
-One periodic sweep replaces a timer per call. When a call expires, the owner has `REPORT` seconds to report where the
-call is. A call that was still queued for sending has certainly not run.
+A timer for each call would cost more than the call, so one periodic *sweep* compares all deadlines. It runs only while
+something is outstanding. It is a generator that yields the cost of its work, and is run in slices (see `flow.slices`),
+so that very many calls do not block the event loop.
+
+A call that expires while it is still queued here has certainly not run. For one that was sent, the owner is first asked
+where it is, so that the error can say whether it has run. The owner has `REPORT` seconds for that.
+
+The sweep also reports the calls and tells that have used much of their time, from which `overload` starts its work.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from ringcast.clock import monotonic
-from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallError, CallTimeout, Certainty, MailboxFull, Unreachable
+from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallError, CallTimeout, Certainty
 
-from ...actors.messages import Message
-from ..flow.overload import EARLY, PART
-from ..flow.refusals import mailbox_full
+from ..flow.overload import EARLY
 from ..flow.slices import CHECK, SHORT, UPDATE, Job, consume, run_slice
 from ..links.calls import OutboundMessage, OutstandingCall
-
-NO_NODE = "nowhere"
-"""The peer name of the placeholder link for actors whose node is unknown."""
-
-GATEWAY = "gateway"
-"""The peer name of a client's only link, whichever node it is connected to."""
+from .timeout_errors import expired_in_queue
 
 if TYPE_CHECKING:
+    from ...actors.messages import Message
     from ..activation.placement.lease import LeaseWatch
     from ..links.route import Route
+    from .overload import OverloadControl
 
 SWEEP = 0.025
 """Seconds between two sweeps."""
+
 REPORT = 0.1
 """Seconds the owner has to report where an expired call is."""
+
 SCANS_PER_SECOND = 400_000
-"""Maximum calls scanned per second. With very many pending calls, sweeps run less often."""
+"""Maximum calls scanned per second. With very many outstanding calls, sweeps run less often."""
+
 SCAN_BATCH = 2000
 """The number of calls whose deadlines are compared in a short slice."""
+
 COPIES_PER_UNIT = 25
 """The number of calls copied for one unit of cost. Copying very many takes a slice of its own."""
+
 SLOW_CHECKS_MAX = 1000
 """Maximum calls tested for slowness per sweep. With short timeouts, every call would be tested."""
 
+_LEFT_WHEN_SLOW = 1.0 - EARLY
+"""A message counts as slow once no more than this fraction of its timeout is left."""
+
+
+class _WaitingTell(NamedTuple):
+    """A tell whose sender waits until it is sent, or accepted by a local mailbox."""
+
+    deadline: float
+    timeout: float
+    route: Route
+    message: Message
+
 
 class DeadlineSweeper:
-    """Expires one node's pending calls and waiting tells."""
+    """Expires one node's outstanding calls and waiting tells.
+
+    Attributes:
+        is_scheduled: Whether a sweep is scheduled or under way. Whoever adds a call must `schedule` one otherwise.
+    """
+
+    loop: asyncio.AbstractEventLoop
+    """Set when the node starts."""
 
     def __init__(
         self,
         node_id: str,
         calls: dict[int, OutstandingCall],
         ask_where: Callable[[OutstandingCall], bool],
-        on_slow_calls: Callable[[Collection[OutstandingCall], float], None],
-        on_slow_tell: Callable[[Route, float], None],
+        overload: OverloadControl,
         ask_timeout: float,
         lease_watch: LeaseWatch,
     ) -> None:
@@ -61,156 +85,196 @@ class DeadlineSweeper:
 
         Args:
             node_id: The id of this node.
-            calls: The pending calls, by number.
-            ask_where: Asks the owner where an expired call is. Returns False if a local call is not found.
-            on_slow_calls: Called with the calls that have used much or all of their timeout, and the time.
-            on_slow_tell: Called with a route in which a tell has waited long, and that tell's deadline.
+            calls: The outstanding calls, by number.
+            ask_where: Asks the owner where an expired call is; its answer fails the call. Returns False if the actor
+                is local and does not have the call.
+            overload: Is told of slow calls and tells.
             ask_timeout: The default timeout in seconds.
             lease_watch: Explains a timeout while the node has no lease.
         """
-        self.loop: asyncio.AbstractEventLoop
-        self.are_watched = False
+        self.is_scheduled = False
         self._node_id = node_id
         self._calls = calls
         self._lease_watch = lease_watch
         self._ask_where = ask_where
-        self._on_slow_calls = on_slow_calls
-        self._on_slow_tell = on_slow_tell
+        self._overload = overload
         self._ask_timeout = ask_timeout
         self._asked: set[int] = set()
-        self._tellers: dict[asyncio.Future[None], tuple[float, float, Route, Message]] = {}
-        self._sweeper: asyncio.Handle | None = None
+        """The numbers of the expired calls whose owners have been asked where they are."""
+        self._tells: dict[asyncio.Future[None], _WaitingTell] = {}
+        """By the future that the sender awaits."""
+        self._next_slice: asyncio.Handle | None = None
 
-    def watch(self) -> None:
+    def schedule(self) -> None:
         """Schedule a sweep, unless one is scheduled."""
-        if not self.are_watched:
-            self.are_watched = True
-            self._sweeper = self.loop.call_later(
-                max(SWEEP, (len(self._calls) + len(self._tellers)) / SCANS_PER_SECOND), self._sweep
-            )
+        if not self.is_scheduled:
+            self.is_scheduled = True
+            pause = max(SWEEP, (len(self._calls) + len(self._tells)) / SCANS_PER_SECOND)
+            self._next_slice = self.loop.call_later(pause, self._sweep)
 
     async def wait_until_accepted(
-        self, accepted: asyncio.Future[None], route: Route, message: Message, limit: float
+        self,
+        accepted: asyncio.Future[None],
+        route: Route,
+        message: Message,
+        timeout: float,  # noqa: ASYNC109
     ) -> None:
-        """Wait until a tell is accepted.
+        """Wait for the future of a tell, which is resolved when it is sent or a local mailbox has room for it.
 
         Raises:
-            MailboxFull: If there is no space within `limit` seconds.
+            MailboxFull: If there is no room within `timeout` seconds.
             Unreachable: If the owner is not connected when that time is over.
         """
-        self._tellers[accepted] = (monotonic() + limit, limit, route, message)
-        self.watch()
+        self._tells[accepted] = _WaitingTell(monotonic() + timeout, timeout, route, message)
+        self.schedule()
         try:
             await accepted
         finally:
-            del self._tellers[accepted]
+            del self._tells[accepted]
 
-    def is_over(self, call: OutstandingCall) -> bool:
-        """Return whether a pending call's time has run out, so that a sweep will fail it."""
+    def has_expired(self, call: OutstandingCall) -> bool:
+        """Return whether a call's time has run out, so that a sweep will fail it."""
+        # Asking the owner moves the deadline by `REPORT`.
         return call.deadline <= monotonic() or call.number in self._asked
 
     def stop(self) -> None:
-        """Cancel the next sweep."""
-        if self._sweeper is not None:
-            self._sweeper.cancel()
+        """Cancel the next sweep, or the rest of the present one."""
+        if self._next_slice is not None:
+            self._next_slice.cancel()
+
+    # ---- the sweep ---------------------------------------------------------------------------------
 
     def _sweep(self) -> None:
-        self._continue(self._find_and_expire())
+        self._run_slice(self._find_and_expire())
+
+    def _run_slice(self, sweep: Job) -> None:
+        """Run one slice of a sweep, and schedule the next slice or, after the last, the next sweep."""
+        self.is_scheduled = False
+        is_finished = run_slice(sweep)
+        if not is_finished:
+            self.is_scheduled = True
+            self._next_slice = self.loop.call_soon(self._run_slice, sweep)
+        elif self._calls or self._tells:
+            self.schedule()
 
     def _find_and_expire(self) -> Job:
+        """Make one sweep: report the slow calls, handle the waiting tells, and expire the calls that are late."""
         now = monotonic()
         if self._asked:
             self._asked = self._calls.keys() & self._asked
-        soon = now + (1.0 - EARLY) * self._ask_timeout
-        calls, late, checks = list(self._calls.values()), list[OutstandingCall](), SLOW_CHECKS_MAX
-        slow = list[OutstandingCall]()
+        # One comparison with this time rules out most calls: with the default timeout, they are not slow yet.
+        soon = now + _LEFT_WHEN_SLOW * self._ask_timeout
+        calls = list(self._calls.values())
+        expired: list[OutstandingCall] = []
+        slow: list[OutstandingCall] = []
+        checks_left = SLOW_CHECKS_MAX
         yield len(calls) // COPIES_PER_UNIT
+
         while calls:
-            near = [call for call in calls[:SCAN_BATCH] if call.deadline <= soon]
+            due_soon = [call for call in calls[:SCAN_BATCH] if call.deadline <= soon]
             del calls[:SCAN_BATCH]
-            late += (expired := [call for call in near if call.deadline <= now])
-            slow += [call for call in expired if call.route.link is not None]
-            unwatched = list(islice((call for call in near if call.route.ask_load is None), checks))
-            checks -= len(unwatched)
-            slow += [call for call in unwatched if self._is_slow(call, now)]
-            yield SHORT + len(near) // 4 if calls else 0
+            due = [call for call in due_soon if call.deadline <= now]
+            expired += due
+            slow += [call for call in due if call.route.link is not None]
+            # A slow call only starts its route's load estimate, so routes that have one are skipped.
+            to_check = list(islice((call for call in due_soon if call.route.ask_load is None), checks_left))
+            checks_left -= len(to_check)
+            slow += [call for call in to_check if self._is_slow(call, now)]
+            yield (SHORT + len(due_soon) // 4) if calls else 0
+
         if slow:
-            self._on_slow_calls(slow, now)
-        if self._tellers:
-            yield from self._sweep_tellers(now)
-        yield from self._expire_all(late)
-
-    def _continue(self, expiring: Job) -> None:
-        """Run one slice of a sweep. The next sweep is scheduled after the last slice."""
-        self.are_watched = False
-        if not run_slice(expiring):
-            self.are_watched = True
-            self._sweeper = self.loop.call_soon(self._continue, expiring)
-        elif self._calls or self._tellers:
-            self.watch()
-
-    def _expire_all(self, late: list[OutstandingCall]) -> Job:
-        for call in consume(late):
-            if self._calls.get(call.number) is call and call.deadline <= (now := monotonic()):
-                self._expire(call, now)
-                yield 2 * UPDATE
-            yield CHECK
-
-    def _sweep_tellers(self, now: float) -> Job:
-        new: set[Route] = set()
-        tellers = list(self._tellers)
-        yield len(tellers) // COPIES_PER_UNIT
-        for accepted in tellers:
-            yield 1
-            if accepted.done() or accepted not in self._tellers:
-                continue
-            deadline, limit, route, message = self._tellers[accepted]
-            left = deadline - now
-            if left > (1.0 - EARLY) * limit:
-                continue
-            if route.tell_load is None and route.link is not None and route.link.is_up:
-                new.add(route)
-                self._on_slow_tell(route, deadline)
-            if left <= 0:
-                accepted.set_exception(error := not_taken(route, message, self._node_id))
-                route.kind.count_error(error)
-                yield 2 * UPDATE
-        for accepted in tellers if new else ():  # later tells are counted when they are admitted
-            if not accepted.done() and accepted in self._tellers:
-                _, limit, route, _ = self._tellers[accepted]
-                if route in new and route.tell_load is not None:
-                    route.tell_load.count_teller(accepted, limit, monotonic())
-            yield 1
+            self._overload.on_slow_calls(slow, now)
+        if self._tells:
+            yield from self._sweep_tells(now)
+        yield from self._expire_all(expired)
 
     def _is_slow(self, call: OutstandingCall, now: float) -> bool:
-        """Return whether a remote call has used at least the fraction `EARLY` of its timeout."""
+        """Return whether a call is remote, and has used so much of its timeout that its actor may be overloaded."""
         if call.route.link is None:
             return False
-        outbound = call.outbound
-        limit = outbound.limit if isinstance(outbound, OutboundMessage) else None
-        limit = limit or call.message.options.timeout or self._ask_timeout
-        return call.deadline - now <= (1.0 - EARLY) * limit
+        # A call on the fast path records no timeout, and counts as having that of its handler or the default.
+        own_timeout = call.outbound.limit if isinstance(call.outbound, OutboundMessage) else None
+        timeout = own_timeout or call.message.options.timeout or self._ask_timeout
+        return call.deadline - now <= _LEFT_WHEN_SLOW * timeout
+
+    def _sweep_tells(self, now: float) -> Job:
+        """Fail the waiting tells whose time is over, and start a load estimate for each route with a slow one."""
+        newly_slow: set[Route] = set()
+        futures = list(self._tells)
+        yield len(futures) // COPIES_PER_UNIT
+        for accepted in futures:
+            yield 1
+            if accepted.done() or accepted not in self._tells:
+                continue
+            tell = self._tells[accepted]
+            route = tell.route
+            seconds_left = tell.deadline - now
+            if seconds_left > _LEFT_WHEN_SLOW * tell.timeout:
+                continue
+            if route.tell_load is None and route.link is not None and route.link.is_up:
+                newly_slow.add(route)
+                self._overload.on_slow_tell(route, tell.deadline)
+            if seconds_left <= 0:
+                error = expired_in_queue(route, tell.message, self._node_id)
+                accepted.set_exception(error)
+                route.kind.count_error(error)
+                yield 2 * UPDATE
+        if not newly_slow:
+            return
+
+        # The new estimates begin with the tells that wait already. Later ones are counted when they are admitted.
+        for accepted in futures:
+            if not accepted.done() and accepted in self._tells:
+                tell = self._tells[accepted]
+                load = tell.route.tell_load
+                if tell.route in newly_slow and load is not None:
+                    load.count_teller(accepted, tell.timeout, monotonic())
+            yield 1
+
+    # ---- expired calls -----------------------------------------------------------------------------
+
+    def _expire_all(self, expired: list[OutstandingCall]) -> Job:
+        """Expire calls, except those that have ended since an earlier slice found them."""
+        for call in consume(expired):
+            if self._calls.get(call.number) is call:
+                now = monotonic()
+                if call.deadline <= now:
+                    self._expire(call, now)
+                    yield 2 * UPDATE
+            yield CHECK
 
     def _expire(self, call: OutstandingCall, now: float) -> None:
+        """Fail a call whose deadline has passed, or first ask its owner where it is."""
         number = call.number
         if call.is_waiting:
             del self._calls[number]
-            if (link := call.route.link) is not None and _waits_for_ping(call.route) and not link.is_silent:
-                call.fail(self._timed_out(call, f"waiting for a sign of life from node {link.peer}", NOT_SENT))
-            else:
-                call.fail(not_taken(call.route, call.message, self._node_id))
-        elif number in self._asked or (call.link is not None and not call.link.is_up):
-            del self._calls[number]
-            call.fail(self._timed_out(call, "its place is unknown: the owner did not say"))
-        else:
-            self._asked.add(number)
-            call.deadline = now + REPORT
-            if not self._ask_where(call):
-                call.fail(self._timed_out(call, "its place is unknown"))
-            if call.link is None:
-                self._calls.pop(number, None)
+            call.fail(self._unsent_error(call))
+            return
 
-    def _timed_out(self, call: OutstandingCall, place: str, certainty: Certainty = MAYBE_EXECUTED) -> CallError:
+        is_disconnected = call.link is not None and not call.link.is_up
+        if number in self._asked or is_disconnected:
+            del self._calls[number]
+            call.fail(self._timeout_error(call, "its place is unknown: the owner did not say"))
+            return
+
+        # The owner's report fails the call. If none comes, a later sweep takes the branch above.
+        self._asked.add(number)
+        call.deadline = now + REPORT
+        if not self._ask_where(call):
+            call.fail(self._timeout_error(call, "its place is unknown"))
+        if call.link is None:
+            self._calls.pop(number, None)  # a local actor has reported at once
+
+    def _unsent_error(self, call: OutstandingCall) -> CallError:
+        """Return the error for a call that expired in its route's queue."""
+        link = call.route.link
+        if link is not None and call.route.is_waiting_for_ping and not link.is_silent:
+            # Nobody suspects the peer, so it is probably just busy: a timeout, and not `Unreachable`.
+            return self._timeout_error(call, f"waiting for a sign of life from node {link.peer}", NOT_SENT)
+        return expired_in_queue(call.route, call.message, self._node_id)
+
+    def _timeout_error(self, call: OutstandingCall, place: str, certainty: Certainty = MAYBE_EXECUTED) -> CallError:
+        """Return a `CallTimeout` that says where the call was. If this node's lease is overdue, blame that instead."""
         if self._lease_watch.is_overdue:
             return self._lease_watch.timed_out(call.route.name, call.message.name, certainty)
         return CallTimeout(
@@ -222,75 +286,3 @@ class DeadlineSweeper:
             node=self._node_id if call.link is None else call.link.peer,
             place=place,
         )
-
-
-def _waits_for_ping(route: Route) -> bool:
-    """Return whether a route waits for a sign of life. A ping may also be under way while it waits for room."""
-    link = route.link
-    return link is not None and (link.is_silent or (link.is_pinged and route.hidden_credit > 0 and not link.is_held))
-
-
-def not_taken(route: Route, message: Message, node_id: str) -> CallError:
-    """Return the error for a message that expired before it was sent or accepted."""
-    link = route.link
-    if link is not None and (_waits_for_ping(route) or not link.is_up):
-        node = link.peer if link.peer not in (NO_NODE, GATEWAY) else None
-        why = f"node {node}, which owns the actor, is not connected ({link.down_reason})"
-        if link.is_up:
-            why = f"node {node}, which owns the actor, does not answer"
-        elif node is None:
-            why = (
-                link.down_reason
-                if link.peer == NO_NODE
-                else f"no node of this client is connected ({link.down_reason})"
-            )
-        return Unreachable(
-            f"{route.name}.{message.name} was not sent: {why}; the message waited for its whole time "
-            f"limit: `ringcast doctor` says more",
-            certainty=NOT_SENT,
-            actor=route.name,
-            method=message.name,
-            node=node,
-        )
-    owner = node_id if link is None else link.peer
-    return mailbox_full(route.name, message.name, owner, "waiting for room in the mailbox")
-
-
-def not_in_time(route: Route, message: Message, ahead: int, wait: float, left: float, node_id: str) -> MailboxFull:
-    """Return the error for an ask that is refused because too many calls are ahead of it."""
-    return MailboxFull(
-        f"{route.name} is overloaded: {message.name} was not sent, because calls like it have just been late or "
-        f"refused, and the {ahead} that this node has pending take about {wait:.3g} s, over {PART:.0%} of the "
-        f"{max(left, 0.0):.3g} s that it has left; send less, give it more time, or split the actor",
-        certainty=NOT_SENT,
-        actor=route.name,
-        method=message.name,
-        node=None if route.link is None else route.link.peer,
-        place=f"refused at node {node_id}",
-    )
-
-
-def no_room_in_time(route: Route, message: Message, ahead: int, wait: float, limit: float, node_id: str) -> MailboxFull:
-    """Return the error for a tell that is refused because too many already wait for mailbox space."""
-    return MailboxFull(
-        f"{route.name} has a full mailbox: {message.name} was not sent because {ahead} messages of this node wait for "
-        f"room there, which takes about {wait:.3g} s, over {PART:.0%} of its limit of {limit:.3g} s; send less, give "
-        f"it more time, or split the actor",
-        certainty=NOT_SENT,
-        actor=route.name,
-        method=message.name,
-        node=None if route.link is None else route.link.peer,
-        place=f"refused at node {node_id}",
-    )
-
-
-def no_time(route: Route, message: Message, node_id: str) -> CallTimeout:
-    """Return the error for a call that a handler makes after its own deadline."""
-    return CallTimeout(
-        f"{route.name}.{message.name} was not sent: the time limit of the running turn is over; use "
-        f"using(ref, detached=True) for a call that outlives its caller's limit",
-        certainty=NOT_SENT,
-        actor=route.name,
-        method=message.name,
-        node=node_id,
-    )

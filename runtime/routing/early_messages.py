@@ -1,7 +1,10 @@
-"""Holds messages that were sent under a view which this node has not installed yet.
+"""Holds messages that were sent under a view of the cluster which this node has not installed yet.
 
-They are placed in the same step of the event loop that installs the view. Any later, and a message that arrives in
-between would overtake them.
+Such a message is *early*: by this node's view its actor lives elsewhere, but the sender knows better. Forwarding it
+would send it to the former owner. So it waits a moment for the view, and is forwarded only if that does not come.
+
+The held messages are delivered in the same step of the event loop that installs the view. Any later, and a message that
+arrives in between would overtake them.
 """
 
 from __future__ import annotations
@@ -34,66 +37,89 @@ RESOLUTION = 0.001
 
 
 class EarlyMessage(NamedTuple):
-    """A received message, with its hop count, its idempotency key and the number of its sender's view."""
+    """A received message, with all that is needed to deliver or forward it later.
+
+    Attributes:
+        link: The link over which it came, or None if it comes from this node.
+        kind: The actor's class.
+        key: The actor's key.
+        envelope: The message.
+        hops: How often it has been forwarded.
+        idempotency_key: The call's idempotency key, if any.
+        view: The number of its sender's view.
+    """
 
     link: PeerLink | None
     kind: HostedClass
     key: Any
     envelope: Envelope
     hops: int
-    once: str | None
+    idempotency_key: str | None
     view: int
+
+
+class _Held(NamedTuple):
+    until: float
+    message: EarlyMessage
 
 
 class EarlyMessages:
     """The messages that wait on one node for a view, oldest first."""
 
     def __init__(self, host: HostServices, place: Callable[[EarlyMessage], None]) -> None:
-        """Start empty. `place` gets each message when its view has come or its time is up."""
-        self._host, self._place = host, place
-        self._held: deque[tuple[float, EarlyMessage]] = deque()
-        self._is_timed = False
+        """Create the queue. `place` delivers or forwards a message when its view has come or its time is up."""
+        self._host = host
+        self._place = place
+        self._held: deque[_Held] = deque()
+        self._has_timer_task = False
 
     def is_early(self, kind: HostedClass, key: Any, view: int) -> bool:
-        """Return whether a keyed actor is not this node's, but a view that is on its way may assign it here."""
-        host, kinds = self._host, self._host.kinds
-        return (view > host.view_number or kinds.is_about_to_host(kind)) and kinds.owner_or_none(
-            kind, key
-        ) != host.node_id
+        """Return whether a keyed actor is not this node's, but a view that is on its way may assign it here.
+
+        A view is on its way if the sender's, numbered `view`, is newer, or if this node has just announced the class.
+        """
+        kinds = self._host.kinds
+        is_view_expected = view > self._host.view_number or kinds.is_about_to_host(kind)
+        return is_view_expected and kinds.owner_or_none(kind, key) != self._host.node_id
 
     def hold(self, early: EarlyMessage) -> None:
         """Keep a message until it is no longer early, or its time is up."""
-        charge(early.envelope)
-        self._held.append((monotonic() + (HOLD_FIRST if self._host.kinds.view is None else HOLD), early))
-        if not self._is_timed:
-            self._is_timed = True
+        charge(early.envelope)  # its bytes count towards the sender's backpressure, as they would in a mailbox
+        seconds = HOLD_FIRST if self._host.kinds.view is None else HOLD
+        self._held.append(_Held(monotonic() + seconds, early))
+        if not self._has_timer_task:
+            self._has_timer_task = True
             self._host.background(self._release_overdue())
 
     def view_changed(self) -> None:
-        """Place the messages that are no longer early."""
-        held, self._held = self._held, deque()
-        latest = monotonic() + HOLD
+        """Deliver or forward the messages that are no longer early."""
+        held = self._held
+        self._held = deque()
+        latest = monotonic() + HOLD  # the node has a view now, so the longer `HOLD_FIRST` no longer applies
         for until, early in held:
             if self.is_early(early.kind, early.key, early.view):
-                self._held.append((min(until, latest), early))
+                self._held.append(_Held(min(until, latest), early))
             else:
                 self._release(early)
 
     async def _release_overdue(self) -> None:
+        """Release each message when its time is up, until none is held."""
         try:
             with contextlib.suppress(NodeStopped):
                 while self._held:
-                    until = self._held[0][0]
-                    if (left := until - monotonic()) > 0:
-                        await self._host.wait_for_view(max(left, RESOLUTION))
+                    seconds_left = self._held[0].until - monotonic()
+                    if seconds_left > 0:
+                        await self._host.wait_for_view(max(seconds_left, RESOLUTION))
                     else:
-                        self._release(self._held.popleft()[1])
-        finally:  # if the node has stopped, placing a message tells its caller
-            self._is_timed = False
+                        self._release(self._held.popleft().message)
+        finally:
+            # Messages are left only if the node has stopped. Placing them tells their callers so.
+            self._has_timer_task = False
             while self._held:
-                self._release(self._held.popleft()[1])
+                self._release(self._held.popleft().message)
 
     def _release(self, early: EarlyMessage) -> None:
+        """Stop holding a message, and have it delivered or forwarded."""
         uncharge(early.envelope)
         try:
             self._place(early)

@@ -1,4 +1,4 @@
-"""`ForwardedCalls`: ends the forwarded calls for which no answer will come, if no deadline ends them soon.
+"""Ends the forwarded calls for which no answer will come, if no deadline ends them soon.
 
 Those are streams, asks with a long timeout, and the tells of clients and HTTP users, for which a gateway waits. An
 answer normally returns on the connection that carried the call, so it is lost only if that connection ends. After
@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 from weakref import WeakValueDictionary
 
 from ringcast.clock import monotonic
@@ -39,8 +39,15 @@ FAR = 60.0
 """Seconds to a deadline beyond which a call is searched for."""
 
 
+class _MemberAnswer(NamedTuple):
+    """What one member says about some calls: the numbers of those that it holds, and of those that it might."""
+
+    held: set[int]
+    unknown: set[int]
+
+
 class ForwardedCalls:
-    """The forwarded calls that one node holds, and those that it waits for."""
+    """Searches the cluster for this node's forwarded calls, and answers the searches of other nodes."""
 
     def __init__(
         self,
@@ -49,95 +56,129 @@ class ForwardedCalls:
         system: NodeCalls,
         give_up: Callable[[OutstandingCall], None],
     ) -> None:
-        """Start with none. `calls` are the node's pending calls, by number, and `give_up` ends or repeats one."""
-        self._host, self._calls, self._system, self._give_up = host, calls, system, give_up
-        self._tells: WeakValueDictionary[tuple[str, int], SealedReplies] = WeakValueDictionary()
-        """Sinks by gateway and call number. An entry goes with its message, whichever queue has that last."""
-        self._awaited: set[int] = set()
-        """Call numbers."""
+        """Serve the RPC methods of the search.
+
+        Args:
+            host: This node's services.
+            calls: Its outstanding calls, by number.
+            system: Makes RPCs to other nodes.
+            give_up: Fails or resends a call that was not found.
+        """
+        self._host = host
+        self._calls = calls
+        self._system = system
+        self._give_up = give_up
+        self._client_tells: WeakValueDictionary[tuple[str, int], SealedReplies] = WeakValueDictionary()
+        """The sinks of forwarded tells, by gateway and call number. An entry goes when no queue has its message."""
+        self._watched: set[int] = set()
+        """The numbers of this node's calls that are searched for."""
         self._is_searching = False
         system.serve(rpc.HELD_TELLS, self._held_tells)
         system.serve(rpc.HELD_CALLS, self._held_calls)
 
-    # ---- the members' side -----------------------------------------------------------------------
+    # ---- answering a search ------------------------------------------------------------------------
 
-    def hold(self, envelope: Envelope) -> None:
-        """Note a tell that is forwarded to or from this node. Release 0.3 asks for those without naming the actor."""
-        if isinstance(sink := envelope.sink, SealedReplies) and sink.is_told:
-            self._tells[sink.peer, envelope.number] = sink
+    def track_client_tell(self, envelope: Envelope) -> None:
+        """Record a message that is forwarded to or from this node, if it is a client's tell.
+
+        Release 0.3 asks for those without naming the actor, so they cannot be found in its mailbox.
+        """
+        sink = envelope.sink
+        if isinstance(sink, SealedReplies) and sink.is_told:
+            self._client_tells[sink.peer, envelope.number] = sink
 
     async def _held_tells(self, gateway: str) -> list[int]:
         """Return the numbers of a gateway's tells that this node has yet to answer or to pass on."""
-        return [number for (peer, number), sink in self._tells.items() if peer == gateway and not sink.is_answered]
+        tells = self._client_tells.items()
+        return [number for (peer, number), sink in tells if peer == gateway and not sink.is_answered]
 
     async def _held_calls(self, caller: str, actors: list[tuple[str, Any]]) -> list[int]:
-        """Return those, and the numbers of the node's calls that wait or run at some actors."""
-        held, kinds = await self._held_tells(caller), self._host.kinds.by_name
-        for name, key in actors:
-            cell = kinds[name].cells.get(key) if name in kinds else None
-            for envelope in () if cell is None else cell.calls():
+        """Return the numbers of the node `caller`'s tells here, and of its calls that wait or run at `actors`."""
+        held = await self._held_tells(caller)
+        for class_name, key in actors:
+            kind = self._host.kinds.by_name.get(class_name)
+            cell = None if kind is None else kind.cells.get(key)
+            if cell is None:
+                continue
+            for envelope in cell.calls():
                 held += [number for sink, number in callers_of(envelope) if sink.peer == caller]
         return held
 
-    # ---- the caller's side -----------------------------------------------------------------------
+    # ---- searching ---------------------------------------------------------------------------------
 
     def watch(self, call: OutstandingCall) -> None:
-        """Search for a call of this node that was forwarded, until it ends or its holder is connected."""
+        """Mark a call of this node as forwarded. If its deadline is far, search for it until it is found or ends."""
         call.is_forwarded = True
         if call.deadline - monotonic() > FAR and self._host.ended is None:
-            self._awaited.add(call.number)
+            self._watched.add(call.number)
             if not self._is_searching:
                 self._is_searching = True
                 self._host.background(self._search())
 
     async def _search(self) -> None:
-        missed: set[int] = set()
+        """Search for the watched calls every few seconds, and give up those that two searches in a row have missed."""
+        missed_once: set[int] = set()
         try:
-            while self._awaited:
+            while self._watched:
                 await asyncio.sleep(SEARCH_EVERY)
-                numbers, members = self._sent(self._awaited), self._host.kinds.members.keys()
-                likely = {self._expected_at(number) for number in numbers}
-                numbers = await self._not_held(numbers, likely & members)
-                numbers = await self._not_held(numbers, {self._host.node_id, *members} - likely)
-                self._awaited -= numbers & missed
-                self._host.run_in_slices(self._lose(numbers & missed))
-                missed = numbers - missed
-                self._awaited = self._sent(self._awaited)
+                missing = self._still_sent(self._watched)
+                members = self._host.kinds.members.keys()
+                # First ask the nodes to which the calls were forwarded. Usually no other has to be asked.
+                likely = {self._expected_node(number) for number in missing}
+                missing = await self._not_held_by(likely & members, missing)
+                missing = await self._not_held_by({self._host.node_id, *members} - likely, missing)
+                lost = missing & missed_once
+                self._watched -= lost
+                self._host.run_in_slices(self._give_up_each(lost))
+                missed_once = missing - missed_once
+                self._watched = self._still_sent(self._watched)
         finally:
             self._is_searching = False
 
-    def _sent(self, numbers: set[int]) -> set[int]:
-        """Return those of some calls that are pending, and do not wait here to be sent again."""
+    def _still_sent(self, numbers: set[int]) -> set[int]:
+        """Return those of some calls that are still outstanding, and do not wait here to be sent again."""
         return {number for number in self._calls.keys() & numbers if not self._calls[number].is_waiting}
 
-    def _expected_at(self, number: int) -> str:
+    def _expected_node(self, number: int) -> str:
+        """Return the id of the node from which a call's reply is expected."""
         link = self._calls[number].link
         return self._host.node_id if link is None else link.peer
 
-    async def _not_held(self, numbers: set[int], nodes: Iterable[str]) -> set[int]:
-        """Return the pending calls among `numbers` that each of `nodes` says it does not hold."""
+    async def _not_held_by(self, nodes: Iterable[str], numbers: set[int]) -> set[int]:
+        """Ask `nodes` one after the other, and return the calls among `numbers` that each says it does not hold."""
         for node in sorted(nodes):
-            if not (numbers := self._sent(numbers)):
+            numbers = self._still_sent(numbers)
+            if not numbers:
                 break
-            held, unknown = await self._ask(node, numbers)
-            # The connection that has brought this answer will bring the call's too, or end it.
-            self._awaited -= {number for number in self._sent(held) if self._expected_at(number) == node}
-            numbers -= held | unknown
-        return self._sent(numbers)
+            answer = await self._ask_member(node, numbers)
+            # A call that is where it is expected needs no more watching: the connection that has brought this answer
+            # will bring the call's too, or end it.
+            self._watched -= {number for number in self._still_sent(answer.held) if self._expected_node(number) == node}
+            numbers -= answer.held | answer.unknown
+        return self._still_sent(numbers)
 
-    async def _ask(self, node: str, numbers: set[int]) -> tuple[set[int], set[int]]:
-        """Return those of some calls that a node holds, and those of which it does not say."""
-        me, kinds, calls = self._host.node_id, self._host.kinds, [self._calls[number] for number in sorted(numbers)]
+    async def _ask_member(self, node: str, numbers: set[int]) -> _MemberAnswer:
+        """Ask one member which of some calls it holds, with the newest RPC method that it answers."""
+        own_id = self._host.node_id
+        kinds = self._host.kinds
+        calls = [self._calls[number] for number in sorted(numbers)]
         actors = list(dict.fromkeys((call.route.kind.name, kinds.wire_key(call.route.key)) for call in calls))
         with contextlib.suppress(RingcastError, TypeError):  # a limited node may answer anything
-            return numbers.intersection(await self._system.call(node, rpc.HELD_CALLS(me, actors))), set()
-        if tells := {call.number for call in calls if call.is_told}:
-            with contextlib.suppress(RingcastError, TypeError):
-                return tells.intersection(await self._system.call(node, rpc.HELD_TELLS(me))), numbers - tells
-        return set(), set(numbers)
+            held = await self._system.call(node, rpc.HELD_CALLS(own_id, actors))
+            return _MemberAnswer(held=numbers.intersection(held), unknown=set())
 
-    def _lose(self, numbers: set[int]) -> Job:
+        # Release 0.3 can still say which tells it holds.
+        tells = {call.number for call in calls if call.is_told}
+        if tells:
+            with contextlib.suppress(RingcastError, TypeError):
+                held = await self._system.call(node, rpc.HELD_TELLS(own_id))
+                return _MemberAnswer(held=tells.intersection(held), unknown=numbers - tells)
+        return _MemberAnswer(held=set(), unknown=set(numbers))
+
+    def _give_up_each(self, numbers: set[int]) -> Job:
+        """Give up calls in slices, except those that have ended or were queued again meanwhile."""
         for number in sorted(numbers):
-            if (call := self._calls.get(number)) is not None and not call.is_waiting:
+            call = self._calls.get(number)
+            if call is not None and not call.is_waiting:
                 self._give_up(call)
             yield TASK

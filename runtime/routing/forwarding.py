@@ -1,19 +1,24 @@
-"""`ForwardedMessage`: a message that this node forwards to the actor's new owner.
+"""Forwards messages whose actor is not on this node, because it has moved or the sender's view is out of date.
 
-The message is packed only when it is sent, because pickle support and the maximum size are negotiated per connection. A
-message that cannot be forwarded fails alone: later messages follow, and the actor's handover is not blocked.
+The new owner replies directly to the caller. The caller's node is told of the move in a MOVED frame, so that the call
+no longer depends on its connection to this node.
+
+A message is packed only when it is sent, because pickle support and the maximum size are negotiated per connection. One
+that cannot be packed fails alone: later messages follow, and the actor's handover is not blocked.
 """
 
 from __future__ import annotations
 
 import math
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
-from ringcast.errors import CodecError
+from ringcast.errors import NOT_SENT, CodecError, Unreachable
 
 from ...actors.ref import display
-from ..activation.messages.envelope import Envelope
+from ..activation.messages.envelope import Envelope, Sink
+from ..activation.messages.idempotency import IdempotentCall
 from ..links.calls import BacklogMessage
 from ..links.sealed_calls import CLIENT_CALL, SealedReplies
 from ..transport import frames as wire
@@ -21,13 +26,101 @@ from ..transport import frames as wire
 if TYPE_CHECKING:
     from ..activation.host_services import HostServices
     from ..activation.placement.hosted_classes import HostedClass
+    from ..links.calls import OutstandingCall
     from ..links.link import PeerLink
+    from .forwarded_calls import ForwardedCalls
+    from .routes import RouteTable
+
+
+class Forwarder:
+    """Passes messages on from this node to the nodes of their actors."""
+
+    forwarded_calls: ForwardedCalls
+    """Set when the node's parts are assembled."""
+
+    def __init__(self, routes: RouteTable, calls: dict[int, OutstandingCall], local_sink: Sink) -> None:
+        """Create the forwarder.
+
+        Args:
+            routes: The node's routes, for their links and the current view.
+            calls: The node's own outstanding calls, by number.
+            local_sink: Where the replies to those calls go, by which their messages are recognised.
+        """
+        self._routes = routes
+        self._host = routes.host
+        self._calls = calls
+        self._local_sink = local_sink
+
+    def forward(
+        self,
+        kind: HostedClass,
+        key: Any,
+        envelope: Envelope,
+        hops: int,
+        idempotency_key: str | None = None,
+        to: str | None = None,
+    ) -> None:
+        """Forward a message that has just arrived, or that was in the mailbox of an actor which has moved.
+
+        Args:
+            kind: The actor's class.
+            key: The actor's key.
+            envelope: The message.
+            hops: How often the message has been forwarded before.
+            idempotency_key: The call's idempotency key, if any.
+            to: The node of a spawned actor. That of a keyed actor follows from the view.
+
+        Raises:
+            Unreachable: If the actor has no owner, or the message has been forwarded too often.
+        """
+        sink = envelope.sink
+        if isinstance(sink, IdempotentCall):
+            # Calls with one idempotency key were merged here. Each is forwarded, and the new owner merges them again.
+            for caller_sink, number in sink.waiting():
+                self.forward(kind, key, replace(envelope, sink=caller_sink, number=number), hops, sink.key, to)
+            return
+        owner = self._host.kinds.owner(kind, key, None) if to is None else to
+        if hops >= wire.MAX_HOPS:
+            raise self._too_many_hops(display(kind.name, key), envelope.message.name, hops)
+        link = self._routes.peers.link(owner)
+        outbound = ForwardedMessage(self._host, link, kind, key, envelope, hops + 1, idempotency_key)
+        if link.is_up and not outbound.pack():
+            return  # the caller has been sent the error
+        if sink is not None:
+            self.forwarded_calls.track_client_tell(envelope)
+            self._report_move(sink, envelope.number, link, owner)
+        link.forward(outbound)
+
+    def _report_move(self, sink: Sink, number: int, link: PeerLink, owner: str) -> None:
+        """Let the caller's node know that the reply to its call `number` will come from `owner`."""
+        if sink == self._local_sink:
+            call = self._calls.get(number)
+            if call is not None:
+                call.link = link
+                self.forwarded_calls.watch(call)
+        else:
+            # Even if the caller's node is the new owner: its call must survive losing the link to this node.
+            caller_link = self._routes.peers.link(sink.peer)
+            caller_link.send_frame([wire.MOVED, number, owner, self._routes.view_number])
+
+    def _too_many_hops(self, actor: str, method: str, hops: int) -> Unreachable:
+        return Unreachable(
+            f"{actor}.{method} was sent on {hops} times while its route changed: ask again",
+            certainty=NOT_SENT,
+            actor=actor,
+            method=method,
+            node=self._host.node_id,
+            place="in a route that was changing",
+        )
 
 
 class ForwardedMessage(BacklogMessage):
-    """A message to forward, whose `frame` and `buffers` are created on first access."""
+    """A message to forward, whose `frame` and `buffers` are created on first access.
 
-    __slots__ = ("_host", "_link", "envelope", "hops", "once")
+    It keeps its envelope, so that it can still go to another node, or to this one, if the target is removed first.
+    """
+
+    __slots__ = ("_host", "_link", "envelope", "hops", "idempotency_key")
 
     def __init__(
         self,
@@ -37,7 +130,7 @@ class ForwardedMessage(BacklogMessage):
         key: Any,
         envelope: Envelope,
         hops: int,
-        once: str | None,
+        idempotency_key: str | None,
     ) -> None:
         """Wrap a message for forwarding.
 
@@ -48,76 +141,97 @@ class ForwardedMessage(BacklogMessage):
             key: The actor's key.
             envelope: The message.
             hops: How often the message has been forwarded, including this time.
-            once: The idempotency key, if any.
+            idempotency_key: The call's idempotency key, if any.
         """
         # `OutboundMessage.__init__` is skipped, because it would set `frame`.
-        self.message = CLIENT_CALL if isinstance(envelope.sink, SealedReplies) else envelope.message
-        self.number = self.repeats = 0
+        is_for_client = isinstance(envelope.sink, SealedReplies)
+        self.message = CLIENT_CALL if is_for_client else envelope.message
+        self.number = 0  # this node does not wait for the reply
+        self.repeats = 0
         self.taken = None
-        self.is_sent = self.is_nested = False
+        self.is_sent = False
+        self.is_nested = False
         self.limit = None
         self.kind = kind
         self.key = key
         self.envelope = envelope
         self.hops = hops
-        self.once = once
+        self.idempotency_key = idempotency_key
         self._host = host
         self._link = link
 
     def __getattr__(self, name: str) -> Any:
-        """Pack the message on the first access to `frame` or `buffers`."""
+        """Pack the message on the first access to `frame` or `buffers`. Python calls this only for an unset slot."""
         if name not in ("frame", "buffers"):
             raise AttributeError(name)
         if not self.pack():
-            # The link sends every message in its backlog, so substitute a no-op: a grant of zero credit.
-            self.frame, self.buffers = self._link.pack([wire.GRANT, self.message.number, self.key, 0]), None
+            # The link sends every message in its backlog, so give it a frame without effect: a grant of zero credit.
+            self.frame = self._link.pack([wire.GRANT, self.message.number, self.key, 0])
+            self.buffers = None
         return getattr(self, name)
 
     @property
     def is_relayed_tell(self) -> bool:
-        """See `BacklogMessage`."""
-        return isinstance(sink := self.envelope.sink, SealedReplies) and sink.is_told
+        """Whether it is a client's tell, for whose end a gateway waits without a deadline."""
+        sink = self.envelope.sink
+        return isinstance(sink, SealedReplies) and sink.is_told
 
     def pack(self) -> bool:
-        """Pack the frame for this peer. If that is impossible, fail the message and return False."""
+        """Pack the frame for the link's peer. If it cannot be encoded or is too large, fail it and return False."""
         link = self._link
         try:
-            self.frame, self.buffers = link.pack_parts(self._head())
+            self.frame, self.buffers = link.pack_parts(self._unpacked_frame())
             error = link.refusal(self, self.kind.name) if link.is_up else None
-        except Exception as refused:  # application code, such as a `__reduce__`, may raise anything
-            error = refused if isinstance(refused, CodecError) else CodecError(f"{type(refused).__name__}: {refused}")
+        except CodecError as codec_error:
+            error = codec_error
+        except Exception as other_error:  # application code, such as a `__reduce__`, may raise anything
+            error = CodecError(f"{type(other_error).__name__}: {other_error}")
         if error is None:
             return True
-        message, name = self.envelope.message, display(self.kind.name, self.key)
-        self.fail(
-            CodecError(
-                f"{name}.{message.name} was not begun: the actor has moved from node {self._host.node_id} to node "
-                f"{link.peer}, and the message cannot travel there: {error}"
-            )
+        handler = f"{display(self.kind.name, self.key)}.{self.envelope.message.name}"
+        why = (
+            f"{handler} was not begun: the actor has moved from node {self._host.node_id} to node "
+            f"{link.peer}, and the message cannot travel there: {error}"
         )
+        self.fail(CodecError(why))
         return False
 
     def fail(self, error: Exception) -> None:
         """Send `error` to the caller, or record a dead letter for a tell."""
         self._host.refuse(self.envelope, self.key, error)
 
-    def _head(self) -> list[Any]:
-        """Return the frame, unpacked."""
+    def _unpacked_frame(self) -> list[Any]:
+        """Return the frame of a tell, of a client's call or of an ask. See `transport.frames` for the layouts."""
         envelope = self.envelope
-        message, sink, number, trace = envelope.message, envelope.sink, envelope.number, envelope.trace
-        arguments, deadline = [list(envelope.args), envelope.kwargs or {}], envelope.deadline
-        view, key, hops = self._host.view_number, self._host.kinds.wire_key(self.key), self.hops
-        ttl: int | None
-        if envelope.item_limit is not None:
-            ttl = int(envelope.item_limit * 1000)
-        else:
-            ttl = None if deadline == math.inf else max(int((deadline - monotonic()) * 1000), 0)
+        message = envelope.message
+        sink = envelope.sink
+        arguments = [list(envelope.args), envelope.kwargs or {}]
+        view = self._host.view_number
+        key = self._host.kinds.wire_key(self.key)
+        ttl_ms = self._milliseconds_left()
+
         if sink is None:
-            teller = [envelope.teller] if envelope.teller is not None and self._link.reads_tellers else []
-            return [wire.TELL_X, message.number, key, view, [*arguments, ttl, trace, hops], *teller]
+            frame = [wire.TELL_X, message.number, key, view, [*arguments, ttl_ms, envelope.trace, self.hops]]
+            # The new owner's `authorize` hook is to see who told it. Release 0.3.0 and earlier reject that field.
+            if envelope.teller is not None and self._link.reads_tellers:
+                frame.append(envelope.teller)
+            return frame
+
+        # `sink.peer` is the caller's node, to which the new owner replies.
+        routing = [envelope.trace, sink.peer, self.hops, self.idempotency_key]
         if isinstance(sink, SealedReplies):
+            # The arguments are still sealed, unless the call has been in a mailbox here.
             sealed = sink.seals.seal(arguments) if envelope.sealed is None else envelope.sealed
-            meta = [sealed, sink.packed, sink.is_told, trace, sink.peer, hops, self.once]
-            return [wire.FOR_CLIENT, number, self.kind.name, message.name, key, ttl, view, meta]
-        meta = [*arguments, [list(entry) for entry in envelope.chain], trace, sink.peer, hops, self.once]
-        return [wire.REQUEST_X, number, message.number, key, ttl, view, meta]
+            options = [sealed, sink.packed, sink.is_told, *routing]
+            return [wire.FOR_CLIENT, envelope.number, self.kind.name, message.name, key, ttl_ms, view, options]
+        chain = [list(entry) for entry in envelope.chain]
+        return [wire.REQUEST_X, envelope.number, message.number, key, ttl_ms, view, [*arguments, chain, *routing]]
+
+    def _milliseconds_left(self) -> int | None:
+        """Return the time limit to send: that for each item of a stream, or else what is left. None for no limit."""
+        envelope = self.envelope
+        if envelope.item_limit is not None:
+            return int(envelope.item_limit * 1000)
+        if envelope.deadline == math.inf:
+            return None
+        return max(int((envelope.deadline - monotonic()) * 1000), 0)

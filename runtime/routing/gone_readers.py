@@ -1,15 +1,15 @@
-"""`GoneReaders`: ends the streams whose readers had given up before they began.
+"""Stops the streams of this node's actors whose readers had given up before the stream began.
 
 A stream ends with its reader's connection, or when the reader takes no item in time. But a request may wait in a
 mailbox, or be forwarded, while that connection ends. If its time limit is far away, nothing would end the stream that
-then begins. So the owner asks the reader's node once whether it still waits. From then on the connection tells.
+then begins. So this node asks the reader's node once whether it still waits. From then on the connection tells.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from ringcast.errors import CallTimeout, RingcastError, Unreachable
 
@@ -22,50 +22,60 @@ if TYPE_CHECKING:
     from ..links.calls import OutstandingCall
     from .node_calls import NodeCalls
 
-_Stream = tuple["Sink", int]
+
+class _Stream(NamedTuple):
+    """A running stream: where its items go, and the number that the reader's node has given its call."""
+
+    sink: Sink
+    number: int
 
 
 class GoneReaders:
-    """The streams on one node whose readers have not been asked yet."""
+    """Both ends of the RPC method `AWAITED_CALLS`, which asks a node whether it still waits for some calls."""
 
     def __init__(self, host: Host, calls: dict[int, OutstandingCall], system: NodeCalls) -> None:
-        """Start with none. `calls` are the node's pending calls, by number."""
-        self._host, self._calls, self._system = host, calls, system
-        self._unasked: defaultdict[str, list[_Stream]] = defaultdict(list)
-        system.serve(rpc.AWAITED_CALLS, self._awaited)
+        """Serve the RPC method. `calls` are this node's own outstanding calls, by number."""
+        self._host = host
+        self._calls = calls
+        self._system = system
+        self._unchecked: defaultdict[str, list[_Stream]] = defaultdict(list)
+        """The streams about which no answer has come yet, by the reader's node. Each entry has a task that asks."""
+        system.serve(rpc.AWAITED_CALLS, self._awaited_calls)
 
-    async def _awaited(self, numbers: list[int]) -> list[int]:
-        """Return those of some calls for which this node waits."""
+    async def _awaited_calls(self, numbers: list[int]) -> list[int]:
+        """Return those of the given call numbers for which this node still waits."""
         return [number for number in numbers if number in self._calls]
 
     def watch(self, sink: Sink, number: int, limit: float) -> None:
-        """Note that a stream begins, whose reader has `limit` seconds for each item."""
+        """Record that a stream begins, whose reader has `limit` seconds for each item. A short limit suffices."""
         if limit > FAR and self._host.ended is None:
-            if sink.peer not in self._unasked:
-                self._host.background(self._keep_asking(sink.peer))
-            self._unasked[sink.peer].append((sink, number))
+            if sink.peer not in self._unchecked:
+                self._host.background(self._check_periodically(sink.peer))
+            self._unchecked[sink.peer].append(_Stream(sink, number))
 
-    async def _keep_asking(self, node: str) -> None:
-        flows = self._host.outflows
-        while self._unasked[node]:
+    async def _check_periodically(self, node: str) -> None:
+        """Ask a node every few seconds about its streams that are still running, until all have been checked."""
+        running = self._host.outflows
+        while self._unchecked[node]:
             await asyncio.sleep(SEARCH_EVERY)
-            streams = [(sink, number) for sink, number in self._unasked[node] if number in flows.get(sink, ())]
-            self._unasked[node] = []
-            if streams and not await self._end_unread(node, streams):
-                self._unasked[node] += streams
-        del self._unasked[node]
+            streams = [stream for stream in self._unchecked[node] if stream.number in running.get(stream.sink, ())]
+            self._unchecked[node] = []
+            if streams and not await self._stop_unread(node, streams):
+                self._unchecked[node] += streams
+        del self._unchecked[node]
 
-    async def _end_unread(self, node: str, streams: list[_Stream]) -> bool:
-        """Stop those of some streams that their readers' node does not wait for. Return False to ask again."""
+    async def _stop_unread(self, node: str, streams: list[_Stream]) -> bool:
+        """Stop the streams for which `node` does not wait, which are all if it has left. Return False to ask again."""
         awaited: set[int] = set()
         if node in self._host.kinds.members:
+            request = rpc.AWAITED_CALLS([stream.number for stream in streams])
             try:
-                awaited = set(await self._system.call(node, rpc.AWAITED_CALLS([number for _, number in streams])))
+                awaited = set(await self._system.call(node, request))
             except (Unreachable, CallTimeout):
                 return False
-            except (RingcastError, TypeError):  # it runs an earlier release, or one of the two is limited
-                return True
-        for sink, number in streams:
-            if number not in awaited:
-                self._host.stop_stream(sink, number)
+            except (RingcastError, TypeError):
+                return True  # it will never say: it runs an earlier release, or one of the two nodes is limited
+        for stream in streams:
+            if stream.number not in awaited:
+                self._host.stop_stream(stream.sink, stream.number)
         return True

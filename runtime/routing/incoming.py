@@ -1,8 +1,16 @@
-"""The slow path for frames from peers: activation, forwarding, call options and cancels.
+"""Handles the frames from peers that need more than being put into the mailbox of a running actor.
 
-A request for an actor that has no cell here activates the actor if this node owns it. Otherwise the request is
-forwarded to the owner and the sender is notified. If the sender has a newer view than this node, the request first
-waits for that view; see `early_messages`.
+`PeerLink.receive` itself delivers a plain ask or tell to an actor that is active. Everything else comes here: messages
+with options, calls that a gateway makes for a client, messages for inactive actors, cancellations and RPCs.
+
+A message is *placed*: its actor is activated if this node owns it, and otherwise the message is forwarded to the owner.
+If the sender has a newer view than this node, the message first waits for that view; see `early_messages`.
+
+Each message has used one credit of its sender. The mailbox returns that credit. For a message that enters no mailbox
+here, this module returns it, with `link.grant`. Throughout, `link` is the link over which a message came, or None if it
+comes from this node: it was queued here when its actor moved here, or this node is the gateway of its client.
+
+A `CodecError` that is raised to the link ends the connection. That is for frames which no correct node sends.
 """
 
 from __future__ import annotations
@@ -19,6 +27,7 @@ from ringcast.errors import NOT_SENT, CallError, Certainty, CodecError, NotAllow
 from ...actors.messages import Message
 from ...actors.ref import display, is_spawned
 from ...discovery.partitions.ring import check_key
+from ...security.identity import HTTP_SIGNER
 from ..activation.messages.envelope import Envelope, ErrorSink
 from ..codec.digests import digest_of, either
 from ..codec.explain import without_data
@@ -40,7 +49,7 @@ if TYPE_CHECKING:
     from .router import Router
 
 HAS_WAITED = -1
-"""Replaces the view number of a message that must not wait for a view again."""
+"""Replaces the sender's view number for a message that has waited for that view, and must not wait again."""
 
 STRANGERS_MAX = 256
 """Maximum links to non-members that forwarded requests may create for their replies."""
@@ -49,91 +58,150 @@ TEXT_MAX = 1024
 """Maximum characters in an idempotency key, a trace id or an origin node id."""
 
 CHAIN_ENTRY = ("class name", "key", "epoch", "turn")
+"""The fields with which a call chain names each turn that waits for the call."""
 
-_NAMES = frozenset({str})
+_ONLY_STRINGS = frozenset({str})
 _ASKS = frozenset({wire.REQUEST, wire.REQUEST_X})
 
 RpcHandler = Callable[..., Awaitable[Any]]
 
 
 class IncomingMessages:
-    """Handles the received frames that the hot path in `PeerLink.receive` does not."""
+    """Delivers, forwards or refuses the messages that reach one node.
+
+    Attributes:
+        rpc_handlers: The handlers of the RPC methods, by name.
+        early: The messages that wait for a view.
+        forwarded: The number of messages that were forwarded on arrival.
+    """
+
+    # Set when the node's parts are assembled.
+    peers: PeerConnections
+    seals: SealedCodec
+    guard: AuthorizationGuard
 
     def __init__(self, node_id: str, host: Host, router: Router) -> None:
-        """Create the handler. `peers`, `rpc_handlers`, `seals` and `guard` must be set before use."""
+        """Create the handler, which delivers to the activations of `host`."""
         self.node_id = node_id
         self.host = host
         self.router = router
-        self._kinds = host.kinds
-        self._routes = router.routes
-        self.peers: PeerConnections
         self.rpc_handlers: dict[str, RpcHandler] = {}
-        self.seals: SealedCodec
-        self.guard: AuthorizationGuard
         self.early = EarlyMessages(host, self._place_early)
         self.forwarded = 0
+        self._kinds = host.kinds
+        self._routes = router.routes
+        self._forwarder = router.forwarder
 
-    # ---- requests and tells ------------------------------------------------------------------------
+    # ---- from a frame to an envelope ---------------------------------------------------------------
 
     def message(self, link: PeerLink | None, kind: HostedClass, message: Message, frame: list[Any]) -> None:
-        """Deliver or forward an ask or a tell. `link` is None if this node reroutes the message itself."""
+        """Check the frame of an ask or a tell, and deliver or forward its message.
+
+        Raises:
+            CodecError: If the frame is malformed.
+        """
+        # The layouts are listed in `transport.frames`. `origin` is the caller's node if the ask was forwarded.
         code = frame[0]
         args: list[Any]
         kwargs: dict[str, Any]
         chain: tuple[Any, ...] = ()
+        number = hops = 0
+        ttl_ms = trace = origin = idempotency_key = None
         if code == wire.REQUEST_X:
-            _, number, _, key, ttl, version, (args, kwargs, links, trace, origin, hops, once) = frame
-            chain = _chain_of(links) if links else ()
+            _, number, _, key, ttl_ms, view, options = frame
+            args, kwargs, chain_entries, trace, origin, hops, idempotency_key = options
+            if chain_entries:
+                chain = _checked_chain(chain_entries)
         elif code == wire.REQUEST:
-            _, number, _, key, ttl, version, *args = frame
-            kwargs, trace, origin, hops, once = {}, None, None, 0, None
+            _, number, _, key, ttl_ms, view, *args = frame
+            kwargs = {}
         elif code == wire.TELL_X:
-            _, _, key, version, (args, kwargs, ttl, trace, hops), *_ = frame
-            number, origin, once = 0, None, None
+            _, _, key, view, options, *_ = frame
+            args, kwargs, ttl_ms, trace, hops = options
         elif code == wire.TELL:
-            _, _, key, version, *args = frame
-            number, kwargs, ttl, trace, origin, hops, once = 0, {}, None, None, None, 0, None
+            _, _, key, view, *args = frame
+            kwargs = {}
         else:
-            self.for_client(link, frame)
+            self.for_client(link, frame)  # a client's call that was queued here when its actor moved here
             return
-        if type(args) is not list or type(kwargs) is not dict or (kwargs and not _NAMES.issuperset(map(type, kwargs))):
+
+        if type(args) is not list or type(kwargs) is not dict:
             raise CodecError("a message with malformed arguments")
-        self._check(number, ttl, trace, origin, hops, once)
+        if kwargs and not _ONLY_STRINGS.issuperset(map(type, kwargs)):
+            raise CodecError("a message with malformed arguments")
+        self._check_header(number, ttl_ms, trace, origin, hops, idempotency_key)
         if key not in kind.cells and not is_spawned(key):
             check_key(key)
-        if message.function is None and (known := kind.message(message.name)) is not None:
-            message = known
-        sink = self._sink(link, origin, number) if code in _ASKS else None
+        if message.function is None:
+            # The handler was unknown when the peer defined the message, but its class may have been imported since.
+            known = kind.message(message.name)
+            if known is not None:
+                message = known
+
+        sink = self._sink_for_reply(link, origin, number) if code in _ASKS else None
         envelope = Envelope(message, args, kwargs or None, sink, number, math.inf, chain, trace)
-        if sink is None and link is not None:
-            envelope.teller = wire.teller_in(frame) or link.packed_peer
         if link is not None:
             kind.remote_messages += 1
-        _stamp(envelope, link, ttl)
-        self._place(link, kind, key, envelope, version, hops, once)
+            if sink is None:
+                # If the tell is forwarded later, the next owner's `authorize` hook is to see who told it.
+                envelope.teller = wire.teller_in(frame) or link.packed_peer
+        _set_weight_and_deadline(envelope, link, ttl_ms)
+        self._place(link, kind, key, envelope, view, hops, idempotency_key)
 
-    def _check(self, number: Any, ttl: Any, trace: Any, origin: Any, hops: Any, once: Any) -> None:
-        """Validate a message's header fields now, so that they cannot cause failures later.
+    def for_client(self, link: PeerLink | None, frame: list[Any]) -> None:
+        """Check the frame of a call that a gateway makes for a client, and deliver or forward it.
+
+        Its arguments stay *sealed*, that is packed, until the actor's own node has checked that the client may call.
+
+        Raises:
+            CodecError: If the frame is malformed.
+        """
+        _, number, class_name, method, key, ttl_ms, view, options = frame
+        sealed, packed_caller, is_told, trace, origin, hops, idempotency_key = options
+        if not (type(class_name) is type(method) is str and type(sealed) is type(packed_caller) is bytes):
+            raise CodecError("a client's call with malformed fields")
+        self._check_header(number, ttl_ms, trace, origin, hops, idempotency_key)
+        if not is_spawned(key):
+            check_key(key)
+
+        kind = self._kinds.named(class_name)
+        message = kind.message(method) or named_message(class_name, method)
+        to_gateway = self._sink_for_reply(link, origin, number)
+        sink = SealedReplies(to_gateway, message, packed_caller, is_told, self.seals)
+        if idempotency_key is not None:
+            sink.arguments = hashlib.sha256(sealed).digest()  # to detect a key that is reused with other arguments
+        if is_told and sink.peer != self.node_id:
+            sink.on_failure = partial(self._client_tell_failed, sink.peer, message, key)
+        envelope = Envelope(message, sink=sink, number=number, trace=trace, sealed=sealed)
+        if hops:
+            self._forwarder.forwarded_calls.track_client_tell(envelope)
+        if link is not None:
+            kind.remote_messages += 1
+        _set_weight_and_deadline(envelope, link, ttl_ms)
+        self._place(link, kind, key, envelope, view, hops, idempotency_key)
+
+    def _check_header(self, number: Any, ttl_ms: Any, trace: Any, origin: Any, hops: Any, idempotency_key: Any) -> None:
+        """Check the types and sizes of a message's header fields now, so that they cannot cause failures later.
 
         Raises:
             CodecError: If a field is invalid.
         """
         if not (
             type(number) is int
-            and (ttl is None or type(ttl) is int)
+            and (ttl_ms is None or type(ttl_ms) is int)
             and type(hops) is int
             and (trace is None or (type(trace) is str and len(trace) <= TEXT_MAX))
             and (origin is None or (type(origin) is str and len(origin) <= TEXT_MAX))
-            and (once is None or (type(once) is str and len(once) <= TEXT_MAX))
+            and (idempotency_key is None or (type(idempotency_key) is str and len(idempotency_key) <= TEXT_MAX))
         ):
             raise CodecError("a message with an invalid number, timeout, trace, origin, hop count or idempotency key")
-        is_stranger = origin is not None and origin != self.node_id and origin not in self.peers.links
-        if is_stranger and len(self.peers.links) > len(self._kinds.members) + STRANGERS_MAX:
+        needs_new_link = origin is not None and origin != self.node_id and origin not in self.peers.links
+        if needs_new_link and len(self.peers.links) > len(self._kinds.members) + STRANGERS_MAX:
             # A few unknown origins may be members of a newer view. This many must be forged.
             raise CodecError(f"a message of node {origin!r:.100}, which is not a member")
 
-    def _sink(self, link: PeerLink | None, origin: str | None, number: int) -> ErrorSink:
-        """Return the sink for a request's reply. `origin` is the caller's node if the request was forwarded."""
+    def _sink_for_reply(self, link: PeerLink | None, origin: str | None, number: int) -> ErrorSink:
+        """Return where the reply to a request goes. `origin` is the caller's node if the request was forwarded."""
         if origin is None and link is not None:
             return link
         if origin not in (None, self.node_id):
@@ -144,64 +212,21 @@ class IncomingMessages:
         return self.router.sink
 
     def asker(self, link: PeerLink, frame: list[Any]) -> ErrorSink:
-        """Return the sink for errors about a request that is not delivered, which may have been forwarded."""
+        """Return where to send an error about a request that is not delivered: to the caller, not to a forwarder."""
         if frame[0] not in (wire.REQUEST_X, wire.FOR_CLIENT):
-            return link
-        number, (_, _, _, trace, origin, hops, once) = frame[1], frame[6 if frame[0] == wire.REQUEST_X else 7]
-        self._check(number, None, trace, origin, hops, once)
-        return self._sink(link, origin, number)
+            return link  # no other frame is ever forwarded with a caller
+        number = frame[1]
+        options = frame[6] if frame[0] == wire.REQUEST_X else frame[7]
+        _, _, _, trace, origin, hops, idempotency_key = options
+        self._check_header(number, None, trace, origin, hops, idempotency_key)
+        return self._sink_for_reply(link, origin, number)
 
-    def for_client(self, link: PeerLink | None, frame: list[Any]) -> None:
-        """Deliver or forward a call that a gateway makes for a client. `link` is None on the gateway itself."""
-        _, number, class_name, method, key, ttl, version, (sealed, packed, is_told, trace, origin, hops, once) = frame
-        if not (type(class_name) is type(method) is str and type(sealed) is type(packed) is bytes):
-            raise CodecError("a client's call with malformed fields")
-        self._check(number, ttl, trace, origin, hops, once)
-        if not is_spawned(key):
-            check_key(key)
-        kind = self._kinds.named(class_name)
-        message = kind.message(method) or named_message(class_name, method)
-        sink = SealedReplies(self._sink(link, origin, number), message, packed, is_told, self.seals)
-        if once is not None:
-            sink.arguments = hashlib.sha256(sealed).digest()
-        if is_told and sink.peer != self.node_id:
-            sink.on_failure = partial(self._tell_failed, sink.peer, message, key)
-        envelope = Envelope(message, sink=sink, number=number, trace=trace, sealed=sealed)
-        if hops:
-            self._routes.forwarded_calls.hold(envelope)
-        if link is not None:
-            kind.remote_messages += 1
-        _stamp(envelope, link, ttl)
-        self._place(link, kind, key, envelope, version, hops, once)
-
-    def _tell_failed(self, gateway: str, message: Message, key: Any, error: BaseException) -> None:
+    def _client_tell_failed(self, gateway: str, message: Message, key: Any, error: BaseException) -> None:
         """Record a client's failed tell as a dead letter here, if its gateway has gone and cannot report it."""
         if gateway not in self._kinds.members:
             self.host.dead.record(message, key, error)
 
-    def _unseal(self, envelope: Envelope, sealed: bytes, key: Any) -> None:
-        """Check a client's call, and decode its arguments.
-
-        Raises:
-            NotAllowed: If the handler is not exposed to clients.
-            CodecError: If the arguments cannot be decoded.
-            CallError: If the message is a tell to a streaming handler.
-        """
-        message, sink = envelope.message, envelope.sink
-        check_exposed(message, key)
-        if message.streams and envelope.item_limit is None:
-            raise CallError(f"{message.name} streams its reply: iterate over it", certainty=NOT_SENT)
-        assert isinstance(sink, SealedReplies), "only a client's arguments are sealed"
-        try:
-            # A node's HTTP gateway has built these values already, and no validator may run twice.
-            is_validated = sink.caller.signed_by == "http" and not sink.caller.key
-            args, kwargs = self.seals.arguments(sealed, is_validated=is_validated)
-        except CodecError as error:
-            raise CodecError(f"the arguments could not be decoded on node {self.node_id}: {error}") from None
-        if sink.arguments is not None:
-            # Only now, when the bytes are known to be within bounds. An HTTP request is compared as it was sent.
-            sink.arguments = digest_of(sealed) if sink.request is None else either(sink.arguments, sink.request)
-        envelope.args, envelope.kwargs, envelope.sealed = args, kwargs or None, None
+    # ---- placing a message -------------------------------------------------------------------------
 
     def _place(
         self,
@@ -209,23 +234,24 @@ class IncomingMessages:
         kind: HostedClass,
         key: Any,
         envelope: Envelope,
-        version: int,
+        view: int,
         hops: int,
-        once: str | None,
+        idempotency_key: str | None,
     ) -> None:
-        """Deliver or forward a message, first locating a spawned actor that is not on this node."""
+        """Like `place`, but first drop a cancelled call, and first look up a spawned actor that is not here."""
         if link is not None and link.cancelled and self.drop_if_cancelled(link, key, envelope):
             return
         if key not in kind.cells and is_spawned(key):
-            self._routes.locator.seek(link, kind, key, envelope, hops, once)
+            self._routes.locator.seek(link, kind, key, envelope, hops, idempotency_key)
             return
-        self.place(link, kind, key, envelope, hops, once, version)
+        self.place(link, kind, key, envelope, hops, idempotency_key, view)
 
     def _place_early(self, early: EarlyMessage) -> None:
-        link, kind, key, envelope, hops, once, _ = early
-        if self.guard.review is not None:  # no round has seen the message here
+        """Place a message that has waited for a view."""
+        if self.guard.review is not None:
+            # Re-authorization stops when it finds no pending call, and it did not see this one while it was held.
             self.guard.review.begin()
-        self._place(link, kind, key, envelope, HAS_WAITED, hops, once)
+        self._place(early.link, early.kind, early.key, early.envelope, HAS_WAITED, early.hops, early.idempotency_key)
 
     def place(
         self,
@@ -234,151 +260,210 @@ class IncomingMessages:
         key: Any,
         envelope: Envelope,
         hops: int,
-        once: str | None,
-        version: int = 0,
+        idempotency_key: str | None,
+        view: int = 0,
     ) -> None:
-        """Deliver a message to its local cell, forward it to a keyed actor's owner, or refuse it."""
+        """Deliver a message to its actor here, or forward it to a keyed actor's owner. Any error goes to its sender.
+
+        Args:
+            link: The link over which the message came, or None if it comes from this node.
+            kind: The actor's class.
+            key: The actor's key.
+            envelope: The message.
+            hops: How often it has been forwarded.
+            idempotency_key: The call's idempotency key, if any.
+            view: The number of the sender's view, or `HAS_WAITED`.
+        """
         message = envelope.message
         cell = kind.cells.get(key)
         try:
-            kinds = self._kinds
-            if cell is None and not is_spawned(key) and kinds.owner_or_none(kind, key) != self.node_id:
-                if version != HAS_WAITED and hops < wire.MAX_HOPS and self.early.is_early(kind, key, version):
-                    self.early.hold(EarlyMessage(link, kind, key, envelope, hops, once, version))
-                    return
-                kinds.owner(kind, key, None)  # raises if the actor has no owner
-                if link is not None:
-                    link.grant(message, key, 1)
-                self.forwarded += 1
-                self._routes.forward(kind, key, envelope, hops, once)
+            if cell is None and not is_spawned(key) and self._kinds.owner_or_none(kind, key) != self.node_id:
+                self._hold_or_forward(EarlyMessage(link, kind, key, envelope, hops, idempotency_key, view))
                 return
+
+            # The actor belongs here.
             if message.function is None:
-                raise self._unknown(kind, key, message)
+                raise self._unknown_handler(kind, key, message)
             if envelope.sealed is not None:
                 self._unseal(envelope, envelope.sealed, key)
             if cell is None:
                 cell = self.host.activate(kind, key)
-            is_direct = envelope.sink is link and version != HAS_WAITED and not hops and once is None
+
             if link is None:
-                self._admit_own(cell, envelope, once)
+                self._admit_from_this_node(cell, envelope, idempotency_key)
             elif link.account.is_held:
+                # The peer is under backpressure, and gets this credit back only when the message leaves the mailbox.
                 link.lend(envelope, key)
-                self.host.admit(cell, envelope, once, link)
-            elif is_direct:
+                self.host.admit(cell, envelope, idempotency_key, link)
+            elif envelope.sink is link and view != HAS_WAITED and not hops and idempotency_key is None:
+                # An ask that the link is reading right now, straight from its caller. Its turn may start inline.
                 link.deliver(cell, envelope)
             else:
-                self.host.admit(cell, envelope, once, link)
+                self.host.admit(cell, envelope, idempotency_key, link)
         except (CallError, CodecError, NotAllowed) as error:
             self.refuse(link, key, envelope, error)
         except (LookupError, TypeError, ValueError) as error:
             # Keep the connection: the peer may only have forwarded this from a client or a limited node.
-            what = f"{message.name}: the message is malformed: {without_data(error)}"
-            self.refuse(link, key, envelope, CodecError(what))
+            why = f"{message.name}: the message is malformed: {without_data(error)}"
+            self.refuse(link, key, envelope, CodecError(why))
 
-    def _admit_own(self, cell: Cell, envelope: Envelope, once: str | None) -> None:
-        """Admit a message that came over no link. A client's tell waits for room in the mailbox."""
-        call = self.router.calls.get(envelope.number) if envelope.sink == self.router.sink else None
-        if call is not None and once is None and call.start_inline(cell, envelope):
+    def _hold_or_forward(self, received: EarlyMessage) -> None:
+        """Forward a message whose keyed actor is not this node's, unless a view that is on its way may change that.
+
+        Raises:
+            Unreachable: If the actor has no owner, or the message has been forwarded too often.
+        """
+        link, kind, key, envelope, hops, idempotency_key, view = received
+        may_wait = view != HAS_WAITED and hops < wire.MAX_HOPS
+        if may_wait and self.early.is_early(kind, key, view):
+            self.early.hold(received)
+            return
+        self._kinds.owner(kind, key, None)  # raises if the actor has no owner
+        if link is not None:
+            link.grant(envelope.message, key, 1)
+        self.forwarded += 1
+        self._forwarder.forward(kind, key, envelope, hops, idempotency_key)
+
+    def _unseal(self, envelope: Envelope, sealed: bytes, key: Any) -> None:
+        """Check that a client may call the handler, and only then decode its arguments into the envelope.
+
+        Raises:
+            NotAllowed: If the handler is not exposed to clients.
+            CodecError: If the arguments cannot be decoded.
+            CallError: If the handler streams its reply, and the client does not expect a stream.
+        """
+        message = envelope.message
+        sink = envelope.sink
+        check_exposed(message, key)
+        if message.streams and envelope.item_limit is None:
+            raise CallError(f"{message.name} streams its reply: iterate over it", certainty=NOT_SENT)
+        assert isinstance(sink, SealedReplies), "only a client's arguments are sealed"
+        # A node's HTTP gateway has built these values already, and no validator may run twice.
+        is_validated = sink.caller.signed_by == HTTP_SIGNER and not sink.caller.key
+        try:
+            args, kwargs = self.seals.arguments(sealed, is_validated=is_validated)
+        except CodecError as error:
+            raise CodecError(f"the arguments could not be decoded on node {self.node_id}: {error}") from None
+        if sink.arguments is not None:
+            # The digest by which calls with one idempotency key are compared. It is made only now, when the bytes are
+            # known to be within bounds. An HTTP request is compared as it was sent.
+            sink.arguments = digest_of(sealed) if sink.request is None else either(sink.arguments, sink.request)
+        envelope.args = args
+        envelope.kwargs = kwargs or None
+        envelope.sealed = None
+
+    def _admit_from_this_node(self, cell: Cell, envelope: Envelope, idempotency_key: str | None) -> None:
+        """Give a local actor a message that came over no link, and so is not limited by any credit."""
+        is_own_call = envelope.sink == self.router.sink
+        call = self.router.calls.get(envelope.number) if is_own_call else None
+        if call is not None and idempotency_key is None and call.start_inline(cell, envelope):
             return
         accepted = None if call is None else call.accepted
         if accepted is None or accepted.done():
-            must_follow = bool(cell.parked) and envelope.sink is not None  # an ask must not overtake those that wait
-            self.host.admit(cell, envelope, once, may_wait=must_follow)
-        elif self.host.admit(cell, envelope, once, accepted=accepted) is None and not accepted.done():
+            # `cell.parked` are the messages that wait for room in a full mailbox. An ask must not overtake them.
+            must_follow = bool(cell.parked) and envelope.sink is not None
+            self.host.admit(cell, envelope, idempotency_key, may_wait=must_follow)
+            return
+        # A client's tell, whose sender waits until the mailbox has room. `admit` returns None if it has room now.
+        waiting_for_room = self.host.admit(cell, envelope, idempotency_key, accepted=accepted)
+        if waiting_for_room is None and not accepted.done():
             accepted.set_result(None)
 
     def refuse(self, link: PeerLink | None, key: Any, envelope: Envelope, error: RingcastError) -> None:
-        """Send `error` to the caller, or report a tell as a dead letter."""
-        message = envelope.message
+        """Return a refused message's credit. Send `error` to its caller, or have a tell recorded as a dead letter."""
         if link is not None:
-            link.grant(message, key, 1)
+            link.grant(envelope.message, key, 1)
         if link is not None and envelope.sink is None:
-            link.report_dropped(message, key, error)
+            link.report_dropped(envelope.message, key, error)  # the teller's node records it
         else:
             self.host.refuse(envelope, key, error)
 
-    def _unknown(self, kind: HostedClass, key: Any, message: Message) -> CallError:
+    def _unknown_handler(self, kind: HostedClass, key: Any, message: Message) -> CallError:
+        """Return the error for a message whose class or handler this node does not have."""
         if not kind.is_here:
-            what = f"node {self.node_id}, which owns it, {kind.why_not_here}"
+            why = f"node {self.node_id}, which owns it, {kind.why_not_here}"
         else:
-            what = f"{kind.name} has no message {message.name!r} on node {self.node_id}; is its code older there?"
+            why = f"{kind.name} has no message {message.name!r} on node {self.node_id}; is its code older there?"
+        actor = display(kind.name, key)
         return Unreachable(
-            f"{display(kind.name, key)}.{message.name}: {what}",
-            certainty=NOT_SENT,
-            actor=display(kind.name, key),
-            method=message.name,
-            node=self.node_id,
+            f"{actor}.{message.name}: {why}", certainty=NOT_SENT, actor=actor, method=message.name, node=self.node_id
         )
 
+    # ---- messages that could not be forwarded ------------------------------------------------------
+
     def place_again(self, outbound: OutboundMessage) -> None:
-        """Reroute a message that was waiting to be forwarded to a node that is no longer a member."""
+        """Find a new owner for a message that was waiting to be forwarded to a node which is no longer a member."""
         assert isinstance(outbound, ForwardedMessage), "a link's backlog holds only forwarded messages"
-        self._place(None, outbound.kind, outbound.key, outbound.envelope, 0, outbound.hops, outbound.once)
+        self._place(None, outbound.kind, outbound.key, outbound.envelope, 0, outbound.hops, outbound.idempotency_key)
 
     def undeliverable(self, outbound: OutboundMessage, reason: str, certainty: Certainty = NOT_SENT) -> None:
-        """Fail a message that cannot be forwarded."""
+        """Fail a message that cannot be forwarded with `Unreachable`. A tell becomes a dead letter."""
         assert isinstance(outbound, ForwardedMessage), "a link's backlog holds only forwarded messages"
-        message = outbound.envelope.message
-        name = display(outbound.kind.name, outbound.key)
-        outbound.fail(Unreachable(f"{name}: {reason}", certainty=certainty, actor=name, method=message.name))
+        actor = display(outbound.kind.name, outbound.key)
+        method = outbound.envelope.message.name
+        outbound.fail(Unreachable(f"{actor}: {reason}", certainty=certainty, actor=actor, method=method))
 
-    # ---- cancels -------------------------------------------------------------------------------------
+    # ---- cancellations -----------------------------------------------------------------------------
 
     def cancel(self, link: PeerLink, kind: HostedClass, message: Message, number: int, key: Any, expired: bool) -> None:
-        """Cancel a peer's call. A call that has not arrived yet is dropped on arrival."""
-        if self.host.cancel(kind, key, link, number, expired):
+        """Cancel a peer's call, whose timeout has `expired` or whose caller has stopped waiting.
+
+        If the actor does not have the call, the cancellation is remembered for a while. It may have overtaken a large
+        or forwarded message, which is then dropped when it arrives.
+        """
+        was_found = self.host.cancel(kind, key, link, number, expired)
+        if was_found:
             return
         now = monotonic()
         self.forget_old_cancels(link, now)
         link.cancelled[number] = now + EARLY_CANCEL_TIMEOUT
         if len(link.cancelled) > CANCELLED_MAX:
-            del link.cancelled[next(iter(link.cancelled))]
+            oldest = next(iter(link.cancelled))
+            del link.cancelled[oldest]
 
     def drop_if_cancelled(self, link: PeerLink | None, key: Any, envelope: Envelope) -> bool:
-        """Drop a call that the peer cancelled before its delivery; return whether it did."""
+        """Drop a call that the peer has cancelled before its delivery, and return whether it was dropped."""
         if link is None or not link.cancelled:
             return False
-        message, sink, number = envelope.message, envelope.sink, envelope.number
         # A forwarded call carries the number that its origin gave it, which may equal one of the peer's own.
-        if sink is None or sink.peer != link.peer or not self._was_cancelled(link, number):
+        is_peers_own_call = envelope.sink is not None and envelope.sink.peer == link.peer
+        if not is_peers_own_call:
             return False
-        link.grant(message, key, 1)
+        now = monotonic()
+        cancelled_until = link.cancelled.pop(envelope.number, 0.0)
+        self.forget_old_cancels(link, now)
+        if cancelled_until <= now:
+            return False
+        link.grant(envelope.message, key, 1)
         return True
 
-    def _was_cancelled(self, link: PeerLink, number: int) -> bool:
-        """Return whether the peer cancelled a call before its delivery, and forget that cancel."""
-        now = monotonic()
-        until = link.cancelled.pop(number, 0.0)
-        self.forget_old_cancels(link, now)
-        return until > now
-
     def forget_old_cancels(self, link: PeerLink, now: float) -> None:
-        """Drop expired records of cancels. Most belong to calls that had already been answered."""
-        for _ in range(min(len(link.cancelled), BUDGET // CHECK)):  # each later read continues
+        """Drop the remembered cancellations that have expired. Most belong to calls that had already been answered."""
+        at_most = min(len(link.cancelled), BUDGET // CHECK)  # one time slice; each later read continues
+        for _ in range(at_most):
             oldest, until = next(iter(link.cancelled.items()))
             if until > now:
                 return
             del link.cancelled[oldest]
 
-    # ---- node to node --------------------------------------------------------------------------------
+    # ---- RPCs --------------------------------------------------------------------------------------
 
     def system(self, link: PeerLink, number: int, method: str, args: list[Any]) -> None:
-        """Run a node-to-node call and send its reply."""
-        run = self.rpc_handlers.get(method)
-        if run is None:
-            link.fail(
-                number, CallError(f"node {self.node_id} does not support the operation {method!r}", certainty=NOT_SENT)
-            )
+        """Run a peer's RPC in a task of its own, and send its result or its error."""
+        handler = self.rpc_handlers.get(method)
+        if handler is None:
+            why = f"node {self.node_id} does not support the operation {method!r}"
+            link.fail(number, CallError(why, certainty=NOT_SENT))
             return
-
-        if self.peers.is_removed(link):  # its supervisors have successors, whose children it must not stop
+        if self.peers.is_removed(link):
+            # That node may not know it yet. Its supervisors have successors, whose children it must not stop.
             why = f"node {self.node_id} takes no orders from node {link.peer}, which the cluster has removed"
             link.fail(number, Unreachable(why, certainty=NOT_SENT, node=self.node_id))
             return
 
         async def answer() -> None:
             try:
-                value = await run(*args)
+                value = await handler(*args)
             except Exception as error:
                 link.fail(number, error)
             else:
@@ -387,18 +472,18 @@ class IncomingMessages:
         self.host.background(answer())
 
 
-def _stamp(envelope: Envelope, link: PeerLink | None, ttl: int | None) -> None:
-    """Give a message that has just arrived its weight, and the time limit of `ttl` milliseconds."""
+def _set_weight_and_deadline(envelope: Envelope, link: PeerLink | None, ttl_ms: int | None) -> None:
+    """Give a message that has just arrived its size for backpressure, and a deadline `ttl_ms` milliseconds from now."""
     if link is not None:
         envelope.weight = link.weigh()
-    if ttl is not None:
-        envelope.deadline = monotonic() + ttl * 0.001
+    if ttl_ms is not None:
+        envelope.deadline = monotonic() + ttl_ms * 0.001
         if envelope.message.streams:
-            envelope.item_limit = ttl * 0.001
+            envelope.item_limit = ttl_ms * 0.001
 
 
-def _chain_of(entries: Any) -> tuple[Any, ...]:
-    """Return a received call chain, or raise `CodecError`."""
+def _checked_chain(entries: Any) -> tuple[Any, ...]:
+    """Return a received call chain as tuples, or raise `CodecError` if it is malformed."""
     chain: tuple[tuple[Any, ...], ...] = tuple(map(tuple, entries))
     if any(len(entry) != len(CHAIN_ENTRY) or not isinstance(entry[0], str) for entry in chain):
         raise CodecError("a message with a malformed call chain")

@@ -1,7 +1,8 @@
 """A cache of the nodes on which spawned actors run.
 
-A ref names the node where its actor ran when the ref was created. That is only a hint, and the cache takes precedence.
-An entry is ignored once its node's incarnation leaves the view; the actor is then looked up in the registry.
+A keyed actor's node follows from its key, but a spawned actor runs wherever it was started, and the registry records
+that. Its ref names the node where it ran when the ref was created. That is only a hint, and the cache takes precedence.
+An entry is ignored once that run of its node has left the cluster; the actor is then looked up in the registry.
 """
 
 from __future__ import annotations
@@ -22,48 +23,56 @@ STOPPED_MAX = 10_000
 
 
 class LocationCache:
-    """The known locations of the spawned actors that this node calls."""
+    """The known locations of the spawned actors that this node calls. An actor is given by its class name and key."""
 
     def __init__(self, node_id: str, kinds: HostedClasses) -> None:
-        """Create an empty cache."""
-        self._me = node_id
+        """Create an empty cache. `kinds` has this node's activations and the current members."""
+        self._node_id = node_id
         self._kinds = kinds
-        self._places: OrderedDict[tuple[str, Any], Identity] = OrderedDict()
-        self._over: OrderedDict[tuple[str, Any], None] = OrderedDict()
+        self._locations: OrderedDict[tuple[str, Any], Identity] = OrderedDict()
+        """The node id and the incarnation of each actor's node."""
+        self._stopped: OrderedDict[tuple[str, Any], None] = OrderedDict()
 
     def node_of(self, name: str, key: Any, hint: str) -> str | None:
-        """Return the id of the member that probably runs an actor, or None if a lookup is needed."""
-        kind = self._kinds.by_name.get(name)
-        if (kind is not None and key in kind.cells) or (name, key) in self._over:
-            return self._me
-        known = self._places.get((name, key))
-        if known is not None and self._is_member(known):
-            return known[0]
-        return hint if hint != self._me and hint in self._kinds.members else None
+        """Return the id of the member that probably runs an actor, or None if a lookup is needed.
 
-    def has_stopped(self, name: str, key: Any) -> bool:
-        """Return whether a local actor has stopped and its name cannot be reused."""
-        return (name, key) in self._over
+        For an actor that has stopped here for good, that is this node, which then tells the caller so.
+        """
+        kind = self._kinds.by_name.get(name)
+        runs_here = kind is not None and key in kind.cells
+        if runs_here or (name, key) in self._stopped:
+            return self._node_id
+        cached = self._locations.get((name, key))
+        if cached is not None:
+            node_id, incarnation = cached
+            member = self._kinds.members.get(node_id)
+            if member is not None and member.incarnation == incarnation:
+                return node_id
+        # A hint that names this node is out of date, since the actor does not run here.
+        if hint != self._node_id and hint in self._kinds.members:
+            return hint
+        return None
+
+    def learn(self, name: str, key: Any, host: Identity) -> None:
+        """Remember on which node, and in which incarnation of it, an actor runs."""
+        node_id, _ = host
+        if node_id == self._node_id:
+            self._locations.pop((name, key), None)  # a local actor is found by its activation
+            return
+        self._locations[name, key] = host
+        if len(self._locations) > KNOWN_MAX:
+            self._locations.popitem(last=False)
+
+    def was_learned(self, name: str, key: Any) -> bool:
+        """Return whether an actor has an entry, even one for a node that has left the cluster."""
+        return (name, key) in self._locations
 
     def record_stop(self, name: str, key: Any) -> None:
         """Record that a local actor without a registry row or a reusable name has stopped."""
-        self._over[name, key] = None
-        if len(self._over) > STOPPED_MAX:
-            self._over.popitem(last=False)
+        self._stopped[name, key] = None
+        if len(self._stopped) > STOPPED_MAX:
+            self._stopped.popitem(last=False)
 
-    def learn(self, name: str, key: Any, host: Identity) -> None:
-        """Remember where an actor is."""
-        if host[0] == self._me:
-            self._places.pop((name, key), None)  # a local actor is found by its cell
-            return
-        self._places[name, key] = host
-        if len(self._places) > KNOWN_MAX:
-            self._places.popitem(last=False)
-
-    def was_learned(self, name: str, key: Any) -> bool:
-        """Return whether an actor has an entry, even one for a node that has left the view."""
-        return (name, key) in self._places
-
-    def _is_member(self, host: Identity) -> bool:
-        member = self._kinds.members.get(host[0])
-        return member is not None and member.incarnation == host[1]
+    def has_stopped(self, name: str, key: Any) -> bool:
+        """Return whether a local actor has stopped and its name cannot be reused."""
+        return (name, key) in self._stopped

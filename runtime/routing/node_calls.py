@@ -1,9 +1,10 @@
-"""Node-to-node calls, such as spawn, stop and watch.
+"""RPCs between nodes, such as those that spawn, stop and watch actors.
 
-The RPC methods are declared in `transport.rpc`. A call to the local node runs its handler directly.
+The RPC methods are declared in `transport.rpc`. An RPC is sent over the same link as messages to actors, on a route
+that leads to the node itself. One to the local node runs its handler directly.
 
-`NodeCalls.repeat` is the loop that repeats a call. Its caller writes one attempt, which finds the node anew each time,
-and says what to pause for and when to give up.
+`NodeCalls.repeat` is the one retry loop for RPCs. Its caller writes one attempt, which finds the node anew each time,
+and says how long to pause and when to give up.
 """
 
 from __future__ import annotations
@@ -37,15 +38,19 @@ R = TypeVar("R")
 SYSTEM = "ringcast"
 """The reserved class name in routes that lead to a node instead of an actor."""
 
-FIRST_RETRY, LAST_RETRY = 0.05, 0.5
-"""The shortest and the longest pause, in seconds, before an unanswered call is repeated."""
+FIRST_RETRY = 0.05
+"""The shortest pause, in seconds, before an unanswered RPC is repeated."""
 
-_MESSAGE = Message(SYSTEM, "system", None, False, HandlerOptions())
+LAST_RETRY = 0.5
+"""The longest such pause."""
+
+_RPC_MESSAGE = Message(SYSTEM, "system", None, False, HandlerOptions())
+"""Stands for every RPC where a call needs a `Message`. The frame has the name of the real method."""
 
 
 @dataclass(frozen=True, slots=True)
 class TryAgain:
-    """An attempt's request to be repeated: `after` so many seconds, or by default after the next of its pauses."""
+    """What an attempt returns to be repeated: `after` so many seconds, or by default after the next of its pauses."""
 
     after: float | None = None
 
@@ -59,20 +64,28 @@ Wait = Callable[[float], Awaitable[None]]
 
 
 class NodeCalls:
-    """Calls between nodes."""
+    """Makes one node's RPCs, and keeps the handlers for those that it receives.
+
+    Attributes:
+        rpc_handlers: The handlers, by the names of their RPC methods.
+        timeout: The timeout in seconds for one RPC, and for an operation made of several.
+    """
+
+    peers: PeerConnections
+    """Set when the node's parts are assembled."""
 
     def __init__(self, node_id: str, router: Router, host: HostServices, timeout: float) -> None:
-        """Start with no RPC methods. `peers` must be set before use."""
+        """Create the RPC layer of the node `node_id`, which sends through `router`."""
         self.rpc_handlers: dict[str, Callable[..., Awaitable[Any]]] = {}
-        """The handlers, by the names of their RPC methods."""
-        self.peers: PeerConnections
+        self.timeout = timeout
         self._node_id = node_id
         self._router = router
         self._host = host
         self._kinds = host.kinds
-        self.timeout = timeout
-        """The timeout in seconds for one call, and for an operation made of several calls."""
         self._posts: set[asyncio.Task[None]] = set()
+        """The tasks of the RPCs that nobody awaits."""
+
+    # ---- serving -----------------------------------------------------------------------------------
 
     def serve(self, method: RpcMethod[P, R], handler: Callable[P, Awaitable[R]]) -> None:
         """Answer an RPC method with a handler. Two declarations of one name have one handler, which must fit both."""
@@ -80,8 +93,13 @@ class NodeCalls:
             self.rpc_handlers[method.name] = handler
 
     def serve_limited(self, method: RpcMethod[P, R], handler: Callable[Concatenate[PeerLink, P], Awaitable[R]]) -> None:
-        """Answer an RPC method of `AuthorizationGuard.open_rpc_methods`, whose handler gets the link of the limited node first."""
+        """Answer an RPC method that is open to nodes with a limited credential.
+
+        The handler gets the caller's link as its first argument, so that it can check the caller's rights.
+        """
         self.rpc_handlers[method.name] = handler
+
+    # ---- one RPC -----------------------------------------------------------------------------------
 
     def can_call(self, node: str, method: RpcMethod[P, R]) -> bool:
         """Return whether this node and another are members that both have the feature which an RPC method needs."""
@@ -100,30 +118,35 @@ class NodeCalls:
             return cast("R", await self.rpc_handlers[request.method](*request.args))
         if node not in self._kinds.members:
             raise Unreachable(f"node {node} is not a member of the cluster", certainty=NOT_SENT, node=node)
+
+        # An RPC is an outstanding call like any ask, so the same code resolves it, times it out and fails it.
         router = self._router
-        number = router.number = router.number + 1
+        router.number += 1
+        number = router.number
         route = router.routes.route_to(SYSTEM, node, node)
-        link = route.link
-        assert link is not None
-        frame, buffers = link.pack_parts([wire.SYSTEM, number, request.method, *request.args])
-        call = router.new_call(OutstandingCall, route, _MESSAGE, number, monotonic() + (seconds or self.timeout))
-        call.outbound = outbound = OutboundMessage(_MESSAGE, number, frame, buffers, None)
-        router.routes.send(route, outbound)
+        assert route.link is not None
+        frame, buffers = route.link.pack_parts([wire.SYSTEM, number, request.method, *request.args])
+        deadline = monotonic() + (seconds or self.timeout)
+        call = router.new_call(OutstandingCall, route, _RPC_MESSAGE, number, deadline)
+        outbound = OutboundMessage(_RPC_MESSAGE, number, frame, buffers, None)
+        call.outbound = outbound
+        router.sender.send(route, outbound)
         try:
             return cast("R", await call)
         except CallError as error:
             self._host.log.debug("a node did not answer", peer=node, verb=request.method, error=str(error))
             raise
         finally:
-            router.calls.pop(number, None)
+            router.calls.pop(number, None)  # it is still there if this task was cancelled
 
     def give_up(self, node: str) -> None:
-        """Expire the pending calls to a node that cannot be connected."""
-        router = self._router
-        for call in router.calls.values():
-            if call.message is _MESSAGE and call.link is not None and call.link.peer == node:
+        """Have the next sweep of deadlines time out all RPCs to a node that cannot be connected."""
+        for call in self._router.calls.values():
+            if call.message is _RPC_MESSAGE and call.link is not None and call.link.peer == node:
                 call.deadline = 0.0
-        router.deadlines.watch()
+        self._router.deadlines.schedule()
+
+    # ---- retries -----------------------------------------------------------------------------------
 
     @overload
     async def repeat(self, attempt: Attempt[R], pauses: float, *, despite: Errors = ..., wait: Wait = ...) -> R: ...
@@ -157,7 +180,8 @@ class NodeCalls:
             despite: The errors that count as ``TryAgain()``. Any other is raised.
             wait: Makes a pause. By default a new view ends it early, and it raises `NodeStopped` once this node has.
         """
-        left = pauses if isinstance(pauses, Iterator) else itertools.repeat(pauses)
+        next_pauses = pauses if isinstance(pauses, Iterator) else itertools.repeat(pauses)
+        pause_for = self._host.wait_for_view if wait is None else wait
         while while_():
             try:
                 outcome = await attempt()
@@ -165,37 +189,40 @@ class NodeCalls:
                 outcome = TryAgain()
             if not isinstance(outcome, TryAgain):
                 return outcome
-            pause = next(left, None) if outcome.after is None else outcome.after
-            if pause is None:
+            seconds = next(next_pauses, None) if outcome.after is None else outcome.after
+            if seconds is None:
                 break
-            if pause:
-                await (wait or self._host.wait_for_view)(pause)
+            if seconds:
+                await pause_for(seconds)
         return None
 
     async def call_while(self, is_due: Callable[[], bool], node: str, request: Request[R]) -> R | None:
-        """Repeat a call until a member answers it, so the RPC method may run twice.
+        """Repeat an RPC until a member answers it, so its handler may run twice.
 
         Returns:
-            The RPC method's result; None once `is_due()` is false, or this run of the member has left the view.
+            The result; None once `is_due()` is false, or the member has left the cluster or has restarted.
 
         Raises:
             NodeStopped: If this node has stopped.
         """
-        first = self._kinds.members.get(node)
+        addressee = self._kinds.members.get(node)
 
-        def is_there_and_due() -> bool:
+        def should_continue() -> bool:
             member = self._kinds.members.get(node)
-            return first is not None and member is not None and member.identity == first.identity and is_due()
+            is_same_run = addressee is not None and member is not None and member.identity == addressee.identity
+            return is_same_run and is_due()
 
         attempt = partial(self.call, node, request)
-        return await self.repeat(attempt, delays(FIRST_RETRY, LAST_RETRY), while_=is_there_and_due)
+        return await self.repeat(attempt, delays(FIRST_RETRY, LAST_RETRY), while_=should_continue)
+
+    # ---- RPCs that nobody awaits -------------------------------------------------------------------
 
     def post(
         self, node: str, request: Request[R], *, repeat_while: Callable[[], bool] | None = None
     ) -> asyncio.Task[None] | None:
         """Run an RPC method on a node without waiting for the result. Return its task; None if this node has ended.
 
-        The request is lost with its connection, unless `repeat_while` is given; see `call_while`.
+        A failure is ignored. With `repeat_while`, the RPC is repeated until it is answered or that returns False.
         """
         if self._host.ended is not None:
             return None
@@ -213,6 +240,6 @@ class NodeCalls:
         return task
 
     async def posted(self, seconds: float) -> None:
-        """Wait up to `seconds` for the calls started by `post`, before the node leaves."""
+        """Wait up to `seconds` for the RPCs that `post` has started. A node does so before it leaves."""
         if self._posts:
             await asyncio.wait(self._posts, timeout=seconds)

@@ -1,4 +1,8 @@
-"""Which calls are sent again after their connection or their node is lost, and how they return to their route."""
+"""Which calls may be sent again after their connection or their node is lost, and how they return to their route.
+
+A call is resent as the frame that was packed for its first attempt, since its arguments may have been changed by the
+caller meanwhile. Only its time limit and its view number are replaced, in the packed bytes.
+"""
 
 from __future__ import annotations
 
@@ -11,73 +15,89 @@ from ..links.calls import OutboundMessage, OutstandingCall
 from ..transport.frames import CALL, FOR_CLIENT, REQUEST, REQUEST_X, TELL, TELL_X
 from ..transport.turn_effects import outline
 
-_TTL_AT = {REQUEST: 4, REQUEST_X: 4, FOR_CLIENT: 5, CALL: 6}
-"""The place of the time limit in each kind of frame."""
+_TTL_INDEX = {REQUEST: 4, REQUEST_X: 4, FOR_CLIENT: 5, CALL: 6}
+"""The index of the time limit in each type of frame."""
 
-_VIEW_AT = {REQUEST: 5, REQUEST_X: 5, FOR_CLIENT: 6, TELL: 3, TELL_X: 3}
-"""The place of the view number in each kind of frame that has one."""
+_VIEW_INDEX = {REQUEST: 5, REQUEST_X: 5, FOR_CLIENT: 6, TELL: 3, TELL_X: 3}
+"""The index of the view number in each type of frame that has one."""
 
 _HEAD_BYTES = 1 << 16
 """The bytes at a frame's start that are searched for a field. Only a long key can push the field beyond them."""
 
 
 def may_run_again(call: OutstandingCall) -> bool:
-    """Return whether a call is safe to resend: read-only, or durable with an idempotency key."""
-    message, sent = call.message, call.outbound
-    if sent is None or message.streams or call.is_told:
-        return False
+    """Return whether a call is safe to resend: it is read-only, or durable and has an idempotency key."""
+    message = call.message
+    sent = call.outbound
+    if sent is None:
+        return False  # a call to a local actor was never packed
+    if message.streams or call.is_told:
+        return False  # a stream would repeat its items, and a tell runs at most once
     if message.options.read_only:
         return True
+    # A call that is kept as a bare frame took the fast path, which no call with an idempotency key does.
     if not message.is_transaction or not isinstance(sent, OutboundMessage):
         return False
-    code, *_, meta = outline(sent.frame)
-    if code != REQUEST_X:
+    frame_type, *_, options = outline(sent.frame)
+    if frame_type != REQUEST_X:
         return False
-    *_, idempotency_key = meta
+    *_, idempotency_key = options
     return idempotency_key is not None
 
 
 def queue_again(call: OutstandingCall, *, is_ahead: bool) -> None:
-    """Put a call that was sent back into its route's queue, at the front or at the end."""
-    sent, route = call.outbound, call.route
+    """Put a call that was sent back into its route's queue: at the front if `is_ahead`, and otherwise at the end."""
+    sent = call.outbound
+    route = call.route
     if isinstance(sent, OutboundMessage):
         outbound = OutboundMessage(call.message, call.number, sent.frame, sent.buffers, None)
-        outbound.is_nested, outbound.limit = sent.is_nested, sent.limit
+        outbound.is_nested = sent.is_nested
+        outbound.limit = sent.limit
     else:
         assert sent is not None, "only a call to a peer is resent"
         outbound = OutboundMessage(call.message, call.number, sent, None, None)
     outbound.repeats = call.repeats + 1
     call.outbound = outbound
-    route.has_nested |= outbound.is_nested
-    route.wait(outbound)
+    if outbound.is_nested:
+        route.has_nested = True
+    route.enqueue(outbound)
     if is_ahead:
-        route.waiting.rotate()
+        route.waiting.rotate()  # moves the last message to the front
 
 
 def with_time_left(frame: bytes, seconds: float) -> bytes:
-    """Return a call's frame with another time limit, so that a repetition expires together with the first attempt."""
+    """Return a call's frame with another time limit, so that a resent call expires together with the first attempt."""
     if seconds > TIMEOUT_MAX:  # a client may name any limit, or none
         return frame
-    return _with_field(frame, _TTL_AT, max(int(seconds * 1000), 1))
+    milliseconds = max(int(seconds * 1000), 1)
+    return _with_field(frame, _TTL_INDEX, milliseconds)
 
 
 def with_view(frame: bytes, view: int) -> bytes:
     """Return a message's frame with another view number, so that its new owner waits for that view."""
-    return _with_field(frame, _VIEW_AT, view)
+    return _with_field(frame, _VIEW_INDEX, view)
 
 
-def _with_field(frame: bytes, places: dict[int, int], value: int) -> bytes:
-    packing = cast("Any", msgpack)
-    head = packing.Unpacker(read_size=256)
-    head.feed(frame[:_HEAD_BYTES])
+def _with_field(frame: bytes, index_by_type: dict[int, int], value: int) -> bytes:
+    """Return a packed frame with one field replaced, without decoding the others.
+
+    A frame is a msgpack array whose first element is its type. It is returned unchanged if its type has no such field,
+    or if the field lies beyond `_HEAD_BYTES`.
+    """
+    untyped_msgpack = cast("Any", msgpack)
+    unpacker = untyped_msgpack.Unpacker(read_size=256)
+    unpacker.feed(frame[:_HEAD_BYTES])
     try:
-        head.read_array_header()
-        if (place := places.get(head.unpack())) is None:
+        unpacker.read_array_header()
+        index = index_by_type.get(unpacker.unpack())
+        if index is None:
             return frame
-        for _ in range(place - 1):
-            head.skip()
-        start = head.tell()
-        head.skip()
-    except packing.OutOfData:
+        for _ in range(index - 1):
+            unpacker.skip()
+        start = unpacker.tell()
+        unpacker.skip()
+    except untyped_msgpack.OutOfData:
         return frame
-    return type(frame)(b"".join((frame[:start], packing.packb(value), frame[head.tell() :])))
+    end = unpacker.tell()
+    # The frame may be of a subclass of `bytes`, which marks an encoding that not every peer reads.
+    return type(frame)(b"".join((frame[:start], untyped_msgpack.packb(value), frame[end:])))

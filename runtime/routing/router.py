@@ -1,7 +1,11 @@
-"""`Router`: sends the asks, tells and stream requests of a node's refs.
+"""Sends the asks, tells and stream requests of the refs that are bound to one node or client.
 
-A message follows its route (see `routes`) to a local cell or, packed, to a peer's link. `ask` works out a call's time
-limit, chain and trace, and `_ask_local` or `_ask_remote` sends it. `tell` has its common case written out for speed.
+An *ask* waits for a reply, and a *tell* does not. Either follows its ref's cached `Route`: to the `Cell` of an actor on
+this node, or packed into a frame for the link to a peer. A *turn* is one run of an actor's handler. A message that is
+sent from within a turn inherits that turn's deadline, trace and call chain.
+
+`ask` and `tell` run for every message, so their common cases are written out and avoid function calls. Whatever cannot
+be sent at once goes to the `RouteSender`, which queues it.
 """
 
 from __future__ import annotations
@@ -10,7 +14,6 @@ import asyncio
 import math
 import os
 import weakref
-from asyncio import _get_running_loop as running_loop
 from collections.abc import Awaitable, Callable
 from contextvars import copy_context
 from functools import partial
@@ -23,11 +26,11 @@ from ringcast.errors import (
     ActorStopped,
     CallCycle,
     CallError,
-    CallTimeout,
     CodecError,
     NodeStopped,
     RingcastError,
 )
+from ringcast.interpreter.event_loop import running_loop
 
 from ...actors.call_limits import report_limited_call
 from ...actors.messages import TIMEOUT_MAX, Message
@@ -55,10 +58,13 @@ from ..links.outbound import FLUSH_AT
 from ..links.route import Route
 from ..transport import frames as wire
 from ..transport.frames import TELL  # a module global is faster to look up on the hot path
-from .deadlines import DeadlineSweeper, no_time
+from .deadlines import DeadlineSweeper
+from .forwarding import Forwarder
 from .local_replies import LocalSink
+from .recovery import CallRecovery
 from .routes import RouteTable
 from .streams import StreamReader
+from .timeout_errors import turn_out_of_time
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
@@ -68,15 +74,32 @@ if TYPE_CHECKING:
     from ..activation.placement.lease import LeaseWatch
     from ..activation.turns.carry import CarriedVariables
     from ..links.link import PeerLink
+    from .route_sender import RouteSender
 
-C = TypeVar("C", bound=OutstandingCall)
+CallT = TypeVar("CallT", bound=OutstandingCall)
 
 LAST_BEFORE_FLUSH = FLUSH_AT - 1
 """The batch size at which one more frame triggers a write."""
 
 
 class Router:
-    """Tracks a node's pending calls, and is the `Caller` to which its refs are bound."""
+    """The `Caller` to which the refs of a node or client are bound. It keeps the calls that wait for a reply.
+
+    Attributes:
+        ask_timeout: The default timeout of a message, in seconds.
+        copy_local: Whether values are copied between actors of this node, as they would be between nodes.
+        link_in_flight_bytes: How many bytes of one peer's messages may be queued here before it is held back.
+        number: The number of the latest call. A reply names its call by that number.
+        calls: The outstanding calls, by number.
+        gate: Says until when the node holds its lease. No reply of a turn may be delivered after that.
+        carry: The context variables that are sent along with each message, if the node has any.
+        sink: Where local actors put their replies to this node's calls.
+        stopped: Why no call can be made, or None while the node runs.
+    """
+
+    loop: asyncio.AbstractEventLoop
+    local: Host
+    """The activations of a node. A client has none, because each of its routes leads to a link."""
 
     def __init__(self, ask_timeout: float, copy_local: bool, in_flight_bytes: int, link_in_flight_bytes: int) -> None:
         """Keep the settings. `prepare` must be called before use."""
@@ -84,44 +107,48 @@ class Router:
         self.copy_local = copy_local
         self.link_in_flight_bytes = link_in_flight_bytes
         self._in_flight_bytes = in_flight_bytes
-        self.loop: asyncio.AbstractEventLoop
-        self.local: Host
-        """The activations of a node. A client has none, for each of its routes leads to a link."""
 
     def prepare(self, host: HostServices, lease_watch: LeaseWatch) -> None:
-        """Get ready for one run of a node or client, in the stopped state. Refs stay bound from one run to the next.
+        """Create the state for one run of a node or client, which is stopped so far. Refs stay bound across runs.
 
         Args:
             host: The services of this run.
-            lease_watch: Watches the lease, without which no turn has an effect.
+            lease_watch: Watches the lease, without which no turn may have an effect.
         """
-        earlier = self.routes.version if hasattr(self, "routes") else 0
+        earlier_version = self.routes.version if hasattr(self, "routes") else 0
         self.host = host
-        self.node_id = node_id = host.node_id
-        self.gate, self.lease_watch = lease_watch.gate, lease_watch
+        self.node_id = host.node_id
+        self.gate = lease_watch.gate
+        self.lease_watch = lease_watch
         self.carry: CarriedVariables | None = None
         self.tracer = host.tracer
         # Start at a random number, so that a late reply to an earlier run of this node matches no call.
-        self.number = self._first_number = int.from_bytes(os.urandom(4)) >> 2
+        self._first_number = int.from_bytes(os.urandom(4)) >> 2
+        self.number = self._first_number
         self.calls: dict[int, OutstandingCall] = {}
-        routes = RouteTable(host, self.calls, lease_watch, lambda call: self.deadlines.is_over(call))
-        self.routes: RouteTable = routes
-        routes.version += earlier  # which outdates the routes that refs have cached
-        self.this_thread = routes.this_thread
+        self.routes: RouteTable = RouteTable(host, self.calls, lease_watch)
+        self.routes.version += earlier_version  # so that the routes which refs have cached in an earlier run are stale
+        self.this_thread = self.routes.this_thread
+        self.sender: RouteSender = self.routes.sender
         self.in_flight = InFlight(self._in_flight_bytes)
-        self.sink = routes.sink = LocalSink(self, node_id)
+        self.sink = LocalSink(self, self.node_id)
         self.holding: dict[object, weakref.WeakSet[StreamReader]] = {}
-        """The open streams that occupy an actor, by the task or turn that reads them and the actor."""
-        self.stopped: str | None = f"node {node_id} has not started; use `async with node:`"
+        """The open streams that occupy an actor's turn, by a pair of the task or turn that reads them and the actor."""
+        self.stopped: str | None = f"node {self.node_id} has not started; use `async with node:`"
         self.deadlines: DeadlineSweeper = DeadlineSweeper(
-            node_id, self.calls, self._ask_where, routes.slow, routes.crowded, self.ask_timeout, lease_watch
+            self.node_id, self.calls, self._ask_where, self.sender.overload, self.ask_timeout, lease_watch
         )
+        self.recovery: CallRecovery = CallRecovery(self.routes, self.calls, self.deadlines.has_expired)
+        self.forwarder: Forwarder = Forwarder(self.routes, self.calls, self.sink)
 
     def bind(self, loop: asyncio.AbstractEventLoop) -> None:
         """Use the event loop on which the node or client starts."""
-        self.loop = self.host.loop = self.routes.loop = self.deadlines.loop = loop
+        self.loop = loop
+        self.host.loop = loop
+        self.routes.loop = loop
+        self.deadlines.loop = loop
 
-    # ---- the verbs -----------------------------------------------------------------------------
+    # ---- asks --------------------------------------------------------------------------------------
 
     def ask(
         self,
@@ -131,57 +158,90 @@ class Router:
         kwargs: dict[str, Any],
         stream: StreamReader | None = None,
     ) -> OutstandingCall | tuple[Any]:
-        """Send an ask at once, or open a stream; see `Caller.ask`."""
-        if (turn := running_turn()) is not None and (shared := turn.cell.shared) is not None and shared.holds_back():
-            return cast("OutstandingCall", HeldCall(shared, partial(getattr(ref, message.name), *args, **kwargs)))
+        """Send an ask at once. With `stream`, its reply is a stream of items for that reader.
+
+        Returns:
+            The future of the reply. If a local actor has answered at once, the reply itself, in a tuple of one.
+
+        Raises:
+            CallError: If the message cannot be sent, for example because the calling turn has no time left.
+            CodecError: If an argument cannot be encoded.
+        """
+        turn = running_turn()
+        if turn is not None:
+            # Turns that share one commit see each other's unsaved state, which must not leave the actor.
+            shared_commit = turn.cell.shared
+            if shared_commit is not None and shared_commit.holds_back():
+                ask_later = partial(getattr(ref, message.name), *args, **kwargs)
+                return cast("OutstandingCall", HeldCall(shared_commit, ask_later))
+
+        # The route. The comparison also fails on a foreign thread, for which `route_for` raises.
         route: Route | None = ref._route
         if route is None or route.version != self.this_thread.version:
             route = self.route_for(ref, message)
+
+        # The options of the handler and of the ref, and a span if the call is traced.
         now = monotonic()
-        limit = message.options.timeout or self.ask_timeout
-        once = trace = span = None
+        timeout = message.options.timeout or self.ask_timeout
+        idempotency_key = trace = span = None
         chain: tuple[ChainEntry, ...] = ()
-        if (options := ref._options) is not None:
-            limit, once = options.timeout or limit, options.idempotency_key
-        if self.tracer is not None and (span := self.tracer.call(message, route.key, route.link)):
-            trace = span.field
+        options = ref._options
+        if options is not None:
+            timeout = options.timeout or timeout
+            idempotency_key = options.idempotency_key
+        if self.tracer is not None:
+            span = self.tracer.call(message, route.key, route.link)
+            if span:
+                trace = span.field
+
         try:
+            # What the call inherits from the turn that makes it. Its chain lists the turns that wait for it, by which
+            # the receiver detects a cycle.
             if turn is not None:
                 cell: Cell = turn.cell
-                if cell.life.reason is not None or type(turn) is not Turn:  # saves a call in the usual case
+                # Usually it is a plain turn of an actor that is not stopping, which needs neither of these.
+                if cell.life.reason is not None or type(turn) is not Turn:
                     check_not_fenced(cell)
-                    chain = turn.envelope.chain if type(turn) is AskingStep else ()
+                    if type(turn) is AskingStep:
+                        chain = turn.envelope.chain
                 trace = trace or self.trace_of(turn)
                 if options is not None and options.timeout:
                     report_limited_call(route.name, message.name, options.timeout)
-                if (options is None or not options.detached) and cell.is_running(turn.number):  # tasks may outlive it
+                # A task that a handler has started may outlive the turn, and then inherits nothing more.
+                if (options is None or not options.detached) and cell.is_running(turn.number):
                     chain = (*turn.envelope.chain, (cell.kind.name, cell.key, cell.epoch, turn.number))
-                    if stream is None and (left := turn.envelope.deadline - now) < limit:
-                        limit = left
-                        if limit <= 0:
-                            raise no_time(route, message, self.node_id)
+                    seconds_left = turn.envelope.deadline - now
+                    if seconds_left < timeout and stream is None:  # a stream's timeout is for each item
+                        timeout = seconds_left
+                        if timeout <= 0:
+                            raise turn_out_of_time(route, message, self.node_id)
             if self.holding:
-                self._check_holding(route, message)
+                self._check_no_open_stream(route, message)
             if self.carry is not None:
-                trace = self.carry.added_to(trace)
+                trace = self.carry.added_to(trace)  # carried variables are sent in the trace's field
+
+            # Send it.
             number = self.number = self.number + 1
             if stream is not None:
-                stream.allow(limit, once)
-            if (link := route.link) is None:
-                envelope = Envelope(message, args, kwargs or None, self.sink, number, now + limit, chain, trace)
+                stream.set_options(timeout, idempotency_key)
+            link = route.link
+            if link is None:
+                envelope = Envelope(message, args, kwargs or None, self.sink, number, now + timeout, chain, trace)
                 if span is not None:
                     envelope.cause = span.cause
-                call = self._ask_local(route, envelope, once, stream, now)
+                call = self._ask_local(route, envelope, idempotency_key, stream, now)
             else:
-                frame, buffers = link.pack_call(route, message, number, limit, args, kwargs, chain, trace, once)
-                call = self.new_call(
-                    OutstandingCall if stream is None else StreamCall, route, message, number, now + limit, stream
+                frame, buffers = link.pack_call(
+                    route, message, number, timeout, args, kwargs, chain, trace, idempotency_key
                 )
-                self._ask_remote(call, link, frame, buffers, once, limit, turn is not None, now)
+                call_type = OutstandingCall if stream is None else StreamCall
+                call = self.new_call(call_type, route, message, number, now + timeout, stream)
+                self._ask_remote(call, link, frame, buffers, idempotency_key, timeout, turn is not None, now)
         except BaseException as error:
             if span is not None:
                 span.end(error)
             raise
+
         if span is not None:
             span.end_with_call(call, stream)
         if self.host.instrument is not None and stream is None:
@@ -189,39 +249,52 @@ class Router:
         return call
 
     def _ask_local(
-        self, route: Route, envelope: Envelope, once: str | None, stream: StreamReader | None, now: float
+        self, route: Route, envelope: Envelope, idempotency_key: str | None, stream: StreamReader | None, now: float
     ) -> OutstandingCall | tuple[Any]:
-        """Run a call inline if its actor is idle, and so in no call chain. Otherwise queue it."""
-        message, args, kwargs = envelope.message, envelope.args, envelope.kwargs
+        """Ask an actor on this node. If it is idle, run its handler *inline*: right here, without a task or a future.
+
+        Returns:
+            The reply in a tuple of one if the handler has finished inline, and otherwise the future of the reply.
+        """
+        message = envelope.message
+        args = envelope.args
+        kwargs = envelope.kwargs
         for arg in (*args, *kwargs.values()) if kwargs else args:
-            if type(arg) not in SCALARS:
+            if type(arg) not in SCALARS:  # it may be mutable, so the actor gets copies
                 envelope.args, envelope.kwargs = self.isolate_arguments(tuple(args), kwargs or {}, route, message)
                 break
         host = self.local
         cell = route.kind.cells.get(route.key) or host.activate(route.kind, route.key)
+
+        # Inline turns get a window of time in each loop iteration, so that a caller in a loop cannot starve others.
+        # `run_now` returns the reply, NOT_NOW if the actor is busy, or SUSPENDED if the handler continues in a task.
         value = NOT_NOW
-        has_time = now < host.inline_until or host.open_window(now)
-        # A durable turn also starts after the window: if queued, it would occupy a task until it is saved.
-        if message.may_begin and once is None and (has_time or self._saves_inline(envelope, now)):
+        in_window = now < host.inline_until or host.open_window(now)
+        if message.may_begin and idempotency_key is None and (in_window or self._may_save_inline(envelope, now)):
             value = cell.run_now(envelope, now)
         if value is not NOT_NOW and value is not SUSPENDED and boot_time() < self.gate.until:
             if type(value) not in SCALARS:
-                value = self._answer(route, message, value)
-            return (value,) if has_time else YieldingReply((value,))
-        number = envelope.number
-        call = self.new_call(
-            OutstandingCall if stream is None else StreamCall, route, message, number, envelope.deadline, stream
-        )
+                value = self._isolate_reply(route, message, value)
+            return (value,) if in_window else YieldingReply((value,))
+
+        # The reply comes later, through `self.sink`.
+        call_type = OutstandingCall if stream is None else StreamCall
+        call = self.new_call(call_type, route, message, envelope.number, envelope.deadline, stream)
         if value is NOT_NOW:
             envelope.item_limit = None if stream is None else stream.limit
-            host.admit(cell, envelope, once)
+            host.admit(cell, envelope, idempotency_key)
         elif value is not SUSPENDED:
-            self.sink.reply(number, value)  # it waits for the lease
+            self.sink.reply(envelope.number, value)  # the node has no lease now, and the sink holds it until it has
         return call
 
-    def _saves_inline(self, envelope: Envelope, now: float) -> bool:
-        may_begin = envelope.message.is_transaction and self.loop.is_running()
-        return may_begin and not self.local.turn_queue.must_queue(envelope, now)
+    def _may_save_inline(self, envelope: Envelope, now: float) -> bool:
+        """Return whether a durable turn may start inline although the window of time for inline turns has closed.
+
+        It usually may: if it were queued, it would occupy a task until its state is saved.
+        """
+        if not (envelope.message.is_transaction and self.loop.is_running()):
+            return False
+        return not self.local.turn_queue.must_queue(envelope, now)
 
     def _ask_remote(
         self,
@@ -229,29 +302,38 @@ class Router:
         link: PeerLink,
         frame: bytes,
         buffers: list[memoryview] | None,
-        once: str | None,
-        limit: float,
+        idempotency_key: str | None,
+        timeout: float,
         is_nested: bool,
         now: float,
     ) -> None:
-        """Send a packed call at once if it is small, its route has credit and its peer was heard. Or queue it."""
+        """Send a packed ask to a peer, or queue it. `is_nested` says whether a running turn has made it."""
         route = call.route
-        is_open = route.credit > 0 and now - link.read_at < self.routes.ping_after
-        if is_open and not (route.blockers or buffers or is_nested or once) and len(frame) < link.small_bytes:
+        # A peer that has been quiet for long is pinged first, which is the sender's job.
+        may_send = route.credit > 0 and now - link.read_at < self.routes.ping_after
+        if (
+            may_send
+            and not (route.blockers or buffers or is_nested or idempotency_key)
+            and len(frame) < link.small_bytes
+        ):
+            # The fast path: the frame alone says all that a resend would need, so no object is made for it.
             route.credit -= 1
             call.outbound = frame
             link.send(call.message, frame)
             return
-        call.outbound = outbound = OutboundMessage(call.message, call.number, frame, buffers, None)
-        outbound.is_nested, outbound.limit = is_nested, limit
-        if not (is_open and route.send_now(outbound)):
-            self.routes.send(route, outbound)
+        outbound = OutboundMessage(call.message, call.number, frame, buffers, None)
+        outbound.is_nested = is_nested
+        outbound.limit = timeout
+        call.outbound = outbound
+        if may_send and route.send_now(outbound):
+            return
+        self.sender.send(route, outbound)
 
     def new_call(
-        self, kind: type[C], route: Route, message: Message, number: int, deadline: float, stream: Any = None
-    ) -> C:
-        """Create and register a pending call. The deadline of a stream is its reader's business."""
-        call = self.calls[number] = kind(loop=self.loop)
+        self, call_type: type[CallT], route: Route, message: Message, number: int, deadline: float, stream: Any = None
+    ) -> CallT:
+        """Create the future of a call, and register it so that its reply or its deadline can end it."""
+        call = self.calls[number] = call_type(loop=self.loop)
         call.number = number
         call.deadline = deadline
         call.route = route
@@ -260,22 +342,22 @@ class Router:
         call.outbound = None
         if stream is not None:
             assert isinstance(call, StreamCall)
-            call.stream, call.deadline = weakref.ref(stream), math.inf
-        if not self.deadlines.are_watched:
-            self.deadlines.watch()
+            call.stream = weakref.ref(stream)  # so that a reader which is dropped closes its stream
+            call.deadline = math.inf  # the reader times out each item itself
+        if not self.deadlines.is_scheduled:
+            self.deadlines.schedule()
         return call
 
-    def _answer(self, route: Route, message: Message, value: Any) -> Any:
-        """Return an isolated copy of an inline reply."""
-        try:
-            return self.isolate(value)
-        except CodecError as error:
-            raise unencodable_reply(route.name, message.name, self.node_id, error) from error
+    # ---- tells -------------------------------------------------------------------------------------
 
     def tell(
         self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Awaitable[None] | None:
-        """Send a tell; see `Caller.tell`. The common case is written out, for speed."""
+        """Send a tell. This is the common case, written out for speed; all others go to `_tell`.
+
+        Returns:
+            None if the message is on its way. Otherwise an awaitable that ends when there is room for it.
+        """
         route: Route | None = ref._route
         if route is None or route.version != self.this_thread.version:
             route = self.route_for(ref, message)
@@ -283,44 +365,51 @@ class Router:
             return self._tell(ref, route, message, args, kwargs)
         if self.tracer is not None and self.tracer.context():
             return self._tell(ref, route, message, args, kwargs)
+
+        # To an actor on this node.
         link = route.link
         if link is None:
             if len(args) > 1 or (args and type(args[0]) not in SCALARS):
-                args = self._isolated(args, route, message)
+                args = self._isolate_positional(args, route, message)
             cell = route.kind.cells.get(route.key)
-            if cell is None and (cell := self._activated(route, message)) is None:
-                return None
+            if cell is None:
+                cell = self._activate_for_tell(route, message)
+                if cell is None:
+                    return None
             accepted = self.local.admit(cell, Envelope(message, args))
-            return (
-                None
-                if accepted is None
-                else self.deadlines.wait_until_accepted(accepted, route, message, self.ask_timeout)
-            )
+            if accepted is None:
+                return None
+            return self.deadlines.wait_until_accepted(accepted, route, message, self.ask_timeout)
+
+        # To a peer: pack the frame. Only plain values and lists are sure to contain no large buffer.
         pack = link.pack
         if len(args) == 1 and type(arg := args[0]) in PLAIN:  # the most common case: avoids a loop and a list resize
-            told = [TELL, message.number, route.key, self.routes.view_number, arg]
+            fields = [TELL, message.number, route.key, self.routes.view_number, arg]
         else:
             for arg in args:
                 if type(arg) not in PLAIN:
                     if type(arg) is not list:
                         return self._tell(ref, route, message, args, kwargs)
                     pack = link.pack_lists
-            told = [TELL, message.number, route.key, self.routes.view_number, *args]
+            fields = [TELL, message.number, route.key, self.routes.view_number, *args]
         try:
-            frame = pack(told)
+            frame = pack(fields)
         except CodecError:
             raise unencodable_arguments(self.host.codec, route, message, args, kwargs) from None
+
+        # Send it if the route has credit, and otherwise queue it.
         if route.credit > 0 and not route.blockers and len(frame) < link.small_bytes:
             route.credit -= 1
-            out = link._out
-            if link._gathers and len(out) < LAST_BEFORE_FLUSH and message.number in link._defined:
-                out.append(frame)  # `LinkWriter.send` for an open batch, written out
+            batch = link._batch
+            if link._batching and len(batch) < LAST_BEFORE_FLUSH and message.number in link._defined:
+                batch.append(frame)  # all that `link.send` would do while a batch is open and has room
             else:
                 link.send(message, frame)
+            # If the socket's buffer is full, the sender waits until it has drained.
             connection = link.connection
-            return link.drained() if connection is not None and connection.is_paused else None  # `PeerLink.is_full`
+            return link.drained() if connection is not None and connection.is_paused else None
         outbound = OutboundMessage(message, 0, frame, None, self.loop.create_future())
-        return self._sent(route, outbound, self.ask_timeout)
+        return self._queue_tell(route, outbound, self.ask_timeout)
 
     def _tell(
         self,
@@ -329,143 +418,177 @@ class Router:
         message: Message,
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
-        saved: Turn | None = None,
+        saved_turn: Turn | None = None,
     ) -> Awaitable[None] | None:
-        """Send a tell: the general path behind `tell`.
+        """Send any tell, with its span if it is traced. In a durable turn, defer it until the turn is saved.
 
-        `saved` is the committed turn that deferred the tell, if any. That turn's deadline no longer applies.
+        `saved_turn` is given when such a deferred tell is finally sent. The result is that of `tell`.
         """
         if ref._options is not None and ref._options.idempotency_key is not None:
             raise TypeError(
                 f"{message.name}: a told message takes no idempotency key, it has no reply to remember: ask, or submit"
             )
-        if saved is None and (transaction := open_transaction()) is not None:
+        transaction = open_transaction() if saved_turn is None else None
+        if transaction is not None:
+            # The handler may change its arguments afterwards, and should get any encoding error now.
             args, kwargs = self.isolate_arguments(args, kwargs, route, message)
             if self.carry is not None:
-                self.carry.added_to(None)  # raises now, if the values cannot travel
-            self._defer(transaction, partial(self._tell_kept, transaction.turn, ref, message, args, kwargs))
+                self.carry.added_to(None)  # raises if the carried variables cannot be encoded
+            self._defer(transaction, partial(self._send_deferred_tell, transaction.turn, ref, message, args, kwargs))
             return None
-        if self.tracer is None or not (span := self.tracer.call(message, route.key, route.link, True)):
-            return self._send_tell(ref, route, Envelope(message, args, kwargs or None), saved)
+
+        span = None if self.tracer is None else self.tracer.call(message, route.key, route.link, True)
+        if not span:
+            return self._send_tell(ref, route, Envelope(message, args, kwargs or None), saved_turn)
         try:
             envelope = Envelope(message, args, kwargs or None, trace=span.field, cause=span.cause)
-            return span.end_when_taken(self._send_tell(ref, route, envelope, saved))
+            return span.end_when_taken(self._send_tell(ref, route, envelope, saved_turn))
         except BaseException as error:
             span.end(error)
             raise
 
-    def _send_tell(self, ref: ActorRef, route: Route, envelope: Envelope, saved: Turn | None) -> Awaitable[None] | None:
-        """Give a tell its time limit and its trace, and queue it here or send it to a peer."""
-        message, args, kwargs, options = envelope.message, envelope.args, envelope.kwargs, ref._options
-        turn = saved if saved is not None else running_turn()
+    def _send_tell(
+        self, ref: ActorRef, route: Route, envelope: Envelope, saved_turn: Turn | None
+    ) -> Awaitable[None] | None:
+        """Give a tell its timeout and its trace, and put it into a local mailbox or send it to a peer."""
+        message = envelope.message
+        args = envelope.args
+        kwargs = envelope.kwargs
+        options = ref._options
+        turn = saved_turn if saved_turn is not None else running_turn()
         now = monotonic()
-        own = options.timeout if options is not None else None
-        limit = own or self.ask_timeout
+
+        # `timeout` limits the sender's wait for room. Only one that was set on the ref also makes the message expire.
+        own_timeout = options.timeout if options is not None else None
+        timeout = own_timeout or self.ask_timeout
         if turn is not None:
             check_not_fenced(turn.cell)
-            if own:
-                report_limited_call(route.name, message.name, own)
+            if own_timeout:
+                report_limited_call(route.name, message.name, own_timeout)
             envelope.trace = envelope.trace or self.trace_of(turn)
-            if saved is None and not (options and options.detached) and turn.cell.is_running(turn.number):
-                limit = max(min(limit, turn.envelope.deadline - now), 0.0)
+            # A turn waits no longer than its own deadline. That no longer applies once it is saved or has ended.
+            if saved_turn is None and not (options and options.detached) and turn.cell.is_running(turn.number):
+                timeout = max(min(timeout, turn.envelope.deadline - now), 0.0)
         if self.carry is not None:
             envelope.trace = self.carry.added_to(envelope.trace)
+
+        # To an actor on this node.
         link = route.link
         if link is None:
             if kwargs or not SCALARS.issuperset(map(type, args)):
                 envelope.args, envelope.kwargs = self.isolate_arguments(tuple(args), kwargs or {}, route, message)
-            if own is not None:
-                envelope.deadline = now + own
+            if own_timeout is not None:
+                envelope.deadline = now + own_timeout
             cell = route.kind.cells.get(route.key)
-            if cell is None and (cell := self._activated(route, message)) is None:
-                return None
+            if cell is None:
+                cell = self._activate_for_tell(route, message)
+                if cell is None:
+                    return None
             accepted = self.local.admit(cell, envelope)
-            return None if accepted is None else self.deadlines.wait_until_accepted(accepted, route, message, limit)
-        frame, buffers = link.pack_call(route, message, 0, own, args, kwargs, (), envelope.trace, None)
+            if accepted is None:
+                return None
+            return self.deadlines.wait_until_accepted(accepted, route, message, timeout)
+
+        # To a peer. A tell has the call number 0.
+        frame, buffers = link.pack_call(route, message, 0, own_timeout, args, kwargs, (), envelope.trace, None)
         outbound = OutboundMessage(message, 0, frame, buffers, None)
         if route.tell_load is None and route.send_now(outbound):
             return None
         outbound.taken = self.loop.create_future()
         outbound.is_nested = turn is not None
-        return self._sent(route, outbound, limit)
+        return self._queue_tell(route, outbound, timeout)
 
-    def _defer(self, transaction: TransactionPort, send: Callable[[], None]) -> None:
-        """Send a tell once its turn has been saved, with the carried variables and the span that are current now."""
-        transaction.defer(send if self.carry is None and self.tracer is None else partial(copy_context().run, send))
-
-    def _tell_kept(
-        self, turn: Turn, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> None:
-        """Send a tell that was deferred until its turn committed. A refusal becomes a dead letter."""
-
-        def refused(error: BaseException) -> None:
-            self.host.dead.record(message, ref._key, error)
-
-        async def taken(waiting: Awaitable[None]) -> None:
-            try:
-                await waiting
-            except RingcastError as error:
-                refused(error)
-
-        try:
-            waiting = self._tell(ref, self.route_for(ref, message), message, args, kwargs, turn)
-        except RingcastError as error:
-            refused(error)
-            return
-        if waiting is not None:
-            self.host.background(taken(waiting))
-
-    def _sent(self, route: Route, outbound: OutboundMessage, limit: float) -> Awaitable[None] | None:
-        """Send or queue a packed tell. Return an awaitable if the sender has to wait for credit."""
+    def _queue_tell(self, route: Route, outbound: OutboundMessage, timeout: float) -> Awaitable[None] | None:
+        """Give a packed tell to its route. Return an awaitable if it has to wait there, for up to `timeout` seconds."""
         taken = outbound.taken
         assert taken is not None
         if route.tell_load is not None:
-            self.routes.admit_teller(route, outbound, limit)
-        self.routes.send(route, outbound)
+            self.sender.overload.admit_tell(route, outbound, timeout)
+        self.sender.send(route, outbound)
         if not taken.done():
-            return self.deadlines.wait_until_accepted(taken, route, outbound.message, limit)
+            return self.deadlines.wait_until_accepted(taken, route, outbound.message, timeout)
         taken.result()  # raises if the tell was refused
         return None
 
+    def _defer(self, transaction: TransactionPort, send: Callable[[], None]) -> None:
+        """Have `send` called once a durable turn is saved, with the carried variables and the span of this moment."""
+        if self.carry is None and self.tracer is None:
+            transaction.defer(send)
+        else:
+            transaction.defer(partial(copy_context().run, send))
+
+    def _send_deferred_tell(
+        self, turn: Turn, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> None:
+        """Send a tell whose turn has been saved. Its handler has returned, so a refusal becomes a dead letter."""
+
+        async def wait_for_room(accepted: Awaitable[None]) -> None:
+            try:
+                await accepted
+            except RingcastError as error:
+                self.host.dead.record(message, ref._key, error)
+
+        try:
+            accepted = self._tell(ref, self.route_for(ref, message), message, args, kwargs, turn)
+        except RingcastError as error:
+            self.host.dead.record(message, ref._key, error)
+            return
+        if accepted is not None:
+            self.host.background(wait_for_room(accepted))
+
+    def _activate_for_tell(self, route: Route, message: Message) -> Cell | None:
+        """Activate the target of a tell. If it is a spawned actor that has stopped, record a dead letter instead."""
+        try:
+            return self.local.activate(route.kind, route.key)
+        except ActorStopped as error:
+            self.host.dead.record(message, route.key, error)
+            return None
+
+    # ---- streams -----------------------------------------------------------------------------------
+
     def stream(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> StreamReader:
-        """Return the iterator of a streamed reply; see `Caller.stream`."""
+        """Return the iterator of a streamed reply. It sends its request when the first item is awaited."""
         return StreamReader(self, ref, message, args, kwargs)
 
     def open_stream(
         self, stream: StreamReader, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> int:
-        """Send a stream request and return its call number."""
+        """Send a stream's request and return its call number."""
         self.route_for(ref, message)  # also refuses a reader on another event loop
         call = self.ask(ref, message, args, kwargs, stream)
         assert isinstance(call, OutstandingCall), "a stream never runs inline"
         if not message.is_side:
-            holder = self._holder(), stream.held
-            stream.holder = holder
-            self.holding.setdefault(holder, weakref.WeakSet()).add(stream)
+            # The handler occupies its actor until the stream ends; see `_check_no_open_stream`.
+            stream.holder = (self._current_reader(), stream.actor)
+            self.holding.setdefault(stream.holder, weakref.WeakSet()).add(stream)
         return call.number
 
     def stream_closed(self, stream: StreamReader) -> None:
-        """Remove a closed stream from its holder's open streams."""
-        holder, stream.holder = stream.holder, None
-        held = self.holding.get(holder)
-        if held is not None:
-            held.discard(stream)
-            self._release(holder)
+        """Record that a stream no longer occupies its actor."""
+        holder = stream.holder
+        stream.holder = None
+        open_streams = self.holding.get(holder)
+        if open_streams is not None:
+            open_streams.discard(stream)
+            self._forget_holder_if_empty(holder)
 
-    def _release(self, holder: object) -> None:
-        """Forget an entry of `holding` that has no open streams left."""
-        if not self.holding.get(holder, True):
+    def _forget_holder_if_empty(self, holder: object) -> None:
+        """Remove an entry of `holding` that has no open streams left, so that `ask` need not check it."""
+        if holder in self.holding and not self.holding[holder]:
             del self.holding[holder]
 
-    def _holder(self) -> object:
+    def _current_reader(self) -> object:
+        """Return what identifies the running code as the reader of a stream: its turn, or else its task."""
         turn = running_turn()
         return asyncio.current_task() if turn is None else (turn.cell, turn.number)
 
-    def _check_holding(self, route: Route, message: Message) -> None:
+    def _check_no_open_stream(self, route: Route, message: Message) -> None:
+        """Raise `CallCycle` if the caller is reading a stream of this actor: the call would wait for that to end."""
         if new_chain.get():
-            return
+            return  # the caller has declared that its calls begin a call chain of their own
+        actor = (route.kind.name, route.key)
         # The sets are weak, so a stream whose `async for` loop was just left is already gone.
-        if self.holding.get((self._holder(), (route.kind.name, route.key))):
+        if self.holding.get((self._current_reader(), actor)):
             raise CallCycle(
                 f"{route.name}.{message.name} was called while a stream of {route.name} is open here, which holds "
                 f"its turn: close the stream first, or mark the streaming handler @handler(read_only=True)",
@@ -476,71 +599,71 @@ class Router:
             )
 
     def pull(self, number: int, count: int) -> None:
-        """Allow a stream's producer to send `count` more items."""
+        """Allow the producer of the stream with this call number to send `count` more items."""
         call = self.calls.get(number)
         if call is None:
             return
+        # Items can arrive before the news that the call was forwarded, so prefer the link of the latest item.
         source: PeerLink | None = getattr(call, "source", call.link)
         if source is None:
             self.local.pull(self.sink, number, count)
         else:
             source.send_frame([wire.PULL, number, count])
 
-    def silent_stream(self, ref: ActorRef, message: Message, limit: float) -> CallTimeout:
-        """Return the error for a stream that yielded nothing within its timeout."""
-        name = display(ref._type_name, ref._key)
-        return CallTimeout(
-            f"{name}.{message.name} yielded nothing for {limit:.1f} s; give it more with using(ref, timeout=…), or "
-            f"let it be quiet for any time with @handler(timeout=math.inf)",
-            certainty=MAYBE_EXECUTED,
-            actor=name,
-            method=message.name,
-        )
+    # ---- cancelling --------------------------------------------------------------------------------
 
     def abandon(self, number: int) -> None:
-        """Cancel a call whose caller has stopped waiting."""
+        """Forget a call whose caller has stopped waiting, and cancel it at its actor if it was sent."""
         call = self.calls.pop(number, None)
         if call is None:
             return
         if not call.done():
             call.cancel()
         if not call.is_waiting:
-            self._cancel(call, number, expired=False)
+            self._cancel_at_owner(call, number, expired=False)
 
     def revoke(self, number: int) -> None:
-        """Like `abandon`, but a queued request for a workflow leaves its mailbox too, as at the end of its time."""
+        """Cancel a call that is no longer authorized.
+
+        Unlike `abandon`, this also removes a queued request for a workflow from its mailbox, as its timeout would.
+        """
         call = self.calls.pop(number, None)
         if call is None:
             return
         if not call.done():
             call.cancel()
         if not call.is_waiting:
-            self._cancel(call, number, expired=True)
-            self._cancel(call, number, expired=False)  # the first only asks about a call that has begun
+            self._cancel_at_owner(call, number, expired=True)
+            self._cancel_at_owner(call, number, expired=False)  # the first only asks about a call that has begun
 
     def abandon_later(self, number: int, holder: object) -> None:
         """Schedule a stream to be closed. Safe to call from a finalizer on any thread."""
         if not self.loop.is_closed():
-            self.loop.call_soon_threadsafe(self._release, holder)
+            self.loop.call_soon_threadsafe(self._forget_holder_if_empty, holder)
             self.loop.call_soon_threadsafe(self.abandon, number)
 
-    def _cancel(self, call: OutstandingCall, number: int, *, expired: bool) -> bool:
-        """Cancel a call at its owner, which reports where an `expired` one was.
+    def _cancel_at_owner(self, call: OutstandingCall, number: int, *, expired: bool) -> bool:
+        """Cancel a call at its actor's node. For an `expired` one, that node reports where the call was.
 
-        Return False if a local call is not found.
+        Returns:
+            False if the actor is local and does not have the call.
         """
         route = call.route
         if call.link is None:
             return self.local.cancel(route.kind, route.key, self.sink, number, expired)
-        for _ in range(call.repeats + 1 if call.link.is_up else 0):  # each attempt may be waiting in the mailbox
-            call.link.send_cancel(call.message, number, route.key, expired)
+        if call.link.is_up:
+            for _ in range(call.repeats + 1):  # each attempt of a resent call may be waiting in the mailbox
+                call.link.send_cancel(call.message, number, route.key, expired)
         return True
 
     def _ask_where(self, call: OutstandingCall) -> bool:
-        return self._cancel(call, call.number, expired=True)
+        """Have an expired call's owner report where it is. Return False if a local actor does not have it."""
+        return self._cancel_at_owner(call, call.number, expired=True)
+
+    # ---- routes ------------------------------------------------------------------------------------
 
     def route_for(self, ref: ActorRef, message: Message) -> Route:
-        """Return a ref's route, resolved to the actor's current owner.
+        """Return the route to the current node of a ref's actor, and cache it in the ref.
 
         Raises:
             NodeStopped: If this node is not running.
@@ -548,21 +671,24 @@ class Router:
             Unreachable: If no member hosts the actor; certainty NOT_SENT.
         """
         try:
-            route = self._resolve(ref, message)
+            route = self._find_route(ref, message)
         except Exception as error:
+            # The call ends here, so report it as `ask` would have.
             if ref._options is not None and ref._options.timeout:
                 report_limited_call(display(ref._type_name, ref._key), message.name, ref._options.timeout)
-            if self.tracer is not None and (span := self.tracer.call(message, ref._key, None)) is not None:
+            span = None if self.tracer is None else self.tracer.call(message, ref._key, None)
+            if span is not None:
                 span.end(error)
             raise
         ref._route = route
-        self.this_thread.version = self.routes.version
+        self.this_thread.version = self.routes.version  # this is the node's thread, so it may use cached routes
         return route
 
-    def _resolve(self, ref: ActorRef, message: Message) -> Route:
+    def _find_route(self, ref: ActorRef, message: Message) -> Route:
+        """Check that this node can send a message now, and return the route to the ref's actor."""
         if self.stopped is not None:
             raise NodeStopped(self.stopped, certainty=NOT_SENT, method=message.name, node=self.node_id)
-        if running_loop() is not self.loop:
+        if running_loop() is not self.loop:  # tested here too, to build the name only for an error
             self.require_loop(f"{display(ref._type_name, ref._key)}.{message.name}")
         try:
             return self.routes.route_to(ref._type_name, ref._key, ref._node)
@@ -572,7 +698,7 @@ class Router:
             raise
 
     def require_loop(self, what: str) -> None:
-        """Raise `RuntimeError` unless the caller runs on this router's event loop."""
+        """Raise `RuntimeError` unless the caller runs on this router's event loop. `what` names the call."""
         if running_loop() is not self.loop:
             raise RuntimeError(
                 f"{what} was called in another event loop than the one of node {self.node_id}. In a route, "
@@ -580,13 +706,7 @@ class Router:
                 f"ref.method(…), loop).result() with the asyncio.get_running_loop() of the code that starts the node"
             )
 
-    # ---- local delivery ----------------------------------------------------------------------
-
-    def _isolated(self, args: tuple[Any, ...], route: Route, message: Message) -> tuple[Any, ...]:
-        """Return positional arguments that are safe to share with another actor, copied unless all are scalars."""
-        if len(args) > 1 and SCALARS.issuperset(map(type, args)):
-            return args
-        return self.isolate_arguments(args, {}, route, message)[0]
+    # ---- making a local call behave like a remote one ----------------------------------------------
 
     def isolate(self, value: Any) -> Any:
         """Return a copy that shares no mutable state, as a remote call would, unless `copy_local` is off."""
@@ -595,44 +715,58 @@ class Router:
     def isolate_arguments(
         self, args: tuple[Any, ...], kwargs: dict[str, Any], route: Route, message: Message
     ) -> tuple[tuple[Any, ...], dict[str, Any]]:
-        """Return copies of a call's arguments.
+        """Return copies of a call's positional and keyword arguments.
 
         Raises:
             CodecError: If an argument cannot be encoded. A remote call would fail in the same way.
         """
         try:
-            return self.isolate(args), self.isolate(kwargs) if kwargs else kwargs
+            return self.isolate(args), (self.isolate(kwargs) if kwargs else kwargs)
         except CodecError:
             raise unencodable_arguments(self.host.codec, route, message, args, kwargs) from None
 
-    def _activated(self, route: Route, message: Message) -> Cell | None:
-        """Activate the target of a tell. If the actor has stopped, record a dead letter and return None."""
+    def _isolate_positional(self, args: tuple[Any, ...], route: Route, message: Message) -> tuple[Any, ...]:
+        """Return copies of positional arguments, unless all are immutable. `tell` has tested a single one already."""
+        if len(args) > 1 and SCALARS.issuperset(map(type, args)):
+            return args
+        return self.isolate_arguments(args, {}, route, message)[0]
+
+    def _isolate_reply(self, route: Route, message: Message, value: Any) -> Any:
+        """Return a copy of an inline reply, or raise the error that a remote caller would get."""
         try:
-            return self.local.activate(route.kind, route.key)
-        except ActorStopped as error:
-            self.host.dead.record(message, route.key, error)
-            return None
+            return self.isolate(value)
+        except CodecError as error:
+            raise unencodable_reply(route.name, message.name, self.node_id, error) from error
 
     def localize(self, error: BaseException) -> BaseException:
-        """Return a handler's error in the form in which a remote caller would receive it."""
-        if (error.__traceback__ is None or not self.copy_local) and not is_control_flow(error):
+        """Return a local handler's error in the form in which a remote caller would receive it.
+
+        An error that the runtime has made, and never raised, is passed as it is. So is any if `copy_local` is off,
+        except one such as `CancelledError`, which would act on the caller's own task.
+        """
+        needs_no_copy = error.__traceback__ is None or not self.copy_local
+        if needs_no_copy and not is_control_flow(error):
             if isinstance(error, Fatal):  # by this a workflow's step tells another actor's `Fatal` from its own
                 vars(error).setdefault("remote_traceback", "")
             return error
         codec = self.host.codec
         return error_from_wire(error_to_wire(error, self.node_id, codec), codec)
 
-    # ---- trace ids, watches, counters and shutdown ----------------------------------------------
+    # ---- trace ids, watches, counters and shutdown -------------------------------------------------
 
     def trace_of(self, turn: Turn) -> str:
-        """Return the trace id of a turn's call chain, for logs. Baggage and carried variables follow after a space."""
+        """Return the id by which logs name a turn's call chain. Baggage and carried variables follow after a space."""
         trace: str = turn.envelope.trace or ""
         if self.tracer is not None:  # a call that has a span sends that span's context instead
             trace = self.tracer.chain_name(trace)
-        return trace if trace[:1].strip() else f"{self.node_id[:6]}-{turn.cell.epoch:x}.{turn.number:x}{trace}"
+        has_id = trace[:1].strip()
+        if has_id:
+            return trace
+        # The chain begins with this turn, and is named after it.
+        return f"{self.node_id[:6]}-{turn.cell.epoch:x}.{turn.number:x}{trace}"
 
     async def watch(self, ref: ActorRef, notice: Callable[[str], None]) -> Callable[[], None]:
-        """See `Caller.watch`."""
+        """Have `notice` called with the reason when an actor ends. Return the function that ends the watch."""
         if self.stopped is None:
             self.require_loop("watching")
         return await self.local.lifecycle.watch(ref, notice)
@@ -642,18 +776,18 @@ class Router:
         return {
             "calls": self.number - self._first_number,
             "calls_pending": len(self.calls),
-            "calls_refused": self.routes.refused,
+            "calls_refused": self.sender.overload.refused,
             "routes": len(self.routes),
             "in_flight_bytes": self.in_flight.bytes,
             "peers_held": self.in_flight.held,
         }
 
     def stop(self, why: str) -> None:
-        """Refuse new calls and fail the pending ones."""
+        """Refuse new calls, and fail the outstanding ones with `NodeStopped`."""
         self.stopped = why
         self.deadlines.stop()
         self.in_flight.stop()
-        self.routes.stop(why)
+        self.routes.stop(why)  # fails the queued calls first, as NOT_SENT
         for call in self.calls.values():
             call.fail(NodeStopped(why, certainty=MAYBE_EXECUTED, actor=call.route.name, method=call.message.name))
         self.calls.clear()

@@ -1,4 +1,8 @@
-"""The reader's side of a streamed reply."""
+"""The caller's side of a streamed reply.
+
+The handler may be `WINDOW` items ahead of its reader. Each time that the reader has taken half a window, it *pulls*:
+it allows the handler as many further items.
+"""
 
 from __future__ import annotations
 
@@ -7,10 +11,10 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Any
 
-from ringcast.errors import MAYBE_EXECUTED, CallError
+from ringcast.errors import MAYBE_EXECUTED, CallError, CallTimeout
 
 from ...actors.messages import Message
-from ...actors.ref import ActorRef
+from ...actors.ref import ActorRef, display
 from ...actors.turn import holding_back
 from ..activation.turns.streams import WINDOW
 
@@ -23,6 +27,11 @@ class StreamReader(AsyncIterator[Any]):
 
     The request is sent on the first iteration. The stream closes on `aclose()`, on garbage collection, and when the
     reading task is cancelled.
+
+    Attributes:
+        limit: The seconds to wait for each item.
+        actor: The class name and the key of the actor.
+        holder: This stream's key in `Router.holding`, while it occupies its actor's turn.
     """
 
     on_end: Callable[[BaseException | None], None] | None = None
@@ -32,18 +41,24 @@ class StreamReader(AsyncIterator[Any]):
         self, router: Router, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> None:
         """Store the call without sending it."""
-        self._router = router
-        self._call = (ref, message, args, kwargs)
-        self._items: deque[Any] = deque()
-        self._taken = 0
-        self._wake: asyncio.Future[None] | None = None
-        self._number = 0
         self.limit = 0.0
-        self._error: BaseException | None = None
-        self._ended = False
-        self.held = (ref._type_name, ref._key)
+        self.actor = (ref._type_name, ref._key)
         self.holder: object = None
-        """The key in `Router.holding`, while this stream occupies its actor."""
+        self._router = router
+        self._ref = ref
+        self._message = message
+        self._args = args
+        self._kwargs = kwargs
+        self._number = 0
+        """The call's number, or 0 until the request is sent."""
+        self._items: deque[Any] = deque()
+        self._taken_since_pull = 0
+        self._wakeup: asyncio.Future[None] | None = None
+        """What the reader awaits while there is no item."""
+        self._error: BaseException | None = None
+        self._has_ended = False
+
+    # ---- for the application -----------------------------------------------------------------------
 
     def __aiter__(self) -> StreamReader:
         """Return itself."""
@@ -57,46 +72,65 @@ class StreamReader(AsyncIterator[Any]):
             CallTimeout: If the handler yields nothing within the call's timeout.
             CallError: If the stream was lost.
         """
-        if not self._number and not self._ended and (shared := holding_back()) is not None:
-            await shared.earlier_saved()
-        if not self._number and not self._ended:
-            self._number = self._router.open_stream(self, *self._call)
+        # Send the request on the first iteration.
+        if not self._number and not self._has_ended:
+            shared_commit = holding_back()
+            if shared_commit is not None:
+                # The reading turn has seen state that earlier turns have not saved yet, which must not leave the actor.
+                await shared_commit.earlier_saved()
+            if not self._number and not self._has_ended:  # either may have changed during that wait
+                self.open()
+
+        # Wait for an item. An error or the end counts only after the items that came before it.
         while not self._items:
-            if self._error is not None:
-                error, self._error = self._error, None
+            error = self._error
+            if error is not None:
+                self._error = None
                 self._finish()
                 raise error
-            if self._ended:
+            if self._has_ended:
                 raise StopAsyncIteration
-            self._router.require_loop(self._call[1].name)
-            self._wake = self._router.loop.create_future()
+            self._router.require_loop(self._message.name)
+            self._wakeup = self._router.loop.create_future()
             try:
                 async with asyncio.timeout(self.limit):
-                    await self._wake
+                    await self._wakeup
             except TimeoutError:
-                ref, message, *_ = self._call
-                self._report_end(error := self._router.silent_stream(ref, message, self.limit))
+                error = self._timeout_error()
+                self._report_end(error)
                 await self.aclose()
                 raise error from None
             except asyncio.CancelledError:
                 await self.aclose()
                 raise
             finally:
-                self._wake = None
-        self._taken += 1
-        if self._taken >= WINDOW // 2 and not self._ended:
-            self._router.require_loop(self._call[1].name)
-            self._router.pull(self._number, self._taken)
-            self._taken = 0
+                self._wakeup = None
+
+        self._taken_since_pull += 1
+        if self._taken_since_pull >= WINDOW // 2 and not self._has_ended:
+            self._router.require_loop(self._message.name)
+            self._router.pull(self._number, self._taken_since_pull)
+            self._taken_since_pull = 0
         return self._items.popleft()
+
+    def _timeout_error(self) -> CallTimeout:
+        actor = display(self._ref._type_name, self._ref._key)
+        return CallTimeout(
+            f"{actor}.{self._message.name} yielded nothing for {self.limit:.1f} s; give it more with "
+            f"using(ref, timeout=…), or let it be quiet for any time with @handler(timeout=math.inf)",
+            certainty=MAYBE_EXECUTED,
+            actor=actor,
+            method=self._message.name,
+        )
 
     async def aclose(self) -> None:
         """Close the stream and cancel its handler. Safe to call repeatedly."""
-        if not self._ended:
-            if self._number:
+        if not self._has_ended:
+            was_sent = self._number != 0
+            if was_sent:
                 self._router.require_loop("aclose")
             self._finish()
-            if self._number:
+            if was_sent:
                 self._router.abandon(self._number)
         self._items.clear()
 
@@ -109,24 +143,31 @@ class StreamReader(AsyncIterator[Any]):
     async def athrow(self, *error: Any) -> Any:
         """Close the stream and raise the error locally. The handler does not receive it."""
         await self.aclose()
+        # As for a generator, the arguments are an exception, or a class that an instance may follow.
         raise error[-1] if isinstance(error[-1], BaseException) else error[0]
 
     def __del__(self) -> None:
-        """Close the stream when the iterator is garbage-collected."""
-        if self._number and not self._ended:
-            self._ended = True
+        """Close the stream when the iterator is garbage-collected, which may happen on any thread."""
+        if self._number and not self._has_ended:
+            self._has_ended = True
             self._router.abandon_later(self._number, self.holder)
             if self.on_end is not None and not self._router.loop.is_closed():
                 self._router.loop.call_soon_threadsafe(self.on_end, None)
 
-    def allow(self, limit: float, once: str | None) -> None:
-        """Give each item `limit` seconds. `once` is the ref's idempotency key."""
-        if once is not None:
+    # ---- for the router and the links --------------------------------------------------------------
+
+    def open(self) -> None:
+        """Send the request, which also sets `limit`. The first iteration does so unless it was done before."""
+        self._number = self._router.open_stream(self, self._ref, self._message, self._args, self._kwargs)
+
+    def set_options(self, timeout: float, idempotency_key: str | None) -> None:
+        """Take the options of the call as it is sent. For a stream, the timeout applies to each item."""
+        if idempotency_key is not None:
             raise TypeError("a stream takes no idempotency key: there is no single reply to store")
-        self.limit = limit
+        self.limit = timeout
 
     def feed(self, item: Any) -> None:
-        """Buffer a received item. Fail the stream if the producer overruns its window."""
+        """Buffer a received item. Fail the stream if the producer ignores its window, so that memory stays bounded."""
         if len(self._items) >= 2 * WINDOW:
             self._items.clear()
             self.fail(CallError("the stream's owner sent more items than it was asked for", certainty=MAYBE_EXECUTED))
@@ -136,7 +177,7 @@ class StreamReader(AsyncIterator[Any]):
         self._wake_reader()
 
     def fail(self, error: BaseException) -> None:
-        """Raise `error` in the consumer after the buffered items."""
+        """Raise `error` in the reader after the buffered items."""
         self._error = error
         self._report_end(error)
         self._wake_reader()
@@ -147,15 +188,18 @@ class StreamReader(AsyncIterator[Any]):
         self._wake_reader()
 
     def _finish(self) -> None:
-        self._ended = True
+        """Record that no more items come, and that the actor's turn is free again."""
+        self._has_ended = True
         self._router.stream_closed(self)
         self._report_end(None)
 
     def _report_end(self, error: BaseException | None) -> None:
-        if (on_end := self.on_end) is not None:
+        """Call `on_end`, unless that was done before."""
+        on_end = self.on_end
+        if on_end is not None:
             self.on_end = None
             on_end(error)
 
     def _wake_reader(self) -> None:
-        if self._wake is not None and not self._wake.done():
-            self._wake.set_result(None)
+        if self._wakeup is not None and not self._wakeup.done():
+            self._wakeup.set_result(None)

@@ -53,8 +53,8 @@ def gate_before_batching(patch: Patch) -> None:
             self.fail(number, self.lease_watch.suppressed())
 
     def flush(self: PeerLink) -> None:
-        out, self._out = self._out, []
-        controls, self._controls = self._controls, 0
+        out, self._batch = self._batch, []
+        controls, self._control_frames = self._control_frames, 0
         if out and self.connection is not None:
             self.connection.write(out, len(out) > controls)
 

@@ -12,7 +12,7 @@ from ringcast import Actor, Node
 from ringcast.actors.actor import actor_type
 from ringcast.runtime.links.calls import OutboundMessage, OutstandingCall
 from ringcast.runtime.links.link import PeerLink
-from ringcast.runtime.routing import routes
+from ringcast.runtime.routing import recovery
 from ringcast.runtime.stores import MemoryStore
 from ringcast.runtime.stores.sql_views import JSON_ITEM
 from ringcast.runtime.transport import frames
@@ -37,7 +37,7 @@ def _first_argument(sent: OutboundMessage | bytes) -> Any:
 
 @contextlib.contextmanager
 def probes() -> Generator[None]:
-    queue_again, refuse, read_rows = vars(routes)["queue_again"], PeerLink.refuse, MemoryStore.read_rows
+    queue_again, refuse, read_rows = vars(recovery)["queue_again"], PeerLink.refuse, MemoryStore.read_rows
 
     def note_repetition(call: OutstandingCall, *, is_ahead: bool) -> None:
         if call.message.name in _REPEATED and (sent := call.outbound) is not None:
@@ -56,7 +56,7 @@ def probes() -> Generator[None]:
         return await read_rows(store, ids, *more, **options)
 
     with (
-        mock.patch.object(routes, "queue_again", note_repetition),
+        mock.patch.object(recovery, "queue_again", note_repetition),
         mock.patch.object(PeerLink, "refuse", note_refusal),
         mock.patch.object(MemoryStore, "read_rows", note_reads),
     ):

@@ -66,7 +66,7 @@ class ClientBackend:
     def stream(self, invocation: Invocation) -> StreamReader:
         """See `Backend.stream`."""
         reader: StreamReader = self._method(invocation)(*invocation.args, **invocation.kwargs)
-        reader._number = reader._router.open_stream(reader, *reader._call)  # which sets the limit
+        reader.open()  # which sets the limit
         if invocation.may_stay_quiet:
             reader.limit = TIMEOUT_MAX
         return reader

@@ -138,8 +138,8 @@ class NodeBackend:
             number, taken = (0, call.receipt) if is_told else (call.number, None)  # routes confirm unnumbered messages
             call.outbound = outbound = OutboundMessage(CLIENT_CALL, number, *parts.codec.pack_parts(head), taken)
             outbound.limit = limit
-            router.routes.send(route, outbound)
-        router.deadlines.watch()
+            router.sender.send(route, outbound)
+        router.deadlines.schedule()
         return call, limit
 
     def _count(self, calls: int, size: int, _: object = None) -> None:

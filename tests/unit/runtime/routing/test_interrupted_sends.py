@@ -159,7 +159,7 @@ async def test_a_fence_stops_a_turns_ask_that_waits_to_be_resent(pair: Pair) -> 
     call = submit((await pair.on(pair.caller, Clerk)).wait_for, await pair.on(pair.peer, Ledger))
     await gates.entered("gate")
     pair.disconnect()
-    pair.caller._router.routes.fenced()
+    pair.caller._router.recovery.fenced()
     gates.let_go("gate")
     assert "was held back" in str(await raised(call))
 
@@ -243,7 +243,7 @@ async def test_large_items_wait_for_the_connection_to_their_reader(pair: Pair) -
 async def test_a_stream_fails_if_its_items_have_waited_in_vain(pair: Pair) -> None:
     with pytest.MonkeyPatch.context() as patch:
         reading = await a_stream_without_a_connection(pair, patch)
-    pair.back._drop_kept()
+    pair.back._drop_unsent_replies()
     pair.back.connect_soon()
     await eventually(lambda: pair.back.is_up)
     gates.let_go("last")

@@ -16,7 +16,7 @@ from ringcast.actors.messages import Message
 from ringcast.runtime.activation.messages.envelope import Envelope
 from ringcast.runtime.activation.placement.hosted_classes import HostedClass
 from ringcast.runtime.links.calls import OutstandingCall
-from ringcast.runtime.routing import early_messages, routes
+from ringcast.runtime.routing import early_messages, recovery
 from ringcast.runtime.routing.forwarding import ForwardedMessage
 from ringcast.runtime.transport import frames as wire
 from tests.unit.runtime.places import eventually, gates, new_cluster
@@ -152,14 +152,14 @@ async def test_a_leaving_node_reports_a_failed_forward_to_the_caller() -> None:
 @pytest.mark.parametrize("method", ["hold", "holding"])
 async def test_a_call_forwarded_to_a_lost_node_ends(method: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The forwarding node had a stale view. A call that is safe to repeat is resent, and any other fails."""
-    monkeypatch.setattr(routes, "REROUTE_TIMEOUT", 0.01)
+    monkeypatch.setattr(recovery, "REROUTE_TIMEOUT", 0.01)
     async with two_hosts() as (one, two):
         _, ref = await owned_by(two, one)
         asked = submit(getattr(ref, method), "adrift")
         await gates.entered("adrift")
         ((number, call),) = [found for found in one._router.calls.items() if found[1].message.name == method]
         sent = call.outbound
-        one._router.routes.moved(number, "a node that was killed", one.view.number - 1)
+        one._router.recovery.moved(number, "a node that was killed", one.view.number - 1)
         if method == "hold":
             with pytest.raises(
                 Unreachable, match="the call was forwarded to that node, which is no longer a member"

@@ -1,0 +1,96 @@
+"""The errors for messages that were not sent, because their time ran out or would have. All are certainly NOT_SENT."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from ringcast.errors import NOT_SENT, CallError, CallTimeout, MailboxFull, Unreachable
+
+from ..flow.overload import PART
+from ..flow.refusals import mailbox_full
+
+if TYPE_CHECKING:
+    from ...actors.messages import Message
+    from ..links.link import PeerLink
+    from ..links.route import Route
+
+NO_NODE = "nowhere"
+"""The peer name of the placeholder link for actors whose node is unknown."""
+
+GATEWAY = "gateway"
+"""The peer name of a client's only link, whichever node it is connected to."""
+
+
+def expired_in_queue(route: Route, message: Message, node_id: str) -> CallError:
+    """Return the error for a message that waited for its whole timeout, in its route or for room in a local mailbox.
+
+    That is `Unreachable` if the actor's node is not connected or does not answer, and otherwise `MailboxFull`.
+    """
+    link = route.link
+    if link is None or (link.is_up and not route.is_waiting_for_ping):
+        owner = node_id if link is None else link.peer
+        return mailbox_full(route.name, message.name, owner, "waiting for room in the mailbox")
+    node = None if link.peer in (NO_NODE, GATEWAY) else link.peer
+    return Unreachable(
+        f"{route.name}.{message.name} was not sent: {_why_unreachable(link, node)}; the message waited for its whole "
+        f"time limit: `ringcast doctor` says more",
+        certainty=NOT_SENT,
+        actor=route.name,
+        method=message.name,
+        node=node,
+    )
+
+
+def _why_unreachable(link: PeerLink, node: str | None) -> str:
+    """Say why a link takes no messages. `node` is its peer, unless it is a placeholder or a client's link."""
+    if link.is_up:
+        return f"node {node}, which owns the actor, does not answer"
+    if link.peer == NO_NODE:
+        return link.down_reason
+    if link.peer == GATEWAY:
+        return f"no node of this client is connected ({link.down_reason})"
+    return f"node {node}, which owns the actor, is not connected ({link.down_reason})"
+
+
+def actor_overloaded(
+    route: Route, message: Message, ahead: int, expected_wait: float, seconds_left: float, node_id: str
+) -> MailboxFull:
+    """Return the error for an ask that node `node_id` refuses, because the calls `ahead` of it would take too long."""
+    return MailboxFull(
+        f"{route.name} is overloaded: {message.name} was not sent, because calls like it have just been late or "
+        f"refused, and the {ahead} that this node has pending take about {expected_wait:.3g} s, over {PART:.0%} of the "
+        f"{max(seconds_left, 0.0):.3g} s that it has left; send less, give it more time, or split the actor",
+        certainty=NOT_SENT,
+        actor=route.name,
+        method=message.name,
+        node=None if route.link is None else route.link.peer,
+        place=f"refused at node {node_id}",
+    )
+
+
+def no_room_in_time(
+    route: Route, message: Message, ahead: int, expected_wait: float, timeout: float, node_id: str
+) -> MailboxFull:
+    """Return the error for a tell that node `node_id` refuses, because too many already wait for mailbox space."""
+    return MailboxFull(
+        f"{route.name} has a full mailbox: {message.name} was not sent because {ahead} messages of this node wait for "
+        f"room there, which takes about {expected_wait:.3g} s, over {PART:.0%} of its limit of {timeout:.3g} s; send "
+        f"less, give it more time, or split the actor",
+        certainty=NOT_SENT,
+        actor=route.name,
+        method=message.name,
+        node=None if route.link is None else route.link.peer,
+        place=f"refused at node {node_id}",
+    )
+
+
+def turn_out_of_time(route: Route, message: Message, node_id: str) -> CallTimeout:
+    """Return the error for a call that a handler makes after its own deadline."""
+    return CallTimeout(
+        f"{route.name}.{message.name} was not sent: the time limit of the running turn is over; use "
+        f"using(ref, detached=True) for a call that outlives its caller's limit",
+        certainty=NOT_SENT,
+        actor=route.name,
+        method=message.name,
+        node=node_id,
+    )
