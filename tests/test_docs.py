@@ -172,6 +172,8 @@ def test_programs_in_the_docs_print_the_output_shown(page: str, tmp_path: Path) 
     assert programs
     imported = {f"{name}.py" for text in programs.values() for name in re.findall(r"^from (\w+) import", text, re.M)}
     imported.add("conftest.py")
+    if page.endswith("production.md"):
+        imported.add("web.py")  # integration/test_production.py serves it
     assert [name for name in programs if not any(name in c for c in commands) and name not in imported] == []
 
 
@@ -226,7 +228,7 @@ def test_the_reference_has_every_public_name_and_metric_and_finds_log_events() -
 
 GLOSSARY_WORDS = """
 activation, ask, backoff, call chain, certainty, credit, dead letter, drain, envelope, epoch, hook, incarnation,
-indirect probe, keyed actor, lease, lineage, link, mailbox, member, node, one_for_all, one_for_one, owner, partition,
+indirect probe, keyed actor, lease, generation, link, mailbox, member, node, one_for_all, one_for_one, owner, partition,
 passivate, piggyback, placement, probe, refute, rest_for_one, restart, restart intensity, ring, route, runner,
 spawn, supervisor, suspect, tell, turn, view, virtual node, voter, watch
 """

@@ -37,7 +37,7 @@ def test_compose_file_matches_its_schema() -> None:
 
 
 def test_hadolint_finds_nothing() -> None:
-    assert output_of("hadolint", "Containerfile") == ""
+    assert output_of("hadolint", "Containerfile", "service.Containerfile") == ""
 
 
 def test_prometheus_accepts_its_configuration() -> None:
