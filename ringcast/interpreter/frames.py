@@ -41,6 +41,17 @@ def place_of(frame: FrameType) -> str:
     return f"{'/'.join(path[-depth:])}:{frame.f_lineno}"
 
 
+def module_of_caller(*, skip: str) -> str:
+    """Return the name of the module whose code has called the function that calls this one.
+
+    Frames of modules whose names begin with `skip` are passed over, in favour of their own callers.
+    """
+    frame = sys._getframe(2)
+    while frame.f_back is not None and str(frame.f_globals.get("__name__")).startswith(skip):
+        frame = frame.f_back
+    return str(frame.f_globals.get("__name__"))
+
+
 def format_frames(frames: Sequence[FrameType]) -> str:
     """Return frames, which are given innermost first, in the text and the order of a traceback."""
     summary = traceback.StackSummary.extract((frame, frame.f_lineno) for frame in reversed(frames))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import gc
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 # These two are called for each record of a saved state, so they are aliases rather than functions.
@@ -14,6 +14,16 @@ referents: Final = gc.get_referents
 
 reference_count: Final = sys.getrefcount
 """Returns the number of references to an object. What the call itself adds depends on the version of Python."""
+
+
+def is_held_only_by(values: Sequence[object], index: int) -> bool:
+    """Return whether nothing but a list refers to its element at `index`. The caller must have no variable for it."""
+    # What counting itself adds depends on the version of Python, so the count is compared with a new object's.
+    return _count_at(values, index) <= _count_at([object()], 0)
+
+
+def _count_at(values: Sequence[object], index: int) -> int:
+    return sys.getrefcount(values[index])
 
 
 def never_free(value: object) -> None:

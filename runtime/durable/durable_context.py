@@ -72,7 +72,7 @@ class DurableContext(ActivationContext):
         """Delete the state with the turn's save."""
         cell = self._durable
         transaction = cell.require_transaction("context.delete_state()")
-        transaction.deleted = cell.state.reset()
+        transaction.deleted_state = cell.state.reset()
         for name in list(cell.reminders.known):
             cell.reminders.forget(name)
         if cell.items is not None:

@@ -349,13 +349,13 @@ async def items_are_not_deleted(real: Method, store: MemoryStore, write: Write) 
     return await real(store, write._replace(items=tuple(item for item in write.items if item[1] is not None)))
 
 
-@bug("shared-commit", "shares_commit", around(SharedCommit, "rolls_back"))
+@bug("shared-commit", "shares_commit", around(SharedCommit, "roll_back_to_savepoint"))
 def failed_turn_undoes_the_earlier_ones(real: Method, *args: Any) -> bool:
     real(*args)
     return False
 
 
-@bug("shared-commit", "shares_commit store", around(SharedCommit, "_fail"))
+@bug("shared-commit", "shares_commit store", around(SharedCommit, "_fail_held"))
 def turns_are_answered_although_their_write_has_failed(real: Method, *args: Any) -> None:
     pass
 

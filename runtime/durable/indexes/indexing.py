@@ -46,7 +46,7 @@ class Indexing(DurableFeature):
         if entries.has_view:
             await self.views_were_tried()
         own = cell.join(OwnEntries(cell, entries))
-        cell.row.operation = own.first_operation()
+        cell.row.last_op_id = own.first_operation()
         return await own.load(cell.row.name, claimed)
 
     def ended(self, cell: TransactionalCell) -> None:

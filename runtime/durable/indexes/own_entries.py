@@ -19,7 +19,7 @@ from ...stores import Claimed, Write
 from ...stores.sql_views import JSON_ITEM
 from ..rows.row_format import split_head
 from ..rows.row_names import actor_of_row
-from ..turn.encoding_cache import LEAST_BYTES, EncodingCache
+from ..turn.encoding_cache import CACHE_FROM_BYTES, EncodingCache
 from ..turn.participant import TurnParticipant, WriteStage
 from . import stamps
 from .entries import Entries, Keys, listed_in, with_entries
@@ -122,9 +122,9 @@ class OwnEntries(TurnParticipant):
         kept = None
         # A copy of a part would push the other records, which the view needs, out of the cache.
         displaces_records = self._entries.has_view and not is_for_view
-        if len(packed) >= LEAST_BYTES and not displaces_records and not cell.life.is_ending:
+        if len(packed) >= CACHE_FROM_BYTES and not displaces_records and not cell.life.is_ending:
             self._decoded = self._decoded or EncodingCache(cell.host.loop)
-            kept = self._decoded.records()
+            kept = self._decoded.use()
         with self._entries.states.reusing(kept) as states:
             if is_for_view:
                 return states.load(cell.key, states.form.schema, packed)

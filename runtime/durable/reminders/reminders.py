@@ -200,7 +200,7 @@ class Reminders(TurnParticipant):
         try:
             self.known.roll_back(unpack, is_savepoint=is_savepoint)
         except (StoreError, CodecError, TypeError) as error:
-            self._cell.state.cannot_be_undone(error)
+            self._cell.state.on_rollback_failed(error)
         if self.pages is not None and self.pages.is_empty:
             self.pages = None
         self.arm()

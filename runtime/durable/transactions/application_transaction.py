@@ -293,7 +293,7 @@ class ApplicationTransaction(WriteCarrier):
                 f"has ended it ({_describe(cause)}). Make asks and slow calls before context.transaction()"
             )
         else:
-            advice = self._turn.advice.capitalize()
+            advice = self._turn.retry_advice.capitalize()
             explained = mark_interruption(self._undone(f"its transaction was cut short ({_describe(cause)}). {advice}"))
         explained.__cause__ = error
         return explained
@@ -322,12 +322,12 @@ class ApplicationTransaction(WriteCarrier):
         turn = self._turn
         certainty = MAYBE_EXECUTED if turn.is_partly_saved else NOT_SENT
         return self._cell.failure(
-            f"{self._cell.name}.{turn.method} is {turn.undone}, because {why}", certainty=certainty
+            f"{self._cell.name}.{turn.method} is {turn.undone_phrase}, because {why}", certainty=certainty
         )
 
     def _misconfigured(self, why: str) -> ConfigError:
         return ConfigError(
-            f"{self._cell.name}.{self._turn.method} is {self._turn.undone}, because the connection of "
+            f"{self._cell.name}.{self._turn.method} is {self._turn.undone_phrase}, because the connection of "
             f"context.transaction() cannot write the actor's state: {why}. It must lead to the database of "
             f"{self._store.name}, as a role with SELECT, INSERT, UPDATE and DELETE on ringcast's tables"
         )

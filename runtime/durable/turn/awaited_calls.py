@@ -1,62 +1,74 @@
-"""Finds the calls of `awaited` methods that a turn has made and never awaited, so that it is not saved without them."""
+"""`AwaitedCalls`: finds a forgotten ``await``, so that a turn is not saved without a change that it meant to make.
+
+Methods such as the ``append`` of a stored list are coroutines, and do nothing unless they are awaited. Each call of one
+is registered here. A call has *started* once its coroutine has taken its first step.
+"""
 
 from __future__ import annotations
 
 import inspect
-import sys
-from collections.abc import Coroutine, Sequence
+from collections.abc import Coroutine
 from typing import Any
 
-LOOKED_AT = 16
-"""The latest calls among which a dropped one is looked for. `lack_await` finds the others in the end."""
+from ringcast.interpreter.memory import is_held_only_by
+
+RECENT_CALLS = 16
+"""The latest calls that `has_dropped_call` checks. `has_unawaited_call` finds the others at the end of the turn."""
 
 
 class AwaitedCalls:
-    """The calls of one turn that may not have begun."""
+    """The calls of one turn that may not have started."""
 
-    __slots__ = ("_calls", "_forgotten")
+    __slots__ = ("_calls", "_unawaited_name")
 
     def __init__(self) -> None:
-        """Start with no call."""
         self._calls: list[Coroutine[Any, Any, Any]] = []
-        self._forgotten: str | None = None
+        self._unawaited_name: str | None = None
+        """The name of the call that `close_unawaited` has reported."""
 
     def add(self, call: Coroutine[Any, Any, Any]) -> None:
-        """Note a call that the handler must await."""
-        self._trimmed().append(call)
+        """Register a call that the handler must await."""
+        self._forget_started()
+        self._calls.append(call)
 
-    def _trimmed(self) -> list[Coroutine[Any, Any, Any]]:
-        """Forget the latest calls that have begun, and return the rest."""
-        while self._calls and _has_begun(self._calls[-1]):
+    def _forget_started(self) -> None:
+        """Drop the latest calls that have started, so that a loop which awaits each call does not grow the list."""
+        while self._calls and _has_started(self._calls[-1]):
             del self._calls[-1]
-        return self._calls
 
     @property
-    def lack_await(self) -> bool:
-        """Whether a call has not begun."""
-        return self._forgotten is not None or not all(map(_has_begun, self._calls))
+    def has_unawaited_call(self) -> bool:
+        """Whether any call has not started. That is a mistake once the handler has returned."""
+        return self._unawaited_name is not None or not all(map(_has_started, self._calls))
 
     @property
     def has_dropped_call(self) -> bool:
-        """Whether a call can never begin, because no variable or task has it."""
-        if self._forgotten is not None or not (calls := self._trimmed()):
-            return self._forgotten is not None
-        unused = _references([object()], 0)
-        latest = range(max(len(calls) - LOOKED_AT, 0), len(calls))
-        return any(_references(calls, index) <= unused and not _has_begun(calls[index]) for index in latest)
+        """Whether a recent call can never start, because no variable or task refers to it.
 
-    def refuse(self) -> str:
-        """Close the calls that have not begun, and return the first one's name. It stays, as a handler may go on."""
-        forgotten = [call for call in self._calls if not _has_begun(call)]
-        for call in forgotten:
+        This is asked while the handler still runs, and may yet await a call that it holds.
+        """
+        if self._unawaited_name is not None:
+            return True
+        self._forget_started()
+        calls = self._calls
+        # The loop goes by index, because a variable for the call would itself be a reference to it.
+        for index in range(max(len(calls) - RECENT_CALLS, 0), len(calls)):
+            if is_held_only_by(calls, index) and not _has_started(calls[index]):
+                return True
+        return False
+
+    def close_unawaited(self) -> str:
+        """Close the calls that have not started, and return the name of the first, for an error message.
+
+        The name is remembered, so that the turn fails even if its handler catches that error and continues.
+        """
+        unawaited = [call for call in self._calls if not _has_started(call)]
+        for call in unawaited:
             call.close()
-        name = self._forgotten = self._forgotten or str(getattr(forgotten[0], "__name__", ""))
-        return name
+        if not self._unawaited_name:
+            self._unawaited_name = str(getattr(unawaited[0], "__name__", ""))
+        return self._unawaited_name
 
 
-def _references(values: Sequence[object], index: int) -> int:
-    return sys.getrefcount(values[index])
-
-
-def _has_begun(call: Coroutine[Any, Any, Any]) -> bool:
+def _has_started(call: Coroutine[Any, Any, Any]) -> bool:
     return inspect.getcoroutinestate(call) != inspect.CORO_CREATED

@@ -1,8 +1,10 @@
-"""The cell of an actor whose turns are transactions: it claims the row, and runs each exclusive turn and hook as one.
+"""`TransactionalCell`: an activation of a durable actor, which runs each exclusive turn and each hook as a transaction.
 
-`transaction` has the path of a turn. This file connects it to the cell's life, and `participant` to the features.
+A *cell* holds one activation and its mailbox. This subclass claims the actor's row before the actor starts, wraps its
+turns in a `Transaction`, and ends the activation when the claim is in doubt. It knows no feature, such as reminders or
+workflows, by name: those join as participants, and its subclass `DurableCell` routes their messages.
 
-A failed claim fails the waiting calls and is retried with the next call, so a store outage ends no actor.
+A failed claim fails the waiting calls and is retried with the next call, so an outage of the store ends no actor.
 """
 
 from __future__ import annotations
@@ -47,22 +49,24 @@ class TransactionalCell(Cell):
     """One activation of a durable actor, as far as its turns go.
 
     Attributes:
-        row: Its claim on its row.
-        state: Its state, beside the last save.
-        items: The row's items; None while it has none.
+        store: The node's access to the store.
+        features: The node's features, each of which may load something when the row is claimed.
+        row: The activation's claim on its row.
+        state: Encodes the actor's state, and has its last save.
+        items: The row's items, such as the elements of stored collections. None while it has none.
         participants: Those who add to its writes, in the order of their stages.
-        guard_start: A participant's check before an idle actor takes a message. It returns True if it has queued a turn
-            that must come first, or has ended the activation.
-        is_dormant: Whether the row's `due` has caused the activation, and `on_start` has not run.
+        guard_start: A participant's check before an idle actor takes a message, such as whether its state has expired.
+            It returns True if it has queued a turn that must come first, or has ended the activation.
+        is_dormant: Whether only work in its row has caused the activation, and `on_start` has not run.
     """
 
-    # Narrows the protocol that `Cell` declares. That is safe, because only `Transaction` assigns it.
+    # These narrow the protocols that `Cell` declares. That is safe, because only this package assigns them.
     transaction: Transaction | None
     shared: SharedCommit | None
 
     __slots__ = (
         "_claimed",
-        "_is_renewed",
+        "_is_being_recreated",
         "_maintenance",
         "_read_guard",
         "features",
@@ -84,192 +88,243 @@ class TransactionalCell(Cell):
         super().__init__(host, kind, key)
         self.transaction = None  # pyright: ignore[reportIncompatibleVariableOverride]
         self.shared = None  # pyright: ignore[reportIncompatibleVariableOverride]
-        self.store, self.features = store, features
+        self.store = store
+        self.features = features
         self.row = RowClaim(self)
         self.state = StateTracker(self)
         self.items: RowItems | None = None
         self.participants: tuple[TurnParticipant, ...] = ()
         self.guard_start: Callable[[], bool] | None = None
-        self.is_saving = self.is_dormant = self._is_renewed = False
+        self.is_saving = False
+        self.is_dormant = False
+        self._is_being_recreated = False
+        """Whether the claim is marked stale only to prevent further saves; see `recreate_actor`."""
         self._claimed: Claimed | None = None
+        """The row, from its claim until the actor is given its state."""
         self._read_guard: ReadGuard | None = None
         self._maintenance: MaintenanceTurns | None = None
 
     # ---- participants ----------------------------------------------------------------------------
 
     def join(self, participant: P) -> P:
-        """Have a participant take part in every transaction from now on, until the row is claimed again."""
-        if all(one is not participant for one in self.participants):
+        """Have a participant take part in every transaction until the row is claimed again, and return it."""
+        if all(joined is not participant for joined in self.participants):
             self.participants = tuple(sorted((*self.participants, participant), key=attrgetter("stage")))
         return participant
 
     def leave(self, participant: TurnParticipant) -> None:
-        """Have a participant take no further part."""
-        self.participants = tuple(one for one in self.participants if one is not participant)
+        """Have a participant take no further part in transactions."""
+        self.participants = tuple(joined for joined in self.participants if joined is not participant)
 
     def participant(self, cls: type[P]) -> P | None:
-        """Return the participant of a class, if one has joined."""
-        for one in self.participants:
-            if isinstance(one, cls):
-                return one
+        """Return the participant of a class, or None if none has joined."""
+        for joined in self.participants:
+            if isinstance(joined, cls):
+                return joined
         return None
 
     @property
     def must_wait(self) -> bool:
-        """Whether the next save has to await a participant."""
-        for one in self.participants:  # noqa: SIM110 - every saved call comes here
-            if one.must_wait:
+        """Whether a participant must read from the store before the next save, which therefore needs a task."""
+        for participant in self.participants:  # noqa: SIM110 - faster than `any`, and every saved call comes here
+            if participant.must_wait:
                 return True
         return False
 
-    # ---- beginning -------------------------------------------------------------------------------
+    # ---- starting --------------------------------------------------------------------------------
 
     async def prepare_start(self) -> bool:
-        """Claim the row; return False if the actor cannot start now."""
-        self.row.is_stale = self._is_renewed = False
-        self.state, self.items, self.participants = StateTracker(self), None, ()
+        """Claim and load the row before the actor is instantiated. Return False if it cannot start now."""
+        # A cell is reused when its actor restarts, so all that came from an earlier claim is dropped.
+        self.row.is_stale = False
+        self._is_being_recreated = False
+        self.state = StateTracker(self)
+        self.items = None
+        self.participants = ()
         if self.host.is_leaving and self.spawn_state is None and not self.queue:
-            self.retire("leaving")  # only a reminder woke the actor; it stays in the store for the next owner
+            self.retire("leaving")  # Only a reminder has woken the actor, and it stays in the store for the next owner.
             return False
         try:
-            self._claimed = await self.row.take()
+            self._claimed = await self.row.claim()
         except (StoreError, ConfigError) as error:
-            self.host.log.warning("a durable actor's row cannot be claimed", actor=self.name, error=str(error))
-            what = f"{self.name} cannot be activated: {error.args[0]}"
-            refusal: RingcastError = ConfigError(what)
-            if isinstance(error, StoreError):
-                refusal = self.failure(f"{what}. Nothing was done: the call can be made again", type(error))
-                refusal.is_transient = True
-            self.refuse_waiting(lambda envelope: refusal)
-            self.life.start_at(monotonic() + CLAIM_RETRY_DELAY)
+            self._on_claim_failed(error)
             return False
         return self._claimed is not None
 
+    def _on_claim_failed(self, error: StoreError | ConfigError) -> None:
+        """Fail the waiting calls with the reason, and delay the next claim."""
+        self.host.log.warning("a durable actor's row cannot be claimed", actor=self.name, error=str(error))
+        what = f"{self.name} cannot be activated: {error.args[0]}"
+        refusal: RingcastError
+        if isinstance(error, StoreError):
+            refusal = self.failure(f"{what}. Nothing was done: the call can be made again", type(error))
+            refusal.is_transient = True
+        else:
+            refusal = ConfigError(what)
+        self.refuse_waiting(lambda envelope: refusal)
+        self.life.start_at(monotonic() + CLAIM_RETRY_DELAY)
+
     async def load(self, claimed: Claimed) -> Claimed | None:
-        """Call `DurableFeature.load` of each feature."""
+        """Have each feature read its share of a row that was just claimed.
+
+        Returns:
+            The row as the last feature leaves it, or None if one has found that it must be claimed again.
+        """
         for feature in self.features:
-            if (loaded := await feature.load(self, claimed)) is None:
+            loaded = await feature.load(self, claimed)
+            if loaded is None:
                 return None
             claimed = loaded
         return claimed
 
     def next_epoch(self) -> int:
+        """Return the actor's fencing token. It is the row's version, which every claim raises."""
         return self.row.version
 
     async def run_on_start(self, actor: Actor) -> None:
+        """Run the actor's `on_start` as a transaction."""
         turn = current_turn.get()
         assert turn is not None
         await transact(self, actor.on_start(), turn.envelope)
-        self.state.started()
+        self.state.on_started()
 
     # ---- turns -----------------------------------------------------------------------------------
 
     def run_now(self, envelope: Envelope, now: float) -> Any:
-        """Start a turn inline like `Cell.run_now`, unless the state must first be loaded again or checked."""
+        """Start a turn on the caller's stack like `Cell.run_now`, or return `NOT_NOW` to have it use the mailbox."""
+        # The row must first be claimed again, `on_start` must run, or the state be checked for a reader's change.
         if self.row.is_stale or self.is_dormant or (self.state.has_unchecked_reads and not envelope.message.is_side):
             return NOT_NOW
-        if self.host.refuse_if_store_is_late is not None:  # `Host.admit` decides
+        if self.host.refuse_if_store_is_late is not None:  # The store is overloaded, and `Host.admit` may refuse it.
             return NOT_NOW
         if self.guard_start is not None and self.guard_start():
             return NOT_NOW
         return super().run_now(envelope, now)
 
     def start(self) -> None:
-        """Drain the mailbox like `Cell.start`, unless `guard_start` has seen to that."""
-        if self.guard_start is None or not self.guard_start() or self.task is None:
-            super().start()
+        """Start a task that works through the mailbox, unless `guard_start` has done so by queueing a turn."""
+        if self.guard_start is not None and self.guard_start() and self.task is not None:
+            return
+        super().start()
 
     def record_missed_deadline(self) -> None:
+        """Record that a call has timed out. If its turn was being saved, that is a sign of an overloaded store."""
         super().record_missed_deadline()
         if self.is_saving:
             self.store.saves.missed()
 
     def _open_transaction(self, envelope: Envelope) -> Awaitable[Any]:
-        if envelope.message.is_side:
+        """Return the handler's coroutine for a turn that starts inline. The caller saves the open transaction later."""
+        if envelope.message.is_side:  # It runs alongside other turns, and has no transaction.
             return self.run_handler(envelope)
-        Transaction(self, envelope)
+        Transaction(self, envelope)  # It sets `self.transaction`.
         return self.host.invoke(self, envelope)
 
     def run_handler(self, envelope: Envelope) -> Awaitable[Any]:
-        """Return the coroutine of a turn, with its transaction or its guard."""
-        message, sink = envelope.message, envelope.sink
-        if message.options.background:  # each step is noted like that of a task, in case it changes the state
+        """Return the coroutine of a turn, wrapped in what its kind of handler needs."""
+        message = envelope.message
+        sink = envelope.sink
+
+        # Handlers without a transaction.
+        if message.options.background:  # Like a task, it may change the state between turns, so its steps are reported.
             return GuardedCoroutine(super().run_handler(envelope), self, is_writing=True)
-        if not message.is_transaction:  # a built-in actor's lookup
+        if not message.is_transaction:  # a lookup in a built-in actor
             return super().run_handler(envelope)
         if message.options.read_only:
-            if not self.kind.traits.is_guarded:
+            if not self.kind.traits.is_guarded:  # A built-in actor is trusted not to change its state.
                 return super().run_handler(envelope)
-            if message.streams and message.name in self.kind.actor.run_operations:  # it runs none of the actor's code
-                return self.invoke(envelope)
+            if message.streams and message.name in self.kind.actor.run_operations:
+                return self.invoke(envelope)  # It follows a workflow's run, and runs none of the actor's code.
             return self.read_guard.run(super().run_handler, envelope)
-        if isinstance(sink, DeliveryAttempt) and not sink.sender:  # the work of `MaintenanceTurns.run`
-            return _run_work(self, envelope)
-        return self._recorded_turn(envelope) or transact(self, super().run_handler(envelope), envelope)
+
+        # Transactions.
+        if isinstance(sink, DeliveryAttempt) and not sink.sender:  # `MaintenanceTurns.post` has queued it.
+            return _run_maintenance(self, envelope)
+        recorded_turn = self._recorded_turn(envelope)
+        if recorded_turn is not None:
+            return recorded_turn
+        return transact(self, super().run_handler(envelope), envelope)
 
     run_transaction = run_handler
 
     def _recorded_turn(self, envelope: Envelope) -> Awaitable[Any] | None:
-        """Return the coroutine of a turn that saves a record of its message, so that it takes effect once."""
+        """Return the coroutine of a turn that also saves a record of its message, so that it takes effect once.
+
+        None stands for an ordinary turn. The subclass knows the others: sent messages, ticks of reminders, workflows,
+        and calls with an idempotency key.
+        """
         return None
 
     def invoke(self, envelope: Envelope) -> Awaitable[Any]:
-        """Return the work of a transaction."""
+        """Return the bare coroutine of a message's handler, for a caller that opens the transaction itself."""
         return self.host.invoke(self, envelope)
 
     @property
     def is_paced(self) -> bool:
-        """Whether its saves are part of timed work, which the node slows down while the store is behind."""
+        """Whether its saves are part of timed work, such as reminders, which the node slows while the store is behind."""
         return False
 
+    # ---- turns that share a commit ---------------------------------------------------------------
+
     def may_share(self, envelope: Envelope) -> bool:
-        """Return whether a message may share a commit."""
+        """Return whether a message's turn may be written together with others."""
         return envelope.message.is_shared
+
+    def can_share_commit(self, envelope: Envelope, following: Envelope) -> bool:
+        """Return whether a message and the next one in the mailbox can be written together."""
+        return self.may_share(following) and self.may_share(envelope)
+
+    async def run_shared_commit(self, envelope: Envelope) -> bool:
+        """Run a message and those like it that wait behind it, with one write. Return whether the actor has failed."""
+        return await SharedCommit(self).run(envelope)
 
     async def prefetch(self, envelopes: list[Envelope]) -> None:
         """Read at once what several turns that share a commit would each read. It may raise `StoreError`."""
 
-    def can_share_commit(self, envelope: Envelope, following: Envelope) -> bool:
-        return self.may_share(following) and self.may_share(envelope)
-
-    async def run_shared_commit(self, envelope: Envelope) -> bool:
-        return await SharedCommit(self).run(envelope)
+    # ---- which code may change what --------------------------------------------------------------
 
     def record_task_step(self) -> None:
-        """Record that a task which a writing turn started is about to run."""
-        if self.transaction is None or self.is_saving:
+        """Record that a task which a handler has started is about to run, and so may change the state."""
+        transaction = self.transaction
+        if transaction is None or self.is_saving:  # No save will cover the change, so the state must be checked later.
             self.state.record_task_step()
-        elif open_transaction() is not self.transaction:
-            is_own_block = self.requests and self.requests[0].task is asyncio.current_task()  # about to enter it
-            self.transaction.has_company |= not is_own_block
+        elif open_transaction() is not transaction:
+            # The task belongs to another turn, so a rollback of this one would undo its change too. The exception is a
+            # task that is about to enter its own `Context.turn` block, for which this transaction was opened.
+            enters_own_block = self.requests and self.requests[0].task is asyncio.current_task()
+            if not enters_own_block:
+                transaction.has_concurrent_task = True
 
     def is_in_transaction(self) -> bool:
         """Return whether the running code belongs to this actor's open transaction."""
         return self.transaction is not None and self.transaction is open_transaction()
 
     def is_in_plain_step(self) -> bool:
-        """Return whether the running code is a step of a run that holds no turn."""
+        """Return whether the running code is a workflow's step that runs in the background, outside any transaction."""
         turn = current_turn.get()
         if turn is None or not isinstance(turn.envelope.sink, WorkflowSink):
             return False
-        return turn.envelope.message.options.background and not self.is_in_transaction()
+        message = turn.envelope.message
+        return message.options.background and not self.is_in_transaction()
 
     def require_transaction(self, what: str) -> Transaction:
-        """Return the transaction of the running code, or raise `RuntimeError` about `what`."""
-        if self.transaction is None or not self.is_in_transaction():
-            refuse_between_steps(what)
-            if self.is_in_plain_step():
-                raise RuntimeError(f"{what} was called in a step of {self.name} that holds no turn: {IN_A_METHOD}")
-            raise RuntimeError(
-                f"{what} must be called during a handler or hook of {self.name} that is not read_only, or inside "
-                f"`async with self.context.turn():`"
-            )
-        return self.transaction
+        """Return the transaction of the running code. If it has none, raise `RuntimeError` about the call `what`."""
+        if self.transaction is not None and self.is_in_transaction():
+            return self.transaction
+        refuse_between_steps(what)  # raises if this is the code of a workflow itself
+        if self.is_in_plain_step():
+            raise RuntimeError(f"{what} was called in a step of {self.name} that holds no turn: {IN_A_METHOD}")
+        raise RuntimeError(
+            f"{what} must be called during a handler or hook of {self.name} that is not read_only, or inside "
+            f"`async with self.context.turn():`"
+        )
 
     def require_change(self, what: str) -> None:
-        """Raise `RuntimeError` unless a change of items that is made now would be saved."""
-        is_own_save = self.is_saving and not (self.shared is not None and self.shared.writing)
-        if self.require_transaction(what).is_over or is_own_save:
+        """Raise `RuntimeError` about the call `what`, unless a change of items that is made now would be saved."""
+        transaction = self.require_transaction(what)
+        # In a shared commit, the write under way may be that of earlier turns. The running turn may then continue.
+        is_saving_earlier_turns = self.shared is not None and self.shared.writing is not None
+        if transaction.is_over or (self.is_saving and not is_saving_earlier_turns):
             raise RuntimeError(
                 f"{what} was called while the turn of {self.name} is being saved: let the handler wait for this task, "
                 f"or give the task a turn of its own with `async with self.context.turn():`"
@@ -279,20 +334,20 @@ class TransactionalCell(Cell):
 
     @property
     def maintenance(self) -> MaintenanceTurns:
-        """Plans the turns that no message asks for."""
+        """Schedules the turns that no message asks for."""
         if self._maintenance is None:
             self._maintenance = MaintenanceTurns(self)
         return self._maintenance
 
     @property
     def read_guard(self) -> ReadGuard:
-        """Watches the `read_only` turns."""
+        """Checks that `read_only` handlers do not change the state."""
         if self._read_guard is None:
             self._read_guard = ReadGuard(self)
         return self._read_guard
 
     def open_items(self) -> RowItems:
-        """Return the row's items, or raise `ConfigError` if the store keeps none."""
+        """Return the row's items, which may be none yet. Raise `ConfigError` if the store does not support items."""
         if self.items is None:
             self.items = RowItems(self.store, self.row.name, is_new=self.row.is_new)
         return self.items
@@ -300,7 +355,7 @@ class TransactionalCell(Cell):
     # ---- failing and ending ----------------------------------------------------------------------
 
     def failure(self, what: str, kind: type[StoreError] = StoreError, certainty: Certainty = NOT_SENT) -> StoreError:
-        """Return an error about this actor's state."""
+        """Return an error of the class `kind` with the text `what`, which names this actor and this node."""
         return kind(what, certainty=certainty, actor=self.name, node=self.host.node_id)
 
     @property
@@ -309,44 +364,53 @@ class TransactionalCell(Cell):
         return self.actor is not None and not self.life.is_fenced and not self.row.is_stale
 
     def report_error(self, envelope: Envelope, error: BaseException) -> bool:
-        """Handle a turn's error like `Cell.report_error`, and end a stale activation so that the row is claimed again.
+        """Give a turn's error to its caller or its supervisor, and return whether the actor has failed.
 
-        For a keyed actor, being fenced does not count as a failure: it is reactivated without a backoff.
+        If the claim on the row is stale, the activation ends as well, so that the row is claimed again.
         """
-        if not self.row.is_stale or self._is_renewed:
+        if not self.row.is_stale or self._is_being_recreated:  # In the latter case the activation is ending already.
             return super().report_error(envelope, error)
-        sink = envelope.sink
+
+        # A spawned actor is only restarted by its supervisor, so it must fail whatever the error is.
         if self.spawn_state is not None:
-            if not super().report_error(envelope, error):
+            has_failed = super().report_error(envelope, error)
+            if not has_failed:
                 self.host.failed(self, error, envelope)
             return True
+
+        # For a keyed actor, being fenced does not count as a failure: it is activated again without a backoff.
         self.host.log.warning("an activation ends because another may own its row", actor=self.name, error=str(error))
-        if sink is not None:
-            sink.fail(envelope.number, error)
+        if envelope.sink is not None:
+            envelope.sink.fail(envelope.number, error)
         else:
             self.host.dead_letter(self, envelope, str(error))
         self.retire("moved")
         return False
 
     def retire(self, reason: str) -> None:
-        """End the activation like `Cell.retire`. It does not wait in line for its row any longer."""
+        """End the activation like `Cell.retire`. If it waits in the node's queue of claims, it leaves that."""
         super().retire(reason)
         if self.row.is_claiming:
             self.store.claims.withdraw(self)
 
-    def renew(self) -> None:
-        """Have the actor made anew, without a further save, unless it is only starting."""
-        if self.current is not None and self.current.message is self.kind.hooks["on_start"]:
+    def recreate_actor(self) -> None:
+        """End the activation without a further save, because a rollback has left an attribute out of step with the state.
+
+        The next activation builds the actor from its row again.
+        """
+        is_starting = self.current is not None and self.current.message is self.kind.hooks["on_start"]
+        if is_starting:  # Its start fails with the turn, and this instance is discarded anyway.
             return
-        self.row.is_stale = self._is_renewed = True
+        self.row.is_stale = True
+        self._is_being_recreated = True
         if self.spawn_state is None:
             self.retire("moved")
-        else:
+        else:  # A spawned actor is only restarted by its supervisor.
             self.fail(self.failure(f"{self.name} cannot be rolled back in place, and must be made anew"))
 
     async def run_on_stop(self, actor: Actor, reason: str) -> None:
-        """Run `on_stop` and save its changes, unless the actor has failed or the activation is stale."""
-        if self.is_dormant:
+        """Run `on_stop` as a transaction. If the actor has failed or its claim is stale, its changes are not saved."""
+        if self.is_dormant:  # `on_start` has not run either.
             return
         if self.row.is_stale or reason == "failed":
             await actor.on_stop(reason)
@@ -357,12 +421,15 @@ class TransactionalCell(Cell):
         await transact(self, actor.on_stop(reason), turn.envelope)
 
     async def run_own_turn(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Run `work` as a transaction in the task that is ending the activation."""
-        self.number = self.turn = self.number + 1
+        """Run `work` as a transaction in the task that is ending the activation, when the mailbox is no longer read."""
+        self.number += 1
+        self.turn = self.number
         envelope = Envelope(self.kind.hooks["on_stop"])
         current_turn.set(Turn(self, self.turn, envelope))
         await transact(self, work(), envelope)
 
 
-async def _run_work(cell: TransactionalCell, envelope: Envelope) -> None:
-    await transact(cell, envelope.args[0](), envelope)
+async def _run_maintenance(cell: TransactionalCell, envelope: Envelope) -> None:
+    """Run as a transaction the function that a maintenance turn has as its only argument."""
+    work = envelope.args[0]
+    await transact(cell, work(), envelope)

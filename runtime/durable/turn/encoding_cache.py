@@ -1,7 +1,8 @@
-"""`EncodingCache`: keeps the packed records of a state for as long as it is packed often; see `codec.reuse`.
+"""`EncodingCache`: decides whether a state is saved so often that the encodings of its records are worth caching.
 
-They take about as much memory as the state, and keeping them takes about as long as packing it. So an actor that is
-seldom called keeps none, and one that has fallen idle drops them.
+With a cache, a save encodes only the records that have changed; `codec.reuse` does that. The cache takes about as much
+memory as the state, and filling it takes about as long as encoding the state. So an actor that is seldom called gets
+none, and one that has fallen idle loses it.
 """
 
 from __future__ import annotations
@@ -11,42 +12,52 @@ from contextvars import Context
 
 from ...codec.reuse import KeptRecords
 
-LEAST_BYTES = 512
-"""The size from which a state may have enough records."""
+CACHE_FROM_BYTES = 512
+"""The encoded size from which a state may have enough records for a cache to pay."""
 
-PERIOD, PACKINGS = 10.0, 3
-"""Records are kept after so many packings, until so many seconds have passed without one. It may take twice that."""
+CACHE_AFTER_ENCODINGS = 3
+"""How often a state is encoded, without an idle period between, before it gets a cache."""
+
+IDLE_PERIOD = 10.0
+"""Seconds between two checks for idleness. The cache is dropped after a whole period without an encoding."""
 
 
 class EncodingCache:
-    """The recent packings of one state."""
+    """Counts the recent encodings of one state, and holds its cache while there are enough."""
 
-    __slots__ = ("_count", "_is_used", "_kept", "_loop", "_timer")
+    __slots__ = ("_encodings", "_loop", "_records", "_timer", "_was_used")
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._count, self._is_used = 0, False
-        self._kept: KeptRecords | None = None
+        self._encodings = 0
+        self._was_used = False
+        """Whether the state was encoded since the last check."""
+        self._records: KeptRecords | None = None
         self._timer: asyncio.TimerHandle | None = None
 
-    def records(self) -> KeptRecords | None:
-        """Count a packing, and return the records to pack with, if any."""
-        self._is_used = True
+    def use(self) -> KeptRecords | None:
+        """Count an encoding that is about to be made. Return the cache for it, or None if the state has earned none."""
+        self._was_used = True
         if self._timer is None:
-            self._look()
-        if self._kept is None:
-            self._count += 1
-            self._kept = KeptRecords() if self._count >= PACKINGS else None
-        return self._kept
+            self._check_idleness()  # starts the timer
+        if self._records is None:
+            self._encodings += 1
+            if self._encodings >= CACHE_AFTER_ENCODINGS:
+                self._records = KeptRecords()
+        return self._records
 
-    def _look(self) -> None:
-        if self._is_used:
-            self._is_used, self._timer = False, self._loop.call_later(PERIOD, self._look, context=Context())
-        else:
+    def _check_idleness(self) -> None:
+        """Drop the cache if it was not used since the last check. Otherwise check again after another period."""
+        if not self._was_used:
             self.drop()
+            return
+        self._was_used = False
+        self._timer = self._loop.call_later(IDLE_PERIOD, self._check_idleness, context=Context())
 
     def drop(self) -> None:
-        """Forget the records."""
+        """Free the cache, and count from zero again."""
         if self._timer is not None:
             self._timer.cancel()
-        self._count, self._kept, self._timer = 0, None, None
+        self._timer = None
+        self._records = None
+        self._encodings = 0

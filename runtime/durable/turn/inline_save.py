@@ -1,7 +1,10 @@
-"""Saves an inline turn of a durable actor by callback, without a task.
+"""`InlineSave`: saves a turn through a callback of the store, without a task. This is the fast path of a durable call.
 
-The turn's runner is free as soon as the handler returns, so one runner serves any number of actors that save at once.
-If the write fails, its outcome is unknown, or the turn is cancelled, a runner handles that as for any other turn.
+Turns run in *runners*, which are tasks from a pool. If a handler returns without suspending, its runner is freed at
+once instead of awaiting the write, so one runner serves any number of actors that save at the same time.
+
+Only a successful write is handled here. If it fails, its outcome is unknown, or the turn is cancelled, a runner takes
+over and finishes the turn like any other.
 """
 
 from __future__ import annotations
@@ -19,93 +22,112 @@ from ...stores.interfaces import Told, complete_future
 if TYPE_CHECKING:
     from .transaction import Transaction
 
-_COMMITTED = Outcome.COMMITTED  # looking up a member of an enum is slow
+_COMMITTED = Outcome.COMMITTED  # Looking up a member of an enum is slow.
 
 
 class InlineSave:
-    """One pending save, and the store's callback for it. It stands in for the cell's task, so the cell stays busy."""
+    """One pending save, and the store's callback for it. It stands in for the cell's task, so the actor stays busy."""
 
     __slots__ = (
-        "_ended",
         "_has_runner",
-        "_is_begun",
+        "_has_start_returned",
         "_is_cancelled",
         "_is_saved",
         "_packed",
         "_span",
+        "_stop_timing",
         "_transaction",
         "_value",
         "_write",
     )
 
     def __init__(self, transaction: Transaction, value: Any, write: Write, packed: bytes) -> None:
-        """Hold the handler's result `value` until the write of the encoded state `packed` has committed."""
+        """Hold the handler's result `value` until `write`, which saves the encoded state `packed`, has committed."""
         host = transaction.cell.host
         self._transaction = transaction
-        self._ended = None if host.instrument is None else host.instrument.save_began()
+        self._stop_timing = None if host.instrument is None else host.instrument.save_began()
         self._span = None if host.tracer is None else host.tracer.step("save", transaction.cell)
         self._value = value
         self._write = write
         self._packed = packed
-        self._is_saved = self._is_cancelled = self._has_runner = False
-        self._is_begun = False
-        """Whether `start` has returned."""
+        self._is_saved = False
+        self._is_cancelled = False
+        self._has_runner = False
+        """Whether a runner has taken over."""
+        self._has_start_returned = False
 
-    def start(self, begin: Callable[[Write, Told[Written]], None]) -> Any:
-        """Hand the write to the store. Return the handler's value if it is saved at once, otherwise `SUSPENDED`."""
+    def start(self, begin_write: Callable[[Write, Told[Written]], None]) -> Any:
+        """Hand the write to the store, which may call back before it returns.
+
+        Returns:
+            The handler's result if the write has committed at once. Otherwise `SUSPENDED`, and the turn's caller is
+            answered later.
+        """
         cell = self._transaction.cell
         cell.task = self  # type: ignore[assignment]  # code outside a turn only compares or cancels its task
         cell.is_saving = True
         cell.store.saves.pending += 1
-        begin(self._write, self)
-        self._is_begun = True
+        begin_write(self._write, self)
+        self._has_start_returned = True
         return self._value if self._is_saved else SUSPENDED
 
     def __call__(self, written: Written | None, error: Exception | None, /) -> None:
-        """Handle the store's result of the write."""
+        """Take the store's result of the write. If it has committed, end the turn and answer its caller."""
         transaction = self._transaction
-        cell, envelope = transaction.cell, transaction.turn.envelope
+        cell = transaction.cell
+        envelope = transaction.turn.envelope
         cell.store.saves.ended()
-        if self._ended is not None:
-            self._ended()
+        if self._stop_timing is not None:
+            self._stop_timing()
+
+        # The turn was cancelled, or the node is closing. The next activation finds out whether the write was applied.
         if self._is_cancelled or cell.host.runners.is_closed:
             if self._span is not None and not self._has_runner:
                 self._span.end(error)
-            return  # the next activation finds out whether the write was applied
-        if written is None or written.outcome is not _COMMITTED or transaction.effects:
-            self._start_runner(written, error)
             return
-        self._is_saved, cell.is_saving = True, False
+
+        # A retry or a rollback needs a task. So do effects, which a task of the handler may have added meanwhile.
+        if written is None or written.outcome is not _COMMITTED or transaction.effects:
+            self._hand_over_to_runner(written, error)
+            return
+
+        self._is_saved = True
+        cell.is_saving = False
         if self._span is not None:
             self._span.end()
         transaction.committed(self._write, self._packed)
         cell.store.saved()
         transaction.end_inline()
-        if self._is_begun and (sink := envelope.sink) is not None:
-            sink.reply(envelope.number, self._value)
+        # If `start` is still running, it returns the result instead. A told message has no sink.
+        if self._has_start_returned and envelope.sink is not None:
+            envelope.sink.reply(envelope.number, self._value)
 
     def cancel(self) -> None:
-        """Cancel the turn, like `asyncio.Task.cancel`."""
+        """Cancel the turn, as `asyncio.Task.cancel` would. The write cannot be recalled, so its outcome is unknown."""
         self._is_cancelled = True
-        if not (self._has_runner or self._transaction.cell.host.runners.is_closed):
-            self._start_runner(None, None)
+        runners = self._transaction.cell.host.runners
+        if not self._has_runner and not runners.is_closed:
+            self._hand_over_to_runner(None, None)
 
-    def _start_runner(self, written: Written | None, error: Exception | None) -> None:
-        """Let a runner finish the turn, given the result of the write's first attempt."""
-        transaction, cell = self._transaction, self._transaction.cell
+    def _hand_over_to_runner(self, written: Written | None, error: Exception | None) -> None:
+        """Have a runner finish the turn as if it had made the write itself, and had got this result."""
+        transaction = self._transaction
+        cell = transaction.cell
 
-        async def finish() -> Any:
-            task = cell.task = asyncio.current_task()
+        async def finish_write() -> Any:
+            task = asyncio.current_task()
             assert task is not None
+            cell.task = task
             set_turn(transaction.turn)
-            first: asyncio.Future[Written] = cell.host.loop.create_future()
+            first_attempt: asyncio.Future[Written] = cell.host.loop.create_future()
             if self._is_cancelled:
-                task.cancel()
+                task.cancel()  # It is raised where the task awaits the attempt.
             else:
-                complete_future(first, written, error)
+                complete_future(first_attempt, written, error)
             with self._span or NO_SPAN:
-                await transaction.commit(self._write, self._packed, first)
+                await transaction.commit(self._write, self._packed, first_attempt)
             return self._value
 
         self._has_runner = True
-        cell.host.runners.start(lambda: cell.drain(finish()))
+        # `drain` treats the coroutine as the rest of the handler, and then continues with the mailbox.
+        cell.host.runners.start(lambda: cell.drain(finish_write()))

@@ -48,7 +48,7 @@ async def run_keyed(cell: TransactionalCell, sink: IdempotentCall, envelope: Env
         except CodecError as error:
             assert cell.transaction is not None
             why = f"its reply cannot be stored with its key: {error}"
-            raise CodecError(f"{cell.name}.{method} was {cell.transaction.undone} because {why}") from error
+            raise CodecError(f"{cell.name}.{method} was {cell.transaction.undone_phrase} because {why}") from error
         if step is not None:
             stage_receipt(cell, step, sink.key, reply.reply)
         return reply

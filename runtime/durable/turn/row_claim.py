@@ -1,10 +1,16 @@
-"""An activation's claim on its row: takes it, builds the writes, and knows whether the claim still holds.
+"""`RowClaim`: an activation's exclusive claim on its row in the store. It takes the claim, and builds and makes writes.
 
-The version at the claim becomes the actor's epoch. After a failed write:
+A claim raises the row's version, and every write is conditional on the version that its activation knows. So a new
+claim *fences* all earlier activations: their writes fail. The version at the claim becomes the actor's epoch.
+
+After a failed write:
 
 * If it was certainly not applied and the claim still holds, the call fails and the activation continues.
 * If it was fenced or its outcome is unknown, the claim is *stale*. The next message claims the row again, which fences
   any write still in flight and reads the actual state.
+
+A row has a *payload* with the encoded state, *items* such as the elements of stored collections, stored replies, and a
+*due* time at which its actor must be activated. If it has items, its payload begins with a *head* that describes them.
 """
 
 from __future__ import annotations
@@ -22,7 +28,7 @@ from ...activation.tracer import NO_SPAN
 from ...stores import Claimed, Reply, Write, Written
 from ..rows.row_format import as_patch_of, is_only_head, split_head
 from ..rows.row_items import AT_ONCE, RESERVED, RowItems
-from .recent_replies import KEEP_ROUND, RecentReplies
+from .recent_replies import PRUNE_EVERY, RecentReplies
 from .write_carrier import NotCommitted, WriteCarrier
 
 if TYPE_CHECKING:
@@ -30,113 +36,132 @@ if TYPE_CHECKING:
     from .cell import TransactionalCell
 
 ItemChanges = tuple[tuple[str, bytes | None], ...]
-"""See `Write.items`."""
+"""Pairs of an item's key and its new value. A value of None deletes the item."""
 
 VIEW_WAIT = 1.0
-"""Seconds to wait for a newer view when the row was claimed under one."""
+"""Seconds to wait for a newer view of the cluster, when the store says that the row was claimed under one."""
 
-REPAIRS_LOST_MAX = 3
-"""How often a row is claimed again at once because a feature has found it changed."""
-
-
-def _patched(write: Write, stored: bytes) -> Write:
-    """Return a write whose payload tells the store what it can keep of the `stored` one, if anything."""
-    if write.payload is None:
-        return write
-    payload = as_patch_of(stored, write.payload)
-    return write if payload is write.payload else write._replace(payload=payload)
+RECLAIMS_MAX = 3
+"""How often a row is claimed again at once, because a feature has found it changed while it loaded."""
 
 
 class RowClaim:
-    """The row of one cell.
+    """The row of one activation.
 
     Attributes:
         name: The row's name in the store.
         version: The row's version as of the claim or the last write.
-        operation: The id of the last write, as a number.
+        last_op_id: The id of the last write, as a number. By it, the store recognises a write that is repeated.
         is_claiming: Whether the store is being asked for the row.
         is_stale: Whether another activation may own the row, or its content is unknown.
         is_stored: Whether the row has a state. An initial state is not stored.
         is_new: Whether the row had never been written when it was claimed.
-        last_write: The last write that was committed, if it left the row due at once and with items.
+        last_write: The last write that was committed, if it left the row with items and due at once. See
+            `next_write_like`.
         writer: What carries out the writes: the node's store, or for one turn a `WriteCarrier`.
     """
 
     __slots__ = (
         "_cell",
-        "_plain_name",
-        "_recent",
+        "_recent_replies",
         "_replies_since_prune",
         "_stored_payload",
+        "_usual_name",
         "is_claiming",
         "is_new",
         "is_stale",
         "is_stored",
+        "last_op_id",
         "last_write",
         "name",
-        "operation",
         "version",
         "writer",
     )
 
     def __init__(self, cell: TransactionalCell) -> None:
-        """Start without a claim."""
         self._cell = cell
-        self.name = self._plain_name = cell.store.row_of(cell.kind.actor, cell.key)
-        self.version = self.operation = 0
-        self.is_claiming = self.is_stale = self.is_stored = self.is_new = False
-        self._replies_since_prune = KEEP_ROUND
-        """Replies stored since old ones were last pruned. An activation's first reply triggers a pruning."""
-        self._recent: RecentReplies | None = None
-        self._stored_payload: bytes | None = None
-        """The row's payload at `version`, if this claim has written it and the store wants patches of one so large."""
+        self._usual_name = cell.store.row_of(cell.kind.actor, cell.key)
+        """`name` differs from it if the claim finds the state under the name that an earlier release gave the row."""
+        self.name = self._usual_name
+        self.version = 0
+        self.last_op_id = 0
+        self.is_claiming = False
+        self.is_stale = False
+        self.is_stored = False
+        self.is_new = False
         self.last_write: Write | None = None
         self.writer: NodeStore | WriteCarrier = cell.store
+        self._replies_since_prune = PRUNE_EVERY
+        """Replies stored since old ones were last pruned. An activation's first reply triggers a pruning."""
+        self._recent_replies: RecentReplies | None = None
+        self._stored_payload: bytes | None = None
+        """The row's payload at `version`, if this claim has written it and the store wants patches of one so large."""
 
-    async def take(self) -> Claimed | None:
-        """Claim the row, and have the features load what it holds. Return it with its bare state.
+    # ---- claiming --------------------------------------------------------------------------------
+
+    async def claim(self) -> Claimed | None:
+        """Claim the row, and have the features load what it holds.
 
         Returns:
-            None if the activation has begun to end meanwhile, or the claim was dropped; see `claim_line`.
+            The row, whose payload has only the state and the reminders. None if the activation has begun to end
+            meanwhile, or if the claim was dropped from the node's queue of claims because no caller waits any more.
 
         Raises:
             StoreError: If the store is unavailable, or the row was claimed under a view that does not arrive in time.
         """
-        store = self._cell.store
-        while (released := store.held_rows.get(self._plain_name)) is not None:
+        cell = self._cell
+        store = cell.store
+        # An operator's command may be changing the row, and holds it until then.
+        while (released := store.held_rows.get(self._usual_name)) is not None:
             await released.wait()
-        self.is_claiming, self._recent, self.last_write = True, None, None
+
+        self.is_claiming = True
+        self.last_write = None
+        self._recent_replies = None
         self._stored_payload = None
-        store.paced += 1
-        failures = store.failures.count
+        store.paced += 1  # Timed work, such as firing reminders, slows down while many such requests are in flight.
+        failures_before = store.failures.count
+        claimed = None
         try:
-            with self._cell.host.span("load", self._cell):
-                claimed = await store.across_gaps(self._claim) if await store.claims.enter(self._cell) else None
+            with cell.host.span("load", cell):
+                if await store.claims.enter(cell):  # Only a few claims are with the store at a time.
+                    claimed = await store.across_gaps(self._claim_and_load)  # repeats it after a gap in the lease
         except StoreError:
-            store.claims.leave(self._cell, is_outage=store.failures.count != failures)
+            store.claims.leave(cell, is_outage=store.failures.count != failures_before)
             raise
         finally:
-            store.claims.leave(self._cell)
+            store.claims.leave(cell)  # It does nothing if the cell has left already.
             self.is_claiming = False
             store.paced -= 1
+
         if claimed is not None:
-            self.version, self.is_stored = claimed.ver, claimed.payload is not None
-            self.is_new = claimed.schema == 0
+            self.version = claimed.ver
+            self.is_stored = claimed.payload is not None
+            self.is_new = claimed.schema == 0  # Every write stores a schema, and those begin at 1.
         return claimed
 
-    async def _claim(self) -> Claimed | None:
-        cell, host = self._cell, self._cell.host
-        end, lost = monotonic() + VIEW_WAIT, 0
+    async def _claim_and_load(self) -> Claimed | None:
+        """Claim the row under this node's view of the cluster, and load it. Return None if the activation is ending.
+
+        The store refuses the claim if a node with a newer view has claimed the row. This node then waits briefly for
+        that view, and tries again.
+        """
+        cell = self._cell
+        host = cell.host
+        deadline = monotonic() + VIEW_WAIT
+        reclaims = 0
         while not cell.life.is_ending:
             view = host.kinds.view
             assert view is not None, "messages come with the first view"
             self.name, claimed = await cell.store.claim_actor(cell.kind.actor, cell.key, view.lineage, view.number)
             if claimed is not None:
-                if (loaded := await self._load(claimed)) is not None:
+                loaded = await self._load(claimed)
+                if loaded is not None:
                     return loaded
-                if (lost := lost + 1) <= REPAIRS_LOST_MAX:
+                reclaims += 1
+                if reclaims <= RECLAIMS_MAX:
                     continue
-            if monotonic() > end:
+            if monotonic() > deadline:
                 raise StaleActivation(
                     f"the owner of a view newer than view {view.number} of node {host.node_id} has claimed it, "
                     f"and that view has not come there yet",
@@ -146,35 +171,32 @@ class RowClaim:
         return None
 
     async def _load(self, claimed: Claimed) -> Claimed | None:
+        """Take the head off a claimed row's payload, and have the features load. None means: claim the row again."""
         cell = self._cell
-        # Write ids are a random prefix plus a counter, which avoids a system call per write.
-        self.operation = int.from_bytes(os.urandom(10) + b"\x80", "big") << 40  # the counter is no version
+        # The ids of writes are a random prefix and a counter, which avoids a system call for each. The counter starts
+        # far above any version, because an id that ends in the row's version marks the repair of an index.
+        self.last_op_id = int.from_bytes(os.urandom(10) + b"\x80", "big") << 40
         payload, head = split_head(claimed.payload)
-        cell.items, cell.participants = None, ()
+        cell.items = None
+        cell.participants = ()
         try:
             if head is not None:
-                cell.items, claimed = (
-                    RowItems(cell.store, self.name, head),
-                    Claimed(claimed.ver, claimed.schema, payload),
-                )
-                self._warn_of_undeclared(cell.items)
+                cell.items = RowItems(cell.store, self.name, head)
+                claimed = Claimed(claimed.ver, claimed.schema, payload)
+                self._warn_of_undeclared_collections(cell.items)
             return await cell.load(claimed)
         except (CodecError, TypeError, ValueError) as error:
             raise self.undecodable(error) from error
 
-    def _warn_of_undeclared(self, items: RowItems) -> None:
+    def _warn_of_undeclared_collections(self, items: RowItems) -> None:
+        """Log each collection in the row that the actor's class no longer has. Its items stay in the store."""
         cell = self._cell
-        for name in sorted(items.committed.keys() - declared_in(cell.kind.actor.cls).keys() - RESERVED):
+        declared = declared_in(cell.kind.actor.cls)
+        for name in sorted(items.committed.keys() - declared.keys() - RESERVED):
             advice = f"if its attribute was renamed, declare it with name={name!r}"
             cell.host.log.warning("a stored collection is not declared", actor=cell.name, name=name, advice=advice)
 
-    def undecodable(self, error: Exception) -> StoreError:
-        """Return the error for a row whose content this code cannot read."""
-        return self._cell.failure(
-            f"{self._cell.name}: what is stored in row {self.name} does not decode: {error}. Nothing is written over "
-            f"it: run the release that wrote it, or repair the row. It may be the only copy, so run `ringcast store "
-            f"backup` before you give it up with `ringcast state delete`"
-        )
+    # ---- building writes -------------------------------------------------------------------------
 
     def next_write(
         self,
@@ -184,45 +206,145 @@ class RowClaim:
         is_deletion: bool = False,
         is_used: bool = False,
     ) -> Write:
-        """Return the write of an encoded state, changed items, replies to remember, and all that participants add.
+        """Return the write that saves a state, with the row's changed items and all that the participants add.
 
-        A state that `is_used` by something else in the write is stored even if it is the initial one, unless that
-        would be made again in the same way.
+        Args:
+            packed: The encoded state.
+            items: Further changes to items, which the turn itself has collected.
+            replies: The replies to store under their idempotency keys.
+            is_deletion: Whether the turn has called `delete_state`, so that the state is to leave the row.
+            is_used: Whether something else in the write, such as a reply or a sent message, may rest on the state.
 
         Raises:
             StoreError: If the state is too large, or a participant refuses it.
         """
-        cell, state, row_items = self._cell, self._cell.state, self._cell.items
+        cell = self._cell
+        state = cell.state
         if len(packed) > cell.store.max_state_bytes:
             raise self.too_large(len(packed))
-        keep = None
+
+        # Now and then, have the store prune its replies down to the newest.
+        replies_to_retain = None
         if replies:
             self._replies_since_prune += len(replies)
-            if self._replies_since_prune >= KEEP_ROUND:
-                self._replies_since_prune, keep = 0, max(REMEMBERED_MAX, len(replies))
-        is_stored = not is_deletion and (
-            self.is_stored or packed != state.last_saved or (is_used and packed != state.initial())
+            if self._replies_since_prune >= PRUNE_EVERY:
+                self._replies_since_prune = 0
+                replies_to_retain = max(REMEMBERED_MAX, len(replies))
+
+        # An initial state is not stored, since the next activation makes it again. But it may come out differently
+        # then, for example with another random id. So it is stored if that matters to anything else in the row.
+        stores_state = not is_deletion and (
+            self.is_stored or packed != state.last_saved or (is_used and packed != state.pack_initial())
         )
-        is_stored = is_stored or (row_items is not None and row_items.has_collections)  # they may depend on it too
-        self.operation += 1
-        op_id, payload = self.operation.to_bytes(16, "big"), packed if is_stored else None
-        write = Write(self.name, self.version, op_id, state.row_format.schema, payload, None, replies, keep, items)
+        if not stores_state and cell.items is not None:
+            stores_state = cell.items.has_collections
+        payload = packed if stores_state else None
+
+        self.last_op_id += 1
+        op_id = self.last_op_id.to_bytes(16, "big")
+        schema = state.row_format.schema
+        write = Write(self.name, self.version, op_id, schema, payload, None, replies, replies_to_retain, items)
         for participant in cell.participants:
             write = participant.add_to(write, packed)
-        if (row_items := cell.items) is not None:
-            due, items = AT_ONCE if row_items.has_work else write.due, (*write.items, *row_items.changes.items())
-            write = write._replace(payload=row_items.payload(write.payload), due=due, items=items)
-        return write if self._stored_payload is None else _patched(write, self._stored_payload)
+
+        # The participants may have changed the row's items, so those come last. Unsent messages and garbage make the
+        # row due at once, so that whichever node owns the actor activates it.
+        row_items = cell.items
+        if row_items is not None:
+            due = AT_ONCE if row_items.has_work else write.due
+            all_items = (*write.items, *row_items.changes.items())
+            write = write._replace(payload=row_items.payload(write.payload), due=due, items=all_items)
+        return write if self._stored_payload is None else _as_patch(write, self._stored_payload)
 
     def next_write_like(self, last: Write, items: ItemChanges) -> Write:
-        """Return a write that repeats the payload and the due time of the last, with other items."""
-        self.operation += 1
-        op_id = self.operation.to_bytes(16, "big")
+        """Return a write that repeats the payload and the due time of the `last` one, and changes other items.
+
+        This is a shortcut past `next_write` for a workflow, which saves one step after another.
+        """
+        self.last_op_id += 1
+        op_id = self.last_op_id.to_bytes(16, "big")
         write = Write(self.name, self.version, op_id, last.schema, last.payload, last.due, (), None, items)
-        return write if self._stored_payload is None else _patched(write, self._stored_payload)
+        return write if self._stored_payload is None else _as_patch(write, self._stored_payload)
+
+    # ---- writing ---------------------------------------------------------------------------------
+
+    async def commit(self, write: Write, first: Awaitable[Written] | None = None) -> None:
+        """Make a write, and wait until it is committed. The caller must then call `committed`.
+
+        Args:
+            write: A result of `next_write`.
+            first: The result of the first attempt, if an inline save has made that already. Such a save does its own
+                counting, timing and tracing.
+
+        Raises:
+            StoreError: If the write failed. If it was fenced or its outcome is unknown, the claim becomes stale.
+            NotCommitted: If a `WriteCarrier` has rolled back.
+        """
+        cell = self._cell
+        host = cell.host
+        store = cell.store
+        is_paced = cell.is_paced
+        cell.is_saving = True
+        store.paced += is_paced
+        stop_timing = None
+        if first is None:
+            if host.instrument is not None:
+                stop_timing = host.instrument.save_began()
+            store.saves.pending += 1
+        try:
+            is_traced = first is None and host.tracer is not None
+            with host.span("save", cell) if is_traced else NO_SPAN:
+                await self.writer.write(write, first)
+        except StoreError as error:
+            if isinstance(error, StaleActivation) or error.certainty is not NOT_SENT:
+                self.is_stale = True
+            raise
+        except NotCommitted:
+            raise
+        except BaseException:  # After a cancellation, say, the write may or may not be applied.
+            self.is_stale = True
+            raise
+        finally:
+            cell.is_saving = False
+            store.paced -= is_paced
+            if first is None:
+                store.saves.ended()
+            if stop_timing is not None:
+                stop_timing()
+
+    def committed(self, write: Write) -> None:
+        """Update what is known of the row, now that the store has committed `write`."""
+        self.version += 1
+        payload = write.payload
+        self._stored_payload = payload if payload and len(payload) >= self._cell.store.patches_from else None
+        if write.replies:
+            if self._recent_replies is None:
+                self._recent_replies = RecentReplies()
+            self._recent_replies.add(write.replies)
+        if self._cell.items is None:
+            self.is_stored = payload is not None
+            return
+        # A row with items has a payload even without a state. One that is repeated need not be examined again.
+        if self.last_write is None or payload is not self.last_write.payload:
+            self.is_stored = not is_only_head(payload)
+        self.last_write = write if write.due == AT_ONCE else None
+
+    def may_have_reply(self, key: str) -> bool:
+        """Return whether the row may have a reply under an idempotency key. If not, the store need not be asked."""
+        return self._recent_replies is None or self.is_stale or not self._recent_replies.rules_out(key)
+
+    # ---- errors ----------------------------------------------------------------------------------
+
+    def undecodable(self, error: Exception) -> StoreError:
+        """Return the error for a row whose content this code cannot read."""
+        return self._cell.failure(
+            f"{self._cell.name}: what is stored in row {self.name} does not decode: {error}. Nothing is written over "
+            f"it: run the release that wrote it, or repair the row. It may be the only copy, so run `ringcast store "
+            f"backup` before you give it up with `ringcast state delete`"
+        )
 
     def too_large(self, size: int) -> StoreError:
-        """Return the error for a payload above the limit."""
+        """Return the error for a payload of `size` bytes, which is above the limit."""
         cell = self._cell
         return cell.failure(
             f"{cell.name}: its state of {size} bytes is not stored: "
@@ -230,54 +352,13 @@ class RowClaim:
             f"or raise it"
         )
 
-    async def commit(self, write: Write, first: Awaitable[Written] | None = None) -> None:
-        """Wait until a write is committed. `first` is the result of the first attempt, if that has begun.
 
-        Raises:
-            StoreError: If the write failed. If it was fenced or its outcome is unknown, the claim becomes stale.
-            NotCommitted: If a `WriteCarrier` has rolled back.
-        """
-        cell, instrument = self._cell, self._cell.host.instrument
-        cell.is_saving = True
-        store, is_paced = cell.store, cell.is_paced
-        store.paced += is_paced
-        ended = None if first is not None or instrument is None else instrument.save_began()
-        cell.store.saves.pending += first is None  # an inline save has counted itself
-        try:
-            is_traced = first is None and cell.host.tracer is not None  # an inline save has its own span
-            with cell.host.span("save", cell) if is_traced else NO_SPAN:
-                await self.writer.write(write, first)
-        except StoreError as error:
-            self.is_stale |= isinstance(error, StaleActivation) or error.certainty is not NOT_SENT
-            raise
-        except NotCommitted:
-            raise
-        except BaseException:
-            self.is_stale = True
-            raise
-        finally:
-            cell.is_saving = False
-            store.paced -= is_paced
-            if first is None:
-                cell.store.saves.ended()
-            if ended is not None:
-                ended()
+def _as_patch(write: Write, stored_payload: bytes) -> Write:
+    """Return `write` with a payload that tells the store which part of the stored one is unchanged, if any is.
 
-    def committed(self, write: Write) -> None:
-        """Note that the store has taken a write."""
-        self.version += 1
-        payload = write.payload
-        self._stored_payload = payload if payload and len(payload) >= self._cell.store.patches_from else None
-        if write.replies:
-            self._recent = self._recent or RecentReplies()
-            self._recent.add(write.replies)
-        if self._cell.items is None:
-            self.is_stored = write.payload is not None
-            return
-        if self.last_write is None or write.payload is not self.last_write.payload:
-            self.is_stored = not is_only_head(write.payload)
-        self.last_write = write if write.due == AT_ONCE else None
-
-    def may_have_reply(self, key: str) -> bool:
-        """Return whether the store must be asked for a reply; see `recent_replies`."""
-        return self._recent is None or self.is_stale or not self._recent.rule_out(key)
+    It must be the last step in building a write, because a later change to the payload would lose that information.
+    """
+    if write.payload is None:
+        return write
+    payload = as_patch_of(stored_payload, write.payload)
+    return write if payload is write.payload else write._replace(payload=payload)

@@ -1,4 +1,8 @@
-"""`Savepoint`: what the turns of a shared commit have changed so far, beside the state."""
+"""`Savepoint`: a copy of an actor's unsaved changes, other than those of its state.
+
+When several turns share one commit, each that returns leaves a savepoint. If the next one raises, the actor goes back
+to that savepoint instead of the last write. The shared commit holds the encoded state separately.
+"""
 
 from __future__ import annotations
 
@@ -12,31 +16,39 @@ SHARED_MAX = 128
 
 
 class Savepoint(NamedTuple):
-    """The unsaved changes to a row's items, and those of each participant by its class. None stands for no change."""
+    """The unsaved changes at one moment. Each part is a *draft*, which only its maker can read.
+
+    Attributes:
+        items: The changes to the items of the actor's row, such as its stored collections. None if it has no items.
+        drafts: The changes of each participant, such as the outbox, by its class. A missing one has no changes.
+    """
 
     items: Any
     drafts: dict[type, Any]
 
     @classmethod
-    def of(cls, cell: TransactionalCell) -> Savepoint:
-        """Copy a cell's changes."""
+    def capture(cls, cell: TransactionalCell) -> Savepoint:
+        """Copy the unsaved changes that an actor has now."""
         if cell.items is None and not cell.participants:
             return NO_CHANGES
-        return cls(None if cell.items is None else cell.items.draft(), {type(p): p.draft() for p in cell.participants})
+        items = None if cell.items is None else cell.items.draft()
+        drafts: dict[type, Any] = {type(participant): participant.draft() for participant in cell.participants}
+        return cls(items, drafts)
 
-    def install(self, cell: TransactionalCell) -> None:
-        """Give a cell these changes instead of its own."""
+    def restore(self, cell: TransactionalCell) -> None:
+        """Replace an actor's unsaved changes by those of this savepoint."""
         if cell.items is not None:
             cell.items.restore(self.items)
         for participant in cell.participants:
             participant.restore(self.drafts.get(type(participant)))
 
     def subtract(self, cell: TransactionalCell) -> None:
-        """Take these changes, which were written, out of a cell's own, which had begun with them."""
+        """Take this savepoint's changes, which were written, out of an actor's. Those made after it stay unsaved."""
         if cell.items is not None and self.items is not None:
             cell.items.subtract(self.items)
         for participant in cell.participants:
-            if (draft := self.drafts.get(type(participant))) is not None:
+            draft = self.drafts.get(type(participant))
+            if draft is not None:
                 participant.subtract(draft)
 
 

@@ -1,249 +1,170 @@
-"""Rolls a state back in place, so that an attribute which refers to a part of it stays connected.
+"""`StateParts`: rolls a state back in place, so that an attribute which refers to a part of it stays connected.
 
-Before a transaction, `StateParts` notes which objects the state's upper levels consist of. A rollback decodes the last
-save and fills those objects with it. It changes no other object: one that the failed turn put into the state may be
-shared, such as a constant. Below the noted levels, an unchanged part is kept and a changed one is replaced.
+An actor may have ``self.cart = self.state.carts[0]``. If a rollback replaced the state by a decoded copy, later changes
+to ``self.cart`` would never be saved.
+
+So before a transaction, the containers in the state's upper levels are *recorded*, each with the objects that are in
+it. A rollback decodes the last save and fills those same objects with it. It changes no other object: one that the
+failed turn has put into the state may be shared, such as a constant. Below the recorded levels, an unchanged part stays
+and a changed one is *replaced* by its decoded copy.
 """
 
 from __future__ import annotations
 
-import contextlib
-import functools
-import gc
-import inspect
-import sys
-from collections import deque
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container
 from enum import Enum
 from itertools import islice
-from types import CellType, CodeType, FrameType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 from ringcast.errors import CodecError
 
-NOTED_MAX = 32
-"""The containers whose parts are noted, if the actor has attributes that could refer to them."""
+from .containers import are_same_objects, copy_into_array, is_composite, parts_of, refill, values_in, with_parts
+from .reference_search import attributes_of, refers_in_any_way_to
 
-SEARCHED_MAX = 2000
-"""The objects that a search for a reference to the state visits."""
-
-HELD_MAX = 20_000
-"""The objects, without numbers and texts, that a search for a reference to a replaced part visits in one attribute."""
-
-_SCALARS = frozenset({str, int, float, bool, bytes, type(None)})
-_SEQUENCES = frozenset({list, tuple, deque})
-_FOLLOWED = MethodType, CellType, dict, list, tuple, deque
-_NOT_DATA = type, ModuleType, CodeType, FrameType
-_MACHINERY = "ringcast", "asyncio", "_asyncio", "uvloop", "logging"
-_ABSENT = object()
+RECORDED_MAX = 32
+"""The most containers that are recorded for an actor with attributes. For any other, the state's root is enough."""
 
 
 class StateParts:
-    """The objects that a state consisted of at one moment."""
+    """The objects that a state consisted of at one moment.
 
-    __slots__ = ("_ids", "_noted", "_pack", "_replaced", "_root", "most")
+    Attributes:
+        limit: The most containers that it was allowed to record.
+    """
 
-    def __init__(self, state: object, most: int) -> None:
-        """Note the parts of up to `most` containers, from the top."""
-        self._root, self.most = state, most
-        self._noted: dict[int, tuple[object, Any]] = {}
-        """Each container and its parts, by its id."""
+    __slots__ = ("_ids", "_pack", "_recorded", "_replaced", "_root", "limit")
+
+    def __init__(self, state: object, limit: int) -> None:
+        """Record up to `limit` containers of a state, breadth-first. This runs before most turns."""
+        self._root = state
+        self.limit = limit
+        self._recorded: dict[int, tuple[object, Any]] = {}
+        """By its id, each container and a shallow copy of its contents, which is a list or a dict."""
         self._ids: set[int] | None = None
         containers = [state]
-        for container in containers:
-            if (parts := _parts_of(container)) is not None:
-                self._noted[id(container)] = container, parts
-                if room := most - len(containers):
-                    containers += islice(filter(_is_composite, islice(_values(parts), NOTED_MAX)), room)
-
-    def have_moved(self, state: object) -> bool:
-        """Return whether a noted object is no longer in its place, even if an equal one is."""
-        return bool(self._noted) and (
-            state is not self._root or not all(_are_same(then, _parts_of(one)) for one, then in self._noted.values())
-        )
-
-    def restored(self, saved: Any, pack: Callable[[object], bytes]) -> Any:
-        """Return the state, with the content of `saved`, which is a decoded copy that nothing else refers to."""
-        self._pack = pack
-        self._replaced: dict[int, object] = {}
-        return self._filled(self._root, saved, set())
-
-    def holder_of_replaced(self, actor: object) -> tuple[str | None, bool]:
-        """Return the name of an attribute that may refer to a part which `restored` has replaced, and if it does."""
-        too_large = None
-        for name, value in _attributes_of(actor).items() if self._replaced else ():
-            if name not in ("context", "state"):
-                if holds := self._holds_replaced(value, actor):
-                    return name, True
-                too_large = name if holds is None else too_large
-        return too_large, False
+        for container in containers:  # The list grows while it is read.
+            parts = parts_of(container)
+            if parts is None:  # It is neither a container nor a record.
+                continue
+            self._recorded[id(container)] = container, parts
+            room = limit - len(containers)
+            if room:
+                first_parts = islice(values_in(parts), RECORDED_MAX)
+                containers += islice(filter(is_composite, first_parts), room)
 
     @property
     def ids(self) -> Container[int]:
-        """The ids of the noted objects, and of the mutable objects directly in them."""
+        """The ids of the objects that a rollback restores: the recorded ones, and the mutable ones directly in them."""
         if self._ids is None:
-            parts = (part for _, parts in self._noted.values() for part in _values(parts))
-            self._ids = {*self._noted, *(id(part) for part in parts if type(part).__hash__ is None)}
+            self._ids = set(self._recorded)
+            for _, parts in self._recorded.values():
+                self._ids.update(id(part) for part in values_in(parts) if _is_mutable(part))
         return self._ids
 
-    def is_referred_to_by(self, value: object) -> bool:
-        """Return whether a value is a noted part of the state, or refers to one through containers and attributes."""
-        found = [value]
-        for one in islice(found, SEARCHED_MAX):
-            if id(one) in self.ids:
-                return True
-            if len(found) < SEARCHED_MAX:
-                found += islice(_referents(one), SEARCHED_MAX)
-        return False
+    def have_moved(self, state: object) -> bool:
+        """Return whether a recorded object is no longer in its place in `state`, even if an equal one is."""
+        if not self._recorded:
+            return False
+        if state is not self._root:
+            return True
+        return not all(are_same_objects(parts, parts_of(container)) for container, parts in self._recorded.values())
 
-    def _holds_replaced(self, value: object, actor: object) -> bool | None:
-        """Return whether a value refers to a replaced part in any way; None if it is too large to tell."""
-        found, seen = [value], {id(value), id(actor)}
-        for one in islice(found, HELD_MAX):
-            if id(one) in self._replaced:
-                return True
-            if id(one) not in self._noted and len(found) <= HELD_MAX:
-                parts = (part for part in _all_referents(one) if type(part) not in _SCALARS and id(part) not in seen)
-                new = {id(part): part for part in islice(parts, HELD_MAX)}
-                seen.update(new)
-                found += new.values()
-        return None if len(found) > HELD_MAX else False
+    def restore(self, saved: Any, pack: Callable[[object], bytes]) -> Any:
+        """Fill the recorded objects with the content of `saved`, and return the state's root.
 
-    def _replace(self, old: object) -> None:
-        """Note that a part leaves the state, with the mutable parts inside it."""
-        found, seen = [old], set[int]()
-        for one in found:  # grows while it is read
-            if id(one) not in seen:
-                seen.add(id(one))
-                if type(one).__hash__ is None or (one is old and not isinstance(old, Enum)):  # members are shared
-                    self._replaced[id(one)] = one
-                found += filter(_is_composite, _values(_parts_of(one) or ()))
+        Args:
+            saved: A decoded copy of the state to go back to, which nothing else refers to. It is taken apart.
+            pack: Encodes a value. Two parts count as equal if their encodings are.
+        """
+        self._pack = pack
+        self._replaced: dict[int, object] = {}
+        """By their ids, the objects that could not be restored in place, and have left the state."""
+        return self._restore_part(self._root, saved, set())
 
-    def _filled(self, old: Any, saved: Any, seen: set[int]) -> Any:
-        """Return `old`, which was at this place before the turn, with the content of `saved`; or else `saved`."""
-        if old.__class__ is not saved.__class__ or not _is_composite(old) or id(old) in seen:
+    def _restore_part(self, old: Any, saved: Any, seen: set[int]) -> Any:
+        """Return the object for one place in the state: `old` with the content of `saved`, or else `saved` itself.
+
+        Args:
+            old: The object that was at this place before the turn.
+            saved: The decoded value that belongs there.
+            seen: The ids of the old objects that have got a place. One that was in the state twice gets only its first.
+        """
+        if old.__class__ is not saved.__class__ or not is_composite(old) or id(old) in seen:
             return saved
-        seen.add(id(old))  # an object that is in the state twice gets the content of its first place
+        seen.add(id(old))
+
+        # Values without parts are treated as a whole.
         if old.__class__ in (set, bytearray):
-            return _refilled(old, saved)
-        if (wanted := _parts_of(saved)) is None:
-            if self._is_equal(old, saved) or _fill_array(old, saved):
+            return refill(old, saved)
+        new_parts = parts_of(saved)
+        if new_parts is None:
+            if self._is_equal(old, saved) or copy_into_array(old, saved):
                 return old
-            self._replace(old)
+            self._record_replaced(old)
             return saved
-        is_noted = id(old) in self._noted
-        before = self._noted[id(old)][1] if is_noted else _parts_of(old)
-        for place in list(wanted) if wanted.__class__ is dict else range(min(len(wanted), len(before))):
-            if not _is_composite(wanted[place]) or (before.__class__ is dict and place not in before):
+
+        # In a container or a record, put the old object back into each place where that is safe.
+        is_recorded = id(old) in self._recorded
+        if is_recorded:
+            _, old_parts = self._recorded[id(old)]
+        else:
+            old_parts = parts_of(old)
+        places = list(new_parts) if new_parts.__class__ is dict else range(min(len(new_parts), len(old_parts)))
+        for place in places:
+            if not is_composite(new_parts[place]) or (old_parts.__class__ is dict and place not in old_parts):
                 continue
-            part = before[place]
-            if is_noted:
-                wanted[place] = self._filled(part, wanted[place], seen)
-            elif id(part) not in seen and self._is_equal(part, wanted[place]):
-                seen.add(id(part))
-                wanted[place] = part
-            elif _is_composite(part):
-                self._replace(part)
-        return _with_parts(old, wanted, saved)
+            old_part = old_parts[place]
+            if is_recorded:
+                new_parts[place] = self._restore_part(old_part, new_parts[place], seen)
+            elif id(old_part) not in seen and self._is_equal(old_part, new_parts[place]):
+                # The failed turn may have put this object here, so it must not be changed. But it need not be.
+                seen.add(id(old_part))
+                new_parts[place] = old_part
+            elif is_composite(old_part):
+                self._record_replaced(old_part)
+        return with_parts(old, new_parts, saved)
 
     def _is_equal(self, one: object, other: object) -> bool:
+        """Return whether two values have the same encoding. One that cannot be encoded equals nothing."""
         try:
             return self._pack(one) == self._pack(other)
         except CodecError:
             return False
 
+    def _record_replaced(self, old: object) -> None:
+        """Remember that a part leaves the state, together with the mutable objects inside it."""
+        found = [old]
+        seen: set[int] = set()
+        for current in found:  # The list grows while it is read.
+            if id(current) in seen:
+                continue
+            seen.add(id(current))
+            # A member of an enum is shared by all who use it, so a reference to one says nothing about the state.
+            if _is_mutable(current) or (current is old and not isinstance(old, Enum)):
+                self._replaced[id(current)] = current
+            found += filter(is_composite, values_in(parts_of(current) or ()))
 
-def _is_composite(value: object) -> bool:
-    return type(value) not in _SCALARS
+    def find_disconnected_attribute(self, actor: object) -> tuple[str | None, bool]:
+        """After `restore`, search the actor's attributes for a reference to a part that was replaced.
 
-
-def _values(parts: Any) -> Iterable[object]:
-    values: Iterable[object] = parts.values() if parts.__class__ is dict else parts
-    return values
-
-
-def _are_same(parts: Any, others: Any) -> bool:
-    pairs = zip(_values(parts), _values(others), strict=False)
-    return len(parts) == len(others) and all(one is other or not _is_composite(one) for one, other in pairs)
-
-
-def _parts_of(value: Any) -> Any:
-    """Return the parts of a container or a record as a new list or dict; None for any other value."""
-    kind = value.__class__
-    if kind in _SEQUENCES:
-        return list(value)
-    if dict in kind.__mro__:
-        return dict(value)
-    if (slots := _slots_of(kind)) is None:
-        return None
-    parts: dict[str, Any] = dict(getattr(value, "__dict__", {}))
-    if slots:
-        parts |= {name: getattr(value, name) for name in slots if hasattr(value, name)}
-    return parts
-
-
-@functools.lru_cache(256)
-def _slots_of(kind: Any) -> tuple[str, ...] | None:
-    """Return the names of a record's fields outside its ``__dict__``; None if the class is no record."""
-    if not any(hasattr(kind, mark) for mark in ("__dataclass_fields__", "__struct_fields__", "model_fields")):
-        return None
-    names: list[str] = [name for base in kind.__mro__ for name in base.__dict__.get("__slots__", ())]
-    return tuple(name for name in names if name not in ("__dict__", "__weakref__"))
+        Returns:
+            The name of an attribute that has one, and True. Otherwise False, with the name of an attribute that was too
+            large to be searched, or with None.
+        """
+        if not self._replaced:
+            return None, False
+        too_large = None
+        for name, value in attributes_of(actor).items():
+            if name in ("context", "state"):
+                continue
+            has_reference = refers_in_any_way_to(value, self._replaced, not_through=self._recorded, owner=actor)
+            if has_reference:
+                return name, True
+            if has_reference is None:
+                too_large = name
+        return too_large, False
 
 
-def _with_parts(old: Any, parts: Any, saved: object) -> Any:
-    """Give `old` these parts and return it. If that is impossible, return an equal value."""
-    kind: type = old.__class__
-    if kind is tuple:
-        is_same = _are_same(parts, old) and all(a == b for a, b in zip(parts, old, strict=True) if type(a) in _SCALARS)
-        return old if is_same else tuple(parts)
-    if kind in _SEQUENCES or issubclass(kind, dict):
-        return _refilled(old, parts)
-    if hasattr(old, "__dict__"):
-        _refilled(vars(old), {name: parts.pop(name) for name in vars(saved)})
-    assign = setattr if hasattr(old, "__struct_fields__") else object.__setattr__
-    for name, part in parts.items():
-        if getattr(old, name, _ABSENT) is not part:
-            with contextlib.suppress(AttributeError):  # a frozen Struct, whose field cannot have changed
-                assign(old, name, part)
-    return old
-
-
-def _fill_array(old: Any, saved: Any) -> bool:
-    """Give an array the content of `saved`; return False if it is none, or has another shape."""
-    is_array = getattr(sys.modules.get("numpy"), "ndarray", None) in old.__class__.__mro__
-    if not (is_array and (old.shape, old.dtype) == (saved.shape, saved.dtype) and old.flags.writeable):
-        return False
-    old[...] = saved
-    return True
-
-
-def _refilled(container: Any, content: Any) -> Any:
-    container.clear()
-    (getattr(container, "extend", None) or container.update)(content)
-    return container
-
-
-def _referents(value: object) -> Iterable[object]:
-    """Return what an application's object refers to, without following code, modules or the runtime."""
-    if isinstance(value, FunctionType):
-        return value.__closure__ or ()
-    if issubclass(type(value), _FOLLOWED):
-        return gc.get_referents(value)
-    if isinstance(value, type) or type(value).__module__.partition(".")[0] in ("builtins", "ringcast", "asyncio"):
-        return ()
-    return list(getattr(value, "__dict__", {}).values())
-
-
-def _all_referents(value: object) -> Iterable[object]:
-    """Like `_referents`, but also through slots, sets, partials, iterators and the objects of extensions."""
-    kind = type(value)
-    if type(value) is FunctionType:
-        return value.__closure__, value.__defaults__, value.__kwdefaults__
-    is_machinery = str(kind.__module__).partition(".")[0] in _MACHINERY and not issubclass(kind, _FOLLOWED)
-    return () if is_machinery or issubclass(kind, _NOT_DATA) else gc.get_referents(value)
-
-
-def _attributes_of(actor: object) -> dict[str, object]:
-    members = (item for base in type(actor).__mro__ for item in vars(base).items())
-    return {name: getattr(actor, name, None) for name, one in members if inspect.ismemberdescriptor(one)} | vars(actor)
+def _is_mutable(value: object) -> bool:
+    """Return whether a value's class is unhashable, which is how lists, dicts and most records say they can change."""
+    return type(value).__hash__ is None

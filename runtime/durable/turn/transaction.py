@@ -3,12 +3,13 @@
 1. **Load.** An activation claims its row and decodes the state, once (`row_claim`, `state_tracker`).
 2. **Run.** A `Transaction` is open while the handler runs. It holds back the turn's *effects*: tells, spawns and
    timers. They are validated and copied when the handler requests them.
-3. **Save.** If the state, an item or a `TurnParticipant` has changed, one write stores them all, on condition that the
-   row's version is unchanged.
+3. **Save.** If the state, an item of the row or a `TurnParticipant` has changed, one write stores them all, on
+   condition that the row's version is unchanged.
 4. **Release.** Only then do the effects run, in order, and the caller gets the reply. If the process dies in between,
    the effects are lost, as any told message may be.
 
-A turn that raises or cannot be saved is rolled back, and its effects are dropped.
+A turn that raises or cannot be saved is rolled back, and its effects are dropped. A handler may also *save early*, with
+``context.save()``. That saves and releases what it has done so far, and a later rollback goes back only to there.
 
 References:
     Strom, Yemini. "Optimistic recovery in distributed systems". TOCS 1985: output commit.
@@ -39,60 +40,62 @@ if TYPE_CHECKING:
     from .cell import TransactionalCell
 
 Effect = Callable[[], Awaitable[None] | None]
-
-
-# ---- 2. run --------------------------------------------------------------------------------------
+"""Something that a turn does to the outside world, and that must wait until the turn is saved."""
 
 
 async def transact(
-    cell: TransactionalCell, running: Awaitable[Any], envelope: Envelope, reply_of: Callable[[Any], Reply] | None = None
+    cell: TransactionalCell,
+    running: Awaitable[Any],
+    envelope: Envelope,
+    encode_reply: Callable[[Any], Reply] | None = None,
 ) -> Any:
-    """Run a coroutine that has not started as the transaction of the cell's current turn; see `Transaction.finish`."""
-    if cell.state.has_unchecked_reads:
+    """Run a coroutine as a transaction of an actor, and return its result once that is saved.
+
+    Args:
+        cell: The actor's activation, whose current turn this is.
+        running: The coroutine, which has not started.
+        envelope: The message that the turn is for.
+        encode_reply: Encodes the result, if that is to be stored with the state under an idempotency key.
+    """
+    if cell.state.has_unchecked_reads:  # A `read_only` handler may have changed the state, which must not be saved.
         cell.read_guard.before_transaction()
     transaction = Transaction(cell, envelope) if cell.shared is None else cell.shared.open(envelope)
-    return await transaction.finish(running, reply_of)
-
-
-async def _abort(carrier: WriteCarrier, error: BaseException) -> None:
-    """Roll back a turn's carrier. Raise what the turn ends with, unless that is `error` itself."""
-    if isinstance(error, GeneratorExit):  # the coroutine is being closed, and must not wait
-        return
-    explained = carrier.explain(error)
-    await carrier.abort()
-    if explained is not error:
-        raise explained from explained.__cause__
+    return await transaction.finish(running, encode_reply)
 
 
 class Transaction:
     """One turn of a durable actor.
 
     Attributes:
-        turn: The running turn.
-        deleted: The encoded initial state that `delete_state` has set. The save deletes the state if it still is that.
-        timers: The timers that the turn has made.
-        has_changed: Whether the next save writes in any case, as when turns that share it have changed the state.
-        has_failed_save: Whether a save of the turn has raised.
-        has_saved: Whether a save has written something or released effects, which no rollback takes back.
-        is_in_doubt: Whether the last early save was cancelled or got no answer, so that it may have been written.
+        cell: The actor's activation.
+        turn: Identifies the running turn, and has its message.
+        is_over: Whether the handler has returned, so that its tasks can add nothing more.
+
         items: Changes to the row's items, which the next save writes.
-        spoiled_by: A `read_only` handler that changed the state during the turn, which then must not be saved.
         receipt: The item which records that a sent message was handled. Only the turn's last save writes it.
         replies: The replies that the next save stores under their idempotency keys.
-        before: The encoded state at the start, if it had changes from outside any turn, which a rollback keeps.
-        effects: What waits for the save, each with what reverts its bookkeeping; None if nothing does.
-        is_over: Whether the handler has ended, so that its tasks can add nothing more.
-        has_company: Whether a task of another turn has run meanwhile, and may have changed the state.
+        has_changed: Whether the next save writes in any case, as when turns that share it have changed the state.
+        deleted_state: The encoded initial state that `delete_state` has set. If the state still equals it at the save,
+            the stored state is deleted.
+        effects: What waits for the save, each with what reverts its bookkeeping on a rollback. None if nothing does.
+        timers: The timers that the turn has made.
+
+        stray_state: The encoded state at the start of the turn, if it may have had a change from outside any turn. A
+            rollback goes back to it, instead of to the last save.
+        has_concurrent_task: Whether a task of another turn has run meanwhile, and may have changed the state.
+        spoiled_by: The name of a `read_only` handler that changed the state during the turn, which then is not saved.
+        has_saved: Whether a save has written something or released effects, which no rollback takes back.
+        has_failed_save: Whether a save of the turn has raised.
+        is_in_doubt: Whether the last early save was cancelled or got no answer, so that it may have been written.
     """
 
     __slots__ = (
-        "_calls",
-        "before",
+        "_awaited_calls",
         "cell",
-        "deleted",
+        "deleted_state",
         "effects",
         "has_changed",
-        "has_company",
+        "has_concurrent_task",
         "has_failed_save",
         "has_saved",
         "is_in_doubt",
@@ -101,26 +104,33 @@ class Transaction:
         "receipt",
         "replies",
         "spoiled_by",
+        "stray_state",
         "timers",
         "turn",
     )
 
-    def __init__(self, cell: TransactionalCell, envelope: Envelope, marks: bool = True) -> None:
-        """Open the transaction of the cell's current turn. One that `marks` the state can undo changes of it."""
+    def __init__(self, cell: TransactionalCell, envelope: Envelope, may_change_state: bool = True) -> None:
+        """Open the transaction of the cell's current turn. If it `may_change_state`, prepare for undoing that."""
         self.cell = cell
         self.turn = Turn(cell, cell.turn, envelope)
-        self.has_failed_save = self.is_over = self.has_company = self.has_saved = self.is_in_doubt = False
-        self.has_changed = False
+        self.is_over = False
         self.items: ItemChanges = ()
         self.receipt: ItemChanges = ()
         self.replies: tuple[Reply, ...] = ()
-        self.deleted: bytes | None = None
-        self.timers: list[CellTimer] | None = None
-        self.spoiled_by: str | None = None
+        self.has_changed = False
+        self.deleted_state: bytes | None = None
         self.effects: list[tuple[Effect, Callable[[], object] | None]] | None = None
-        self._calls: AwaitedCalls | None = None
-        self.before = cell.state.mark() if marks else None
+        self.timers: list[CellTimer] | None = None
+        self.has_concurrent_task = False
+        self.spoiled_by: str | None = None
+        self.has_saved = False
+        self.has_failed_save = False
+        self.is_in_doubt = False
+        self._awaited_calls: AwaitedCalls | None = None
+        self.stray_state = cell.state.begin_turn() if may_change_state else None
         cell.transaction = self
+
+    # ---- run -------------------------------------------------------------------------------------
 
     def defer(self, effect: Effect, undo: Callable[[], object] | None = None) -> None:
         """Defer an effect until the turn is saved. `undo` reverts any bookkeeping for it on rollback."""
@@ -129,270 +139,345 @@ class Transaction:
         self.effects.append((effect, undo))
 
     def start_later(self, timer: CellTimer) -> None:
-        """Start a timer with the save."""
+        """Start a timer once the turn is saved."""
         if self.timers is None:
             self.timers = []
         self.timers.append(timer)
         self.defer(timer.start)
 
     def require_await(self, call: Coroutine[Any, Any, Any]) -> None:
-        """Note a call that the handler must await."""
-        if self._calls is None:
-            self._calls = AwaitedCalls()
-        self._calls.add(call)
+        """Have the turn fail, instead of being saved, if the handler forgets to await `call`."""
+        if self._awaited_calls is None:
+            self._awaited_calls = AwaitedCalls()
+        self._awaited_calls.add(call)
 
-    async def finish(self, running: Awaitable[Any], reply_of: Callable[[Any], Reply] | None = None) -> Any:
+    async def finish(self, running: Awaitable[Any], encode_reply: Callable[[Any], Reply] | None = None) -> Any:
         """Await the handler, then save and release, or roll back. Return the handler's result.
 
         Args:
-            running: The handler, or the rest of it if it began inline.
-            reply_of: Encodes the result, if it is to be stored with the state.
+            running: The handler, or the rest of it if it began inline, on the stack of its caller.
+            encode_reply: Encodes the result, if that is to be stored with the state.
         """
         cell = self.cell
         try:
             value = await running
             if cell.cancelling == cell.turn:
                 await asyncio.sleep(0)  # raises a cancellation that arrived during the handler's last step
-            if self._calls is not None and self._calls.lack_await:
-                raise self._unawaited(self._calls)
-            self.is_over, self.items = True, self.items + self.receipt
-            if reply_of is not None:
-                self.replies += (reply_of(value),)
+            if self._awaited_calls is not None and self._awaited_calls.has_unawaited_call:
+                raise self._unawaited_error(self._awaited_calls)
+            self.is_over = True
+            self.items += self.receipt
+            if encode_reply is not None:
+                self.replies += (encode_reply(value),)
             await self._save()
         except BaseException as error:
             cell.transaction = None
             self.roll_back()
-            if isinstance(carrier := cell.row.writer, WriteCarrier):
-                await _abort(carrier, error)
-            if not (isinstance(error, StoreError) and error.actor in (None, cell.name)):
+            writer = cell.row.writer
+            if isinstance(writer, WriteCarrier):  # The turn has a transaction in the application's database too.
+                await _abort_carrier(writer, error)
+            if not isinstance(error, StoreError) or error.actor not in (None, cell.name):
                 raise
             if self.is_partly_saved and error.certainty is NOT_SENT:
-                of_turn = copy.copy(error)  # NOT_SENT is true of one request, but not of the call
-                of_turn.certainty = MAYBE_EXECUTED
-                raise of_turn from error
+                # That is true of the failed write, but the caller must not conclude that its call had no effect.
+                error_of_call = copy.copy(error)
+                error_of_call.certainty = MAYBE_EXECUTED
+                raise error_of_call from error
             raise
         cell.transaction = None
         return value
 
-    # ---- 3. save ---------------------------------------------------------------------------------
+    # ---- save ------------------------------------------------------------------------------------
 
     async def _save(self) -> None:
-        cell, state = self.cell, self.cell.state
-        is_same = len(state.last_saved) > SLICED_STATE and await state.is_unchanged(self.method)
+        """Write what has changed, if anything has, and then release the effects."""
+        cell = self.cell
+        state = cell.state
+        # Encoding a large state would block the event loop. If it has not changed, a comparison in slices avoids that.
+        is_known_unchanged = len(state.last_saved) > SLICED_STATE and await state.is_unchanged(self.method)
         for participant in cell.participants:
             if participant.must_wait:
                 await participant.before_save()
-        write, packed = self.plan(state.last_saved if is_same else None)
+        write, packed = self.plan(state.last_saved if is_known_unchanged else None)
         if write is not None:
             await self.commit(write, packed)
-            self.has_saved, self.is_in_doubt = True, False
-        self.deleted = None
+            self.has_saved = True
+            self.is_in_doubt = False
+        self.deleted_state = None
         self._release_participants()
         if self.effects:
             await self.release()
 
     def save_inline(self, runner: TurnRunner) -> Any:
-        """Save a turn whose handler has returned inline, by a callback of the store and without a task.
+        """Save a turn whose handler has returned without suspending, by a callback of the store and without a task.
+
+        Args:
+            runner: The task in which the handler has run. It has the handler's result, and is freed for other turns.
 
         Returns:
-            The same as `Cell.run_now`. `NOT_NOW` leaves the turn to `finish`, as for all that may have to wait.
+            The handler's result if the turn is saved already, or `SUSPENDED` if its caller is answered after the write.
+            `NOT_NOW` if the save may have to await something. Nothing is done then, and `finish` must follow.
         """
-        cell, begin = self.cell, self.cell.store.begin
+        cell = self.cell
+        begin_write = cell.store.begin  # None if the store has no callbacks
         if (
-            begin is None
+            begin_write is None
             or self.effects
-            or self.deleted
+            or self.deleted_state
             or cell.cancelling
             or runner.task.cancelling()
             or len(cell.state.last_saved) > SLICED_STATE
-            or (self._calls is not None and self._calls.lack_await)
+            or (self._awaited_calls is not None and self._awaited_calls.has_unawaited_call)
             or (cell.participants and cell.must_wait)
         ):
             return NOT_NOW
         try:
             write, packed = self.plan(None)
         except (CodecError, TypeError, StoreError):
-            return NOT_NOW  # `finish` hits the same error, and reports it
+            return NOT_NOW  # `finish` hits the same error, and reports it.
         value = cell.host.runners.release(runner)
         if write is None:
             self.end_inline()
             return value
-        return InlineSave(self, value, write, packed).start(begin)
+        return InlineSave(self, value, write, packed).start(begin_write)
 
     def plan(self, packed: bytes | None) -> tuple[Write | None, bytes]:
-        """Return the write, or None if nothing has changed, and the encoded state. `packed` is that, if it is known."""
-        cell, state = self.cell, self.cell.state
+        """Find out what has changed, and build the write for it.
+
+        Args:
+            packed: The encoded state, if the caller has it. Otherwise the state is encoded here.
+
+        Returns:
+            The write, or None if nothing needs to be written, and the encoded state.
+        """
+        cell = self.cell
+        state = cell.state
         if self.spoiled_by is not None:
             raise cell.failure(
-                f"{cell.name}: the turn is {self.undone}, because the read_only handler {self.spoiled_by} changed the "
-                f"state during it. {self.advice.capitalize()}"
+                f"{cell.name}: the turn is {self.undone_phrase}, because the read_only handler {self.spoiled_by} "
+                f"changed the state during it. {self.retry_advice.capitalize()}"
             )
-        packed = packed or state.pack()
+
+        # Has the state changed?
+        if not packed:
+            packed = state.pack()
         has_changed = packed != state.last_saved or self.has_changed
         if len(packed) > SLICED_STATE:
+            # This predicts whether a comparison in slices is worth trying after the handler's next call.
             state.row_format.writers[self.method] = has_changed
-        if is_deletion := packed == self.deleted:
+        is_deletion = packed == self.deleted_state
+        if is_deletion:
             has_changed = cell.row.is_stored
-        has_records = False
+
+        # Has anything else? Every participant must prepare, even after one has said yes.
+        participants_changed = False
         for participant in cell.participants:
-            has_records |= participant.prepare()
-        has_changed |= has_records or (cell.items is not None and cell.items.has_changes)
+            participants_changed |= participant.prepare()
+        has_changed |= participants_changed or (cell.items is not None and cell.items.has_changes)
+
+        # After a save that may or may not have been applied, only another write shows that the claim still holds.
         if has_changed or self.items or self.is_in_doubt or self.replies:
-            is_used = bool(self.replies) or (has_records and not self.is_maintenance)
-            return cell.row.next_write(packed, self.items, self.replies, is_deletion, is_used), packed
-        if is_deletion:  # nothing was stored, but this initial state may differ from the last
-            state.last_saved, state.parts = packed, None
+            is_state_used = bool(self.replies) or (participants_changed and not self.is_maintenance)
+            return cell.row.next_write(packed, self.items, self.replies, is_deletion, is_state_used), packed
+        if is_deletion:  # Nothing was stored, but this initial state may differ from the last one.
+            state.last_saved = packed
+            state.parts = None
         return None, packed
 
     async def commit(self, write: Write, packed: bytes, first: Awaitable[Written] | None = None) -> None:
-        """Commit the write of an encoded state. `first` is the result of the first attempt, if that has begun.
+        """Make a write, and once it is committed, make it the point to which the actor rolls back.
+
+        Args:
+            write: The write that `plan` has built.
+            packed: The encoded state that goes with it.
+            first: The result of the first attempt, if an inline save has made that already.
 
         Raises:
-            StoreError: If the write failed; see `RowClaim.commit`.
+            StoreError: If the write has failed.
         """
         await self.write(write, first)
         self.committed(write, packed)
 
     async def write(self, write: Write, first: Awaitable[Written] | None = None) -> None:
-        """Wait until the store has taken a write; see `commit`."""
+        """Wait until the store has committed a write, or raise a `StoreError` that says what is left of the turn."""
         try:
             await self.cell.row.commit(write, first)
         except StoreError as error:
             self.has_failed_save = True
-            unsaved = self._unsaved(error)
-            unsaved.is_transient = True
-            raise unsaved from error
+            error_of_turn = self._unsaved_error(error)
+            error_of_turn.is_transient = True
+            raise error_of_turn from error
 
     async def save_early(self) -> None:
-        """See `Context.save`."""
-        if self._calls is not None and self._calls.has_dropped_call:
-            raise self._unawaited(self._calls)
+        """Save and release what the handler has done so far, and let it continue. This is `Context.save`."""
+        if self._awaited_calls is not None and self._awaited_calls.has_dropped_call:
+            raise self._unawaited_error(self._awaited_calls)
         try:
             await self._save()
         except BaseException as error:
-            self.has_failed_save |= isinstance(error, Exception)
-            is_refused = isinstance(error, StoreError) and error.certainty is NOT_SENT
-            self.is_in_doubt |= self.cell.row.is_stale and not is_refused
+            # The handler may catch the error and continue, so the turn must remember what has happened.
+            if isinstance(error, Exception):
+                self.has_failed_save = True
+            was_certainly_not_written = isinstance(error, StoreError) and error.certainty is NOT_SENT
+            if self.cell.row.is_stale and not was_certainly_not_written:
+                self.is_in_doubt = True
             raise
 
     async def save_items(self, items: ItemChanges) -> None:
-        """Save the state of a built-in actor now, in one write with changes to the row's items; see `commit`."""
-        cell, packed = self.cell, self.cell.state.pack()
-        # A built-in actor commits once in a turn, so this is the write that a sent message takes effect with.
-        await self.commit(cell.row.next_write(packed, self.items + items + self.receipt), packed)
+        """Save the state of a built-in actor, such as a queue, in one write with `items`. Raise `StoreError` if not."""
+        packed = self.cell.state.pack()
+        # A built-in actor commits once in a turn. So this write is the effect of a sent message, and takes its receipt.
+        write = self.cell.row.next_write(packed, self.items + items + self.receipt)
+        await self.commit(write, packed)
         self.receipt = ()
         self._release_participants()
 
-    # ---- 4. release ------------------------------------------------------------------------------
-
     def committed(self, write: Write, packed: bytes) -> None:
-        """Make a committed write the point to which the actor rolls back."""
+        """Make a committed write, with the encoded state `packed`, the point to which the actor rolls back."""
         cell = self.cell
-        self.items, self.replies, self.before, self.has_changed = (), (), None, False
-        cell.state.last_saved, cell.state.parts = packed, None
+        self.items = ()
+        self.replies = ()
+        self.stray_state = None
+        self.has_changed = False
+        state = cell.state
+        state.last_saved = packed
+        state.parts = None
         cell.row.committed(write)
-        if (items := cell.items) is not None:
-            items.commit()
-            if items.has_garbage:
+        row_items = cell.items
+        if row_items is not None:
+            row_items.commit()
+            if row_items.has_garbage:  # Removed items are deleted from the store by later turns, a page at a time.
                 cell.maintenance.check_soon()
         for participant in cell.participants:
             participant.commit()
 
+    # ---- release ---------------------------------------------------------------------------------
+
     def _release_participants(self) -> None:
+        """Let each participant do what had to wait until the turn was saved."""
         for participant in self.cell.participants:
             participant.release()
 
     async def release(self) -> None:
-        """Run the effects in order. Errors are only logged, because the turn is already saved."""
-        effects, self.effects, self.has_saved = self.effects, None, True
-        for effect, _ in effects or ():
+        """Run the deferred effects in order. Errors are only logged, because the turn is already saved."""
+        effects = self.effects or ()
+        self.effects = None
+        self.has_saved = True
+        for effect, _ in effects:
             try:
-                done = effect()
-                if done is not None:
-                    await done
+                pending = effect()
+                if pending is not None:
+                    await pending
             except Exception as error:
                 self.cell.host.log.error("an effect of a saved turn failed", actor=self.cell.name, exc_info=error)
 
     def end_inline(self) -> None:
-        """Close a saved inline turn, which has no effects, and free the actor."""
+        """Close a turn that was saved without a task, and let the actor take its next message. It has no effects."""
         cell = self.cell
         cell.transaction = None
         if cell.participants:
             self._release_participants()
         cell.release()
 
-    # ---- or else: roll back ----------------------------------------------------------------------
+    # ---- roll back -------------------------------------------------------------------------------
 
     def drop_effects(self) -> None:
-        """Revert the bookkeeping of the effects that wait."""
-        effects, self.effects = self.effects, None
-        for _, undo in reversed(effects or ()):
+        """Discard the deferred effects, and revert their bookkeeping, the latest first."""
+        effects = self.effects or ()
+        self.effects = None
+        for _, undo in reversed(effects):
             if undo is not None:
                 undo()
 
     def roll_back(self) -> None:
-        """Undo all that is not saved."""
+        """Undo all that is not saved: the effects, the items, the participants' changes and the state."""
         cell = self.cell
         self.drop_effects()
         if cell.items is not None:
             cell.items.roll_back()
         for participant in cell.participants:
             participant.roll_back()
+        # If the handler has returned, it can only be the save that failed. In maintenance no handler has run.
         has_failed_save = (self.is_over or self.has_failed_save) and not self.is_maintenance
-        cell.state.roll_back(self.before, has_company=self.has_company, has_failed_save=has_failed_save)
+        cell.state.roll_back(
+            self.stray_state, has_concurrent_task=self.has_concurrent_task, has_failed_save=has_failed_save
+        )
 
     def explain(self, error: BaseException) -> BaseException:
-        """Return what a `Context.turn` block raises whose code has raised `error`; see `WriteCarrier.explain`."""
+        """Return what a `Context.turn` block raises whose code has raised `error`.
+
+        That is `error` itself, unless the turn has a transaction in the application's database that knows better.
+        """
         writer = self.cell.row.writer
         return writer.explain(error) if isinstance(writer, WriteCarrier) else error
+
+    # ---- what kind of turn it is -----------------------------------------------------------------
 
     @property
     def method(self) -> str:
         """The name of the turn's handler or hook."""
-        name: str = self.turn.envelope.message.name
+        message = self.turn.envelope.message
+        name: str = message.name
         return name
 
     @property
     def is_maintenance(self) -> bool:
-        """Whether no handler or hook runs in the turn; see `maintenance`."""
+        """Whether the runtime takes this turn for its own work, so that no handler or hook runs in it."""
         return self.method == UPKEEP
 
     @property
     def runs_no_handler(self) -> bool:
-        """Whether the turn is maintenance, or only starts a run."""
-        return self.is_maintenance or self.turn.envelope.message.options.resumable
+        """Whether the turn is maintenance, or only starts a workflow, whose code runs afterwards."""
+        message = self.turn.envelope.message
+        return self.is_maintenance or message.options.resumable
+
+    # ---- errors ----------------------------------------------------------------------------------
 
     @property
     def is_partly_saved(self) -> bool:
-        """Whether a rollback may leave a part of the turn in effect."""
+        """Whether an early save may have left a part of the turn in effect, which a rollback cannot undo."""
         return self.has_saved or self.is_in_doubt
 
     @property
-    def undone(self) -> str:
-        """The words for how much of the turn a rollback undoes."""
+    def undone_phrase(self) -> str:
+        """Completes "the turn is ..." in an error, and says how much of it a rollback undoes."""
         return "undone only from its last context.save() on" if self.is_partly_saved else "undone"
 
     @property
-    def advice(self) -> str:
-        """The advice for the caller of a turn that was rolled back."""
+    def retry_advice(self) -> str:
+        """Tells the caller of a turn that was rolled back whether it is safe to call again."""
         if self.is_partly_saved:
             return "another call would repeat the part before that, so look at the state first"
         return "the call can be made again"
 
-    def _unawaited(self, calls: AwaitedCalls) -> RuntimeError:
+    def _unawaited_error(self, calls: AwaitedCalls) -> RuntimeError:
+        """Close the calls that the handler has forgotten to await, and return the error that fails the turn."""
+        name = calls.close_unawaited()
         return RuntimeError(
-            f"{self.cell.name}.{self.method} is {self.undone}, because it called {calls.refuse()}() and did not wait "
+            f"{self.cell.name}.{self.method} is {self.undone_phrase}, because it called {name}() and did not wait "
             f"for that: add `await`"
         )
 
-    def _unsaved(self, error: StoreError) -> StoreError:
-        """Return the error of a failed write, which says what is left of the turn."""
-        cell, what = self.cell, f"{self.cell.name} could not save its changes"
+    def _unsaved_error(self, error: StoreError) -> StoreError:
+        """Return the error for a write that has failed with `error`. It says what is left of the turn."""
+        cell = self.cell
+        what = f"{cell.name} could not save its changes"
         if self.is_in_doubt and isinstance(error, StaleActivation):
+            # The row's version has changed, most likely by this turn's own write and not by another activation.
             why = "an earlier context.save() of this turn was cancelled or got no answer, and has probably been written"
             advice = "The rest of the turn is undone, and the actor reloads: look at its state before you try again"
             return cell.failure(f"{what}: {why}. {advice}", VersionConflict, MAYBE_EXECUTED)
         what += f": {error.args[0]}"
         if error.certainty is NOT_SENT:
-            what += f". The turn is {self.undone}: {self.advice}"
+            what += f". The turn is {self.undone_phrase}: {self.retry_advice}"
         return cell.failure(what, type(error), error.certainty)
+
+
+async def _abort_carrier(carrier: WriteCarrier, error: BaseException) -> None:
+    """Roll back the database transaction of a turn that has ended with `error`. Raise a better error if it has one."""
+    if isinstance(error, GeneratorExit):  # The turn's coroutine is being closed, and must not await anything.
+        return
+    explained = carrier.explain(error)
+    await carrier.abort()
+    if explained is not error:
+        raise explained from explained.__cause__

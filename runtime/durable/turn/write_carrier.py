@@ -1,4 +1,8 @@
-"""`WriteCarrier`: the port of a participant that carries out one turn's write itself, in place of the node's store."""
+"""`WriteCarrier`: the base class of a participant that carries out one turn's write itself.
+
+Usually the node's store writes a turn. But a handler may open a transaction in the application's own database, with
+``context.transaction()``. The turn's write then runs on that connection, so that both commit together.
+"""
 
 from __future__ import annotations
 
@@ -13,9 +17,12 @@ from .participant import TurnParticipant
 if TYPE_CHECKING:
     from ...stores import Write, Written
 
+_INTERRUPTED = "_is_interruption"
+"""The attribute by which `mark_interruption` marks an error."""
+
 
 class NotCommitted(Exception):
-    """A carrier's write has certainly had no effect, and the claim on the row still holds.
+    """A carrier's write has certainly had no effect, and the activation's claim on its row still holds.
 
     Its ``__cause__`` is the reason. It never reaches the application, because `WriteCarrier.explain` replaces it.
     """
@@ -24,14 +31,19 @@ class NotCommitted(Exception):
 class WriteCarrier(TurnParticipant, abc.ABC):
     """Holds something outside the store, which commits with the turn's write or is rolled back with the turn.
 
-    It takes part in one turn only. For that time it is the `RowClaim.writer` of its cell.
+    It takes part in one turn only. For that time it replaces the store as the `RowClaim.writer` of its activation.
+    Both `write` and `abort` end that.
     """
 
     __slots__ = ()
 
     @abc.abstractmethod
     async def write(self, write: Write, first: Awaitable[Written] | None = None) -> None:
-        """Commit the turn's write, and leave the cell. `first` is None, because such a turn is not saved inline.
+        """Commit the turn's write, together with what the carrier holds.
+
+        Args:
+            write: The turn's write.
+            first: Always None. The store's method of this name takes an attempt that has already begun here.
 
         Raises:
             NotCommitted: If nothing was written, through no fault of the store.
@@ -44,21 +56,18 @@ class WriteCarrier(TurnParticipant, abc.ABC):
 
     @abc.abstractmethod
     async def abort(self) -> None:
-        """Roll back what it holds, and leave the cell. A cancellation is raised only afterwards."""
-
-
-_INTERRUPTED = "_is_interruption"
+        """Roll back what the carrier holds. A cancellation of the task is raised only afterwards."""
 
 
 def mark_interruption(error: StoreError) -> StoreError:
-    """Mark the error of a turn that a deadlock or an outage has cut short, and return it."""
+    """Mark the error of a turn that a deadlock or an outage of the database has cut short, and return it."""
     error.is_transient = True
     vars(error)[_INTERRUPTED] = True
     return error
 
 
 def is_interruption(error: BaseException) -> bool:
-    """Return whether an error has the mark of `mark_interruption`, so that its turn does not count as a try.
+    """Return whether a deadlock or an outage has cut the turn short, so that its error does not count as a try.
 
     `StoreError.is_transient` cannot tell, because a handler may also pass on such an error of another actor.
     """

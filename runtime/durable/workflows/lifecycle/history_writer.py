@@ -141,7 +141,7 @@ class HistoryWriter:
         assert cell.transaction is not None
         # `before` is the state as this turn has found it. If that is not what was last saved, no turn has made the
         # change.
-        has_stray_change = cell.transaction.before not in (None, cell.state.last_saved)
+        has_stray_change = cell.transaction.stray_state not in (None, cell.state.last_saved)
         if has_stray_change and not self._has_warned_of_stray_change:
             self._has_warned_of_stray_change = True
             cell.host.log.warning(

@@ -43,7 +43,7 @@ def save_items_now(cell: TransactionalCell, envelope: Envelope, table: RunTable,
     cell.since = cell.last_used = monotonic()
 
     saved_state = cell.state.last_saved
-    turn = _ItemTurn(cell, envelope, marks=False)
+    turn = _ItemTurn(cell, envelope, may_change_state=False)
     try:
         stage()
         # A stored reply to an idempotency key needs a fully planned write. Without one, the last write may serve again.
@@ -97,5 +97,5 @@ class _ItemTurn(Transaction):
 
     def roll_back(self) -> None:
         """Undo the changes of items. If some task has changed the state during the write, that change stays."""
-        self.before = self.cell.state.mark()
+        self.stray_state = self.cell.state.begin_turn()
         super().roll_back()

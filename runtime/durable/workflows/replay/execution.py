@@ -162,7 +162,7 @@ class Execution:
 
     def unawaited_step_error(self) -> RuntimeError:
         """Close the steps that the handler has forgotten to await, and return the error to raise for that."""
-        self.awaited_calls.refuse()
+        self.awaited_calls.close_unawaited()
         return RuntimeError(f"{self.name} has called a step, until or sleep, and did not wait for that: add `await`")
 
     def remember_failure(self, name: str, error: BaseException) -> None:

@@ -36,7 +36,7 @@ async def _run_handler(execution: Execution) -> None:
     error: BaseException | None = None
     try:
         result = await execution.actor.invoke(call)
-        if execution.awaited_calls.lack_await:
+        if execution.awaited_calls.has_unawaited_call:
             raise execution.unawaited_step_error()
     except asyncio.CancelledError as cancelled:
         if execution.is_shutting_down:

@@ -32,7 +32,7 @@ class CountingStore(MemoryStore):
 @simulated
 async def test_only_retries_are_looked_up(at_once: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(idempotency, "REMEMBERED_MAX", 1)
-    monkeypatch.setattr(recent_replies, "_KEPT_MAX", 20)
+    monkeypatch.setattr(recent_replies, "_STORED_MAX", 20)
     store = CountingStore()
 
     async def add(first: int, end: int) -> list[int]:
