@@ -41,7 +41,7 @@ class BuiltAttributes:
         return cls(names) if names else None
 
     def record(self, actor: Actor, state: StateParts) -> None:
-        """Record the attributes' content before a turn. The parts of the state are left out: a rollback restores them."""
+        """Record the attributes' content before a turn, without the parts of the state, which a rollback restores."""
         for name, (old_value, content) in self._before_turn.items():
             value = vars(actor).get(name)
             if value is old_value:

@@ -261,7 +261,7 @@ class TransactionalCell(Cell):
 
     @property
     def is_paced(self) -> bool:
-        """Whether its saves are part of timed work, such as reminders, which the node slows while the store is behind."""
+        """Whether its saves are part of timed work, such as reminders, which slows down while the store is behind."""
         return False
 
     # ---- turns that share a commit ---------------------------------------------------------------
@@ -394,7 +394,7 @@ class TransactionalCell(Cell):
             self.store.claims.withdraw(self)
 
     def recreate_actor(self) -> None:
-        """End the activation without a further save, because a rollback has left an attribute out of step with the state.
+        """End the activation without a further save, because an attribute is out of step with the rolled-back state.
 
         The next activation builds the actor from its row again.
         """

@@ -158,7 +158,10 @@ class SharedCommit:
         return self._has_actor_failed
 
     def _may_add_turn(self, context_size: int) -> bool:
-        """Return whether another turn may run before the write. `context_size` counted the context variables at first."""
+        """Return whether another turn may run before the write.
+
+        `context_size` is the number of context variables that were set before the first turn.
+        """
         cell = self._cell
         if not cell.life.is_serving or not cell.host.gate.is_open:  # The activation ends, or the node has no lease.
             return False

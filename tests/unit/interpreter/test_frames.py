@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import threading
+from typing import Any
 
 import pytest
 
@@ -14,6 +15,7 @@ from ringcast.interpreter.frames import (
     function_of,
     is_application,
     made_up_frame,
+    module_of_caller,
     package_of,
     place_of,
     skip_modules,
@@ -55,3 +57,14 @@ def test_a_traceback_is_read_and_shortened() -> None:
     assert rest is not None
     assert rest.tb_frame.f_code is json.loads.__code__
     assert skip_modules(rest, "json") is None
+
+
+def who_calls(skip: str) -> str:
+    return module_of_caller(skip=skip)
+
+
+def test_the_caller_is_the_first_module_on_the_stack_that_is_not_skipped() -> None:
+    library: dict[str, Any] = {"__name__": "library.inner", "who_calls": who_calls}
+    exec("def pass_on(skip): return who_calls(skip)", library)
+    assert library["pass_on"]("other.") == "library.inner"
+    assert library["pass_on"]("library.") == __name__

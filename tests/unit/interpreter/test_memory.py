@@ -11,6 +11,7 @@ from ringcast.interpreter.memory import (
     allocator,
     collect_garbage,
     collections_since_full,
+    is_held_only_by,
     never_free,
     pause_collections,
     reference_count,
@@ -62,3 +63,11 @@ def test_while_collections_are_paused_only_an_explicit_one_frees_a_cycle() -> No
     finally:
         resume()
     assert gc.isenabled()
+
+
+def test_an_element_is_held_only_by_its_list_until_a_variable_has_it() -> None:
+    values = [object(), object()]
+    second = values[1]
+    assert [is_held_only_by(values, 0), is_held_only_by(values, 1)] == [True, False]
+    del second
+    assert is_held_only_by(values, 1)
