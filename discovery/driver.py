@@ -86,6 +86,9 @@ _WRITE_AGAIN = 1.0
 _PROBE_INTERVAL = 3.0
 """Seconds between two tries of the members' other addresses."""
 
+_RECENT_LEASES = 2
+"""Lease durations for which a connection proves a path. A member is removed only for a path that has failed longer."""
+
 _SNAPSHOT_INTERVAL = 0.2
 """Minimum seconds between snapshots of the counters, which other threads read."""
 
@@ -554,7 +557,7 @@ class Driver:
                     via = answering if answering is not None and answering.peer == address else None
                     self._links.send(address, self._packed(message, claims), via)
                 case SendDirect(address, message):
-                    self._links.send_direct(address, self._packed(message, ()))
+                    self._links.send_direct(address, self._packed(message, ()), _RECENT_LEASES * self._profile.lease)
                 case TryConnect(address):
                     self._spawn(self._try_connect(address))
                 case InstallView(view):

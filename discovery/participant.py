@@ -45,6 +45,7 @@ from .messages.effects import (
 from .messages.membership import (
     DatagramMessage,
     DialBack,
+    DialBackSeen,
     DialledBack,
     Envelope,
     Exchange,
@@ -418,7 +419,7 @@ class Participant:
 
     def _learn_paths(self, message: Message, sender: Claim, dialled: str | None, now: float) -> list[Effect]:
         """Tell the entry check what a message that came over TCP shows."""
-        if dialled == sender.address:
+        if isinstance(message, DialBackSeen) and dialled == sender.address:
             self._entry.dialled(sender.identity)
         if message == DialledBack(self.me.address):
             self._entry.dialled_by(sender.identity)
@@ -456,7 +457,7 @@ class Participant:
 
     def _on_dial_back(self, request: DialBack, sender: Claim) -> list[Effect]:
         """Answer a node that checks its paths, and connect to it or ask the member that is to do so."""
-        answer: list[Effect] = [Send(sender.address, Gossip())]
+        answer: list[Effect] = [Send(sender.address, DialBackSeen())]
         view = self.view
         is_own_request = request.address == sender.address
         if view is None or not (is_own_request or view.member(sender.id) is not None):
@@ -529,6 +530,8 @@ class Participant:
             return self._as_sends(self._handoff.receive(message, sender.identity))
         if isinstance(message, DialBack):
             return self._on_dial_back(message, sender)
+        if isinstance(message, DialBackSeen):
+            return []  # see `_learn_paths`
         if isinstance(message, DialledBack):
             return [Send(sender.address, Gossip())]  # the dialling end learns from it who has answered
         assert not isinstance(message, _SWIM_ONLY), "SWIM messages are handled by the caller"

@@ -1,8 +1,8 @@
 """Checks the network paths of a node before it is admitted and given keys. No I/O.
 
 The node asks each member of the latest view to connect back to it (`DialBack`). It sends that request to each host over
-a connection that it has dialled at the host's advertised address, so the answer proves the path in this direction too.
-Other members may accept no connections, so a host also passes the request on to them.
+a new connection to the host's advertised address, so the answer proves the path in this direction too. Other members
+may accept no connections, so a host also passes the request on to them.
 
 | State | Meaning | The node applies |
 | --- | --- | --- |

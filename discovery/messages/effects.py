@@ -56,7 +56,7 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class SendDirect:
-    """Send one frame over a connection that this node has dialled at exactly this address, dialling if necessary."""
+    """Send one frame over a connection that this node has recently dialled at exactly this address, or dials now."""
 
     address: str
     message: Message

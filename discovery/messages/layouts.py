@@ -147,6 +147,7 @@ _PARTS: dict[type[Message], tuple[Field[Any], ...]] = {
     agreement.Unreached: (_TEXT, _IDENTITIES),
     membership.DialBack: (_TEXT, _ADDRESS),
     membership.DialledBack: (_ADDRESS,),
+    membership.DialBackSeen: (),
 }
 
 LAYOUTS: dict[type[Message], Field[Message]] = {kind: _record(kind, *parts) for kind, parts in _PARTS.items()}

@@ -16,6 +16,7 @@ __all__ = [
     "Ack",
     "DatagramMessage",
     "DialBack",
+    "DialBackSeen",
     "DialledBack",
     "Envelope",
     "Exchange",
@@ -84,12 +85,17 @@ class Refused:
 class DialBack:
     """Asks the member `dialler` to connect to `address`, and to send `DialledBack` there.
 
-    Any recipient answers with `Gossip`, which is all that is asked for if `dialler` is empty. A member that is not the
-    dialler passes the request on.
+    Any recipient answers with `DialBackSeen`, which is all that is asked for if `dialler` is empty. A member that is
+    not the dialler passes the request on.
     """
 
     dialler: str
     address: str
+
+
+@dataclass(frozen=True, slots=True)
+class DialBackSeen:
+    """The answer to `DialBack`, on the connection that has carried the request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +108,17 @@ class DialledBack:
 DatagramMessage = Ping | Ack | Nack | PingRequest | Gossip
 """Messages allowed over UDP. A datagram proves that some member sent it, but not which one."""
 
-Message = DatagramMessage | Exchange | Refused | AgreementMessage | Drained | DrainedSeen | DialBack | DialledBack
+Message = (
+    DatagramMessage
+    | Exchange
+    | Refused
+    | AgreementMessage
+    | Drained
+    | DrainedSeen
+    | DialBack
+    | DialBackSeen
+    | DialledBack
+)
 
 
 @dataclass(frozen=True, slots=True)

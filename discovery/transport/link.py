@@ -129,6 +129,7 @@ class Link(asyncio.Protocol):
         self.objection: HandshakeRefused | None = None
         self.is_connected = False
         self._owner = owner
+        self._created_at = asyncio.get_running_loop().time()
         self._work: asyncio.Task[None] | None = None
         self._socket: socket.socket | None = None
         self._signing = ""
@@ -143,6 +144,11 @@ class Link(asyncio.Protocol):
         self._has_ended = False
         self._timer: asyncio.TimerHandle | None = None
         self._handshake_timer = HandshakeTimer(HANDSHAKE_TIMEOUT, partial(self.cut, Ending.SILENT), self._is_awaited)
+
+    @property
+    def age(self) -> float:
+        """Seconds since the link was dialled or accepted."""
+        return asyncio.get_running_loop().time() - self._created_at
 
     @property
     def has_begun(self) -> bool:

@@ -110,9 +110,16 @@ class Links:
             self._dial(link, address)
         link.write(data)
 
-    def send_direct(self, address: str, data: bytes) -> None:
-        """Send a frame over a link that this node has dialled at the address, even if the peer has dialled one too."""
+    def send_direct(self, address: str, data: bytes, max_age: float) -> None:
+        """Send a frame over a link that this node has dialled at the address within `max_age` seconds, or dials now.
+
+        An older link would not show that the path still works, because firewalls let open connections live.
+        """
         link = self._dialled.get(address)
+        if link is not None and link.speaker is not None and link.age > max_age:
+            if self._by_address.get(address) is not link:
+                link.close()
+            link = None
         if link is None:
             if self._is_closing:
                 return

@@ -14,7 +14,7 @@ from ringcast.discovery.messages.claims import Claim
 from ringcast.discovery.messages.codec import Codec
 from ringcast.discovery.messages.fields import array_of, pack_member, unpack_member
 from ringcast.discovery.messages.layouts import LAYOUTS
-from ringcast.discovery.messages.membership import Envelope
+from ringcast.discovery.messages.membership import DialBackSeen, Envelope
 from ringcast.discovery.partitions.handoff import Drained, DrainedSeen
 
 numbers = st.integers(0, (1 << 63) - 1)
@@ -54,7 +54,7 @@ parts: dict[str, st.SearchStrategy[Any]] = {
 }
 
 
-@pytest.mark.parametrize("kind", [*get_args(AgreementMessage), Drained, DrainedSeen])
+@pytest.mark.parametrize("kind", [*get_args(AgreementMessage), Drained, DrainedSeen, DialBackSeen])
 @settings(max_examples=30)
 @given(data=st.data())
 def test_messages_round_trip(kind: type[Any], data: st.DataObject) -> None:

@@ -129,6 +129,19 @@ def test_the_younger_end_of_a_path_that_breaks_stands_by_and_returns() -> None:
     run(story, keeps_log=True)
 
 
+@simulated
+async def test_connections_from_before_a_firewall_do_not_let_a_removed_node_back_in() -> None:
+    async with cluster(3) as c:
+        await asyncio.sleep(5)
+        c.sim.block_dials("node-1", "node-2")
+        c.sim.block_dials("node-2", "node-1")
+        await c.pause(2)
+        await c.until(lambda: len(c.node(0).members) == 2, 20, "the removal")
+        await c.resume(2)
+        await assert_view_stays(c, 8)
+        assert ready(c) == [c.node(0), c.node(1)]
+
+
 @pytest.mark.slow
 @simulated
 async def test_one_machine_with_two_broken_paths_goes_even_if_it_is_the_oldest() -> None:

@@ -20,7 +20,7 @@ from ringcast.discovery.messages.agreement import (
     Unreached,
 )
 from ringcast.discovery.messages.effects import Effect, Send, SendDirect, SendUdp, StandBy, TryConnect, Warn
-from ringcast.discovery.messages.membership import Ack, DialBack, DialledBack, Envelope, Gossip, Ping
+from ringcast.discovery.messages.membership import Ack, DialBack, DialBackSeen, DialledBack, Envelope, Gossip, Ping
 from ringcast.discovery.profile import LOCAL
 from ringcast.discovery.reachability import PATHS, Paths, with_paths, without_keys
 from tests.unit.discovery import test_participant as scripted
@@ -51,7 +51,7 @@ def wait_as_applicant(bench: Bench, seconds: float, *, dialled: str | None) -> l
     """Let B answer all the time, on a connection to the address `dialled`."""
     effects: list[Effect] = []
     for _ in range(round(seconds / 0.1)):
-        for message in (MEET, Decided(X, (view(5, B),))):
+        for message in (MEET, Decided(X, (view(5, B),)), DialBackSeen()):
             effects += bench.core.receive(Envelope(claim(B), message), bench.now, by_tcp=True, dialled=dialled)
         sent = bench.run(0.1)
         for ping in [datagram.message for datagram in of(SendUdp, sent) if isinstance(datagram.message, Ping)]:
@@ -102,7 +102,7 @@ def test_an_unreached_node_applies_without_keys_and_offers_them_when_it_is_reach
 
 
 def test_a_member_dials_back_or_passes_the_request_on() -> None:
-    bench, answer = member(B, scripted.C), Send(D.address, Gossip())
+    bench, answer = member(B, scripted.C), Send(D.address, DialBackSeen())
     dial = SendDirect(D.address, DialledBack(D.address))
     assert bench.hear(D, DialBack("m", D.address)) == [answer, dial]
     assert dial in bench.hear(B, DialBack("m", D.address))
