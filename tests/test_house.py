@@ -26,7 +26,7 @@ def tracked(*patterns: str) -> list[Path]:
 
 def test_every_package_on_disk_is_in_the_wheel() -> None:
     folders = {file.parent.relative_to(ROOT) for part in PARTS for file in (ROOT / part).rglob("*.py")}
-    in_place = {"ringcast", "ringcast.system"}
+    in_place = {"ringcast", "ringcast.interpreter", "ringcast.system"}
     on_disk = {*in_place, *(".".join(("ringcast", *folder.parts)) for folder in folders)}
     setuptools = PYPROJECT["tool"]["setuptools"]
     assert set(setuptools["packages"]) == on_disk
