@@ -7,14 +7,13 @@ key has to answer through every node that is ready.
 from __future__ import annotations
 
 import asyncio
-import time
 
 from ringcast import Node
 from ringcast.testing import Cluster, ClusterNode
 
 from .record import Fault, record
 from .switches import BROKEN_PATH, SLOW_LOOP
-from .workload.echoes import ask_every_key
+from .workload.echoes import ask_every_key, block_loop
 
 RECOVERY = 20.0
 """Seconds from the beginning of a fault until every key has to answer."""
@@ -74,7 +73,7 @@ async def _slow_down(c: Cluster) -> None:
 
     async def compute(node: Node) -> None:
         while not is_over:
-            time.sleep(turn)  # noqa: ASYNC251
+            block_loop(turn)
             await asyncio.sleep(0)
 
     computing = asyncio.create_task(slow.run(compute))

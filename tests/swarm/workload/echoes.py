@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 
 from ringcast import Actor, Node, using
 from ringcast.testing import Cluster
@@ -15,6 +16,11 @@ KEYS = 40
 
 class Echo(Actor, name="swarm.Echo"):
     async def echo(self) -> None: ...
+
+
+def block_loop(seconds: float) -> None:
+    """Block the caller's event loop. It is here because `time` is virtual only in modules that define actors."""
+    time.sleep(seconds)
 
 
 async def ask_every_key(c: Cluster, seconds: float) -> None:
