@@ -49,7 +49,7 @@ from .relayed_call import Receipt, RelayedCall
 
 if TYPE_CHECKING:
     from ..codec.codec import Codec
-    from ..links.authorization import FrameFilter
+    from ..links.frame_filters import FrameFilter
     from .gateway import Gateway
 
 WEIGHED = 1024

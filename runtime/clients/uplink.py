@@ -44,7 +44,7 @@ from .call_frame import without_carried
 
 if TYPE_CHECKING:
     from ...actors.turn import ChainEntry
-    from ..links.authorization import FrameFilter
+    from ..links.frame_filters import FrameFilter
     from ..links.route import Route
     from ..routing.router import Router
     from .credentials import ClientCredentials

@@ -5,6 +5,7 @@
 * `link` dispatches the frames that arrive, and `outbound` batches and writes those that leave. `receipts` detects the
   tells that a broken connection may have lost.
 * `route` and `calls` are the records of the sending side, which the layer above shares: see `interfaces`.
-* `authorization` checks each message against its sender's rights, and `revocation` does so again while it waits.
+* `authorization` checks each message against its sender's rights, with `credential_patterns` and `frame_filters`, and
+  `revocation` does so again while it waits.
 * `sealed_calls` and `withheld` serve the calls that a gateway makes for clients.
 """

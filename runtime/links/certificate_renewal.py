@@ -64,19 +64,21 @@ class CertificateRenewal:
     """Presents a node's new certificates to its peers, and verifies their renewal requests."""
 
     def __init__(self, trust: Trust, seconds: float) -> None:
-        """Use `seconds` as the handshake timeout."""
+        """Use `seconds` as the time limit of one renewal."""
         self._trust = trust
-        self._seconds = seconds
+        self._timeout = seconds
         self._renewals: WeakKeyDictionary[Connection, RenewalState] = WeakKeyDictionary()
 
     def create_token(self, connection: Connection) -> str:
         """Create and return the token to send in the hello of a new connection."""
-        state = self._renewals[connection] = RenewalState(secrets.token_hex(16), "", self._trust.certificate)
+        state = RenewalState(own_token=secrets.token_hex(16), peer_token="", presented=self._trust.certificate)
+        self._renewals[connection] = state
         return state.own_token
 
     def record_token(self, connection: Connection, hello: dict[str, Any]) -> None:
-        """Record the token in the peer's hello."""
-        state, peer_token = self._renewals.get(connection), hello.get("pledge")
+        """Record the token in the peer's hello on a new connection. A peer of the first release sends none."""
+        state = self._renewals.get(connection)
+        peer_token = hello.get("pledge")
         if state is not None and isinstance(peer_token, str):
             state.peer_token = peer_token
 
@@ -87,9 +89,10 @@ class CertificateRenewal:
             HandshakeRefused: If the request's token does not belong to `connection`.
         """
         state = self._renewals.get(connection)
-        if state is None or not secrets.compare_digest(state.own_token.encode(), str(hello.get("renews")).encode()):
+        quoted_token = str(hello.get("renews"))
+        if state is None or not secrets.compare_digest(state.own_token.encode(), quoted_token.encode()):
             raise HandshakeRefused("the peer presented a new certificate for an unknown connection")
-        state.presented = self._trust.certificate
+        state.presented = self._trust.certificate  # the peer has seen it in the TLS handshake of its request
         return state.peer_token
 
     def is_due(self, connection: Connection, peer: Identity) -> bool:
@@ -97,8 +100,12 @@ class CertificateRenewal:
         state = self._renewals.get(connection)
         if state is None or not state.peer_token or monotonic() < state.retry_at:
             return False
-        is_relevant = self._trust.is_issued or self._trust.was_issued(peer)
-        return (is_relevant and state.presented != self._trust.certificate) or self._trust.is_ending(peer)
+        # Between two nodes that hold the secret, a connection outlives their certificates, so neither needs a new one.
+        either_has_credential = self._trust.is_issued or self._trust.was_issued(peer)
+        has_new_certificate = state.presented != self._trust.certificate
+        if either_has_credential and has_new_certificate:
+            return True
+        return self._trust.is_ending(peer)  # its certificate expires soon, and it may be unable to dial
 
     async def present(
         self,
@@ -107,7 +114,10 @@ class CertificateRenewal:
         node_id: str,
         hello: dict[str, Any],
     ) -> tuple[Identity, dict[str, Any]]:
-        """Present this node's certificate for `connection`. Return the peer's verified identity and its hello.
+        """Present this node's certificate for the open `connection` to node `node_id`, over a side connection.
+
+        Returns:
+            The peer's verified identity, from its current certificate, and its answer to `hello`.
 
         Raises:
             HandshakeRefused: If the peer rejects the renewal or is not the expected node.
@@ -117,21 +127,27 @@ class CertificateRenewal:
         state.retry_at = float("inf")
         presented = self._trust.certificate
         try:
-            async with asyncio.timeout(self._seconds):
-                host, port = split_address(address)
-                reader, writer = await dialled(host, port, self._trust.dialling(LINKS), preamble(LINKS))
-                try:
-                    identity = self._trust.peer(writer.get_extra_info("ssl_object"), LINKS, node_id)
-                    writer.write(framed(hello | {"renews": state.peer_token}))
-                    (size,) = HEAD.unpack(await reader.readexactly(HEAD.size))
-                    answer = hello_of(await reader.readexactly(min(size, MAX_HELLO)))
-                finally:
-                    writer.close()
+            async with asyncio.timeout(self._timeout):
+                identity, answer = await self._exchange_hellos(address, node_id, hello | {"renews": state.peer_token})
         except (asyncio.IncompleteReadError, ValueError) as error:
             raise HandshakeRefused(f"node {node_id} did not accept a new certificate: {error}") from None
         finally:
             state.retry_at = monotonic() + RETRY_INTERVAL
-        if answer.get("renews") != state.own_token:
+        if answer.get("renews") != state.own_token:  # which proves that it is the other end of `connection`
             raise HandshakeRefused(f"node {node_id} did not accept a new certificate: {answer.get('refused')!r:.300}")
         state.presented = presented
         return identity, answer
+
+    async def _exchange_hellos(
+        self, address: str, node_id: str, hello: dict[str, Any]
+    ) -> tuple[Identity, dict[str, Any]]:
+        """Dial a node, send it `hello`, and hang up. Return the identity in its certificate, and its answer."""
+        host, port = split_address(address)
+        reader, writer = await dialled(host, port, self._trust.dialling(LINKS), preamble(LINKS))
+        try:
+            identity = self._trust.peer(writer.get_extra_info("ssl_object"), LINKS, node_id)
+            writer.write(framed(hello))
+            (size,) = HEAD.unpack(await reader.readexactly(HEAD.size))
+            return identity, hello_of(await reader.readexactly(min(size, MAX_HELLO)))
+        finally:
+            writer.close()

@@ -1,4 +1,4 @@
-"""The hellos that two nodes exchange on a new connection: building, checking and negotiation.
+"""The hellos that two nodes exchange on a new connection: how they are built and checked, and what they negotiate.
 
 TLS verifies both ends first. The peer's certificate must be valid for the dialled node and for the node in its hello,
 and its public key must be the one that the view pins for that member. A peer that is in no view yet is accepted on its
@@ -6,7 +6,7 @@ certificate alone, and dropped if a later view pins another key. With ``tls=Fals
 claims is trusted.
 
 Pickles and classes sent by value are code, so they are used only if both hellos allow them. A node never allows them
-for a limited peer, and allows them without TLS only if configured to.
+for a *limited* peer, whose certificate lists what it may call, and allows them without TLS only if configured to.
 """
 
 from __future__ import annotations
@@ -30,7 +30,10 @@ if TYPE_CHECKING:
 
 
 class HelloRules:
-    """Builds one node's hellos and checks those of its peers. Does no I/O."""
+    """Builds one node's hellos and checks those of its peers. Does no I/O.
+
+    In all methods, `identity` is what the peer's certificate says, or None without TLS.
+    """
 
     def __init__(
         self,
@@ -57,7 +60,8 @@ class HelloRules:
 
     def hello(self, to: str, identity: Identity | None, incarnation: int, address: str, dials: int) -> dict[str, Any]:
         """Return the hello for node `to`, with this node's incarnation, address and latest dial number."""
-        member = self._members().get(to)
+        addressee = self._members().get(to)
+        allows_pickle = self._allows_pickle_with(identity)
         return {
             "protocol": list(PROTOCOL),
             "cluster": self._cluster,
@@ -65,20 +69,24 @@ class HelloRules:
             "incarnation": incarnation,
             "address": address,
             "to": to,
-            "to_incarnation": 0 if member is None else member.incarnation,
-            "pickle": self._pickles_with(identity),
-            "script": main_module_name() if self._pickles_with(identity) else None,
+            "to_incarnation": 0 if addressee is None else addressee.incarnation,
+            "pickle": allows_pickle,
+            "script": main_module_name() if allows_pickle else None,
             "max_message": self._config.max_message_bytes,
             "in_flight": self._config.link_in_flight_bytes,
             "dials": dials,
+            # Features that earlier releases lack. Each is used only with a peer whose hello has it too.
             columns.HELLO_KEY: True,
             "receipts": True,
             "tellers": True,
+            # The keys of the cluster's secret that are still accepted. A node with only a credential learns them so.
             "accepts": list(self._trust.accepted),
         }
 
+    # ---- checks ------------------------------------------------------------------------------------
+
     def identify(self, connection: Connection, expected: str | None) -> None:
-        """Set `connection.identity` from the peer's TLS certificate.
+        """Set `connection.identity` from the peer's TLS certificate. `expected` is the node that was dialled, if any.
 
         Raises:
             HandshakeRefused: If the certificate is not valid for links, or not for the `expected` node.
@@ -89,10 +97,12 @@ class HelloRules:
             connection.identity = self._trust.peer(tls, LINKS, expected)
 
     def check(self, hello: dict[str, Any], expected: str | None, identity: Identity | None) -> None:
-        """Check that a peer's hello is compatible with this node and matches the peer's certificate.
+        """Check that a peer's hello is compatible with this node, and matches the peer's certificate.
+
+        `expected` is the node that was dialled, or None if the peer has dialled.
 
         Raises:
-            HandshakeRefused: If it is not. The error names both sides' values.
+            HandshakeRefused: If it does not. The error names both sides' values.
         """
         if "refused" in hello:
             raise HandshakeRefused(f"the peer says: {hello['refused']}")
@@ -107,28 +117,34 @@ class HelloRules:
             )
         if expected is not None and node != expected:
             raise HandshakeRefused(f"node {expected} was dialled, and node {node} answered: its address was reused")
+        if identity is not None:
+            self._check_certificate(node, identity)
+            self.check_pinned(node, identity)
 
-        if identity is not None and not identity.speaks_for(node):
+    def _check_certificate(self, node: str, identity: Identity) -> None:
+        """Check that a certificate which TLS has verified covers the node id in the hello, and is still valid."""
+        if not identity.speaks_for(node):
             raise HandshakeRefused(
                 f"the peer tells node {self._node_id} that it is node {node}, and its certificate is that of {identity}"
             )
-        if identity is not None and self._trust.is_over(identity):  # by this node's clock; TLS uses the system's
+        if self._trust.is_over(identity):  # by this node's clock; TLS uses the system's
             self._on_expired(node)
             raise HandshakeRefused(
                 f"the certificate of {identity} has expired; `ringcast secret issue` makes a new one"
             )
-        if identity is not None and not self._trust.accepts(identity):  # the handshake started before the rotation
+        if not self._trust.accepts(identity):  # the key was dropped after the TLS handshake had begun
             raise HandshakeRefused(f"{identity} presented a certificate signed by a key that was dropped")
-        self.check_pinned(node, identity)
 
     def check_pinned(self, node_id: str, identity: Identity | None) -> None:
-        """Check a peer's public key against the view. A member keeps one key for its whole run.
+        """Check a peer's public key against the one in the view, if there is one. A member never changes its key.
 
         Raises:
             HandshakeRefused: If the keys differ.
         """
         member = self._members().get(node_id)
-        if member is not None and member.key and identity is not None and identity.key != member.key:
+        if member is None or not member.key or identity is None:
+            return
+        if identity.key != member.key:
             raise HandshakeRefused(
                 f"member {node_id} of the view has the key {member.key.hex()[:16]}…, but the peer with its id has "
                 f"{identity.key.hex()[:16]}…: it is another process"
@@ -140,34 +156,40 @@ class HelloRules:
         Raises:
             HandshakeRefused: If it dialled an earlier user of this address.
         """
-        to, to_incarnation = hello.get("to"), hello.get("to_incarnation")
+        to = hello.get("to")
+        to_incarnation = hello.get("to_incarnation")  # 0 if the peer's view does not have this node
         if to != self._node_id or to_incarnation not in (0, incarnation):
             raise HandshakeRefused(
                 f"node {hello.get('node')} dialled node {to} (incarnation {to_incarnation}), and this is node "
                 f"{self._node_id} (incarnation {incarnation}): its address was reused"
             )
 
+    # ---- negotiation -------------------------------------------------------------------------------
+
     def uses_pickle(self, hello: dict[str, Any], identity: Identity | None) -> bool:
-        """Return whether both ends allow pickles."""
-        return self._pickles_with(identity) and hello.get("pickle") is True
+        """Return whether both this node and the sender of `hello` allow pickles on their connection."""
+        return self._allows_pickle_with(identity) and hello.get("pickle") is True
 
     def max_message(self, hello: dict[str, Any]) -> int:
-        """Return the largest message, in bytes, that both ends accept."""
-        ours = self._config.max_message_bytes
-        return min(int_field(hello, "max_message", ours), ours)
+        """Return the largest message, in bytes, that both this node and the sender of `hello` accept."""
+        own_maximum = self._config.max_message_bytes
+        return min(int_field(hello, "max_message", own_maximum), own_maximum)
 
-    def _pickles_with(self, identity: Identity | None) -> bool:
-        return self._allows_pickle and (identity is None or identity.allow is None)
+    def _allows_pickle_with(self, identity: Identity | None) -> bool:
+        """Return whether this node allows pickles with a peer. A limited peer could run any code with them."""
+        is_limited = identity is not None and identity.allow is not None
+        return self._allows_pickle and not is_limited
 
 
 def check_protocol(hello: dict[str, Any], peer: str, me: str) -> None:
-    """Check that the peer's hello offers a protocol version that this code supports.
+    """Check that the peer's range of protocol versions overlaps with this code's. `peer` and `me` name the two ends.
 
     Raises:
         HandshakeRefused: If it does not. The message gives both sides' versions.
     """
+    own_lowest, own_highest = PROTOCOL
     match hello.get("protocol"):
-        case [int() as lowest, int() as highest] if lowest <= PROTOCOL[1] and highest >= PROTOCOL[0]:
+        case [int() as lowest, int() as highest] if lowest <= own_highest and highest >= own_lowest:
             return
         case versions:
             raise HandshakeRefused(

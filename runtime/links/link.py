@@ -51,7 +51,7 @@ from .sealed_calls import packed_caller
 if TYPE_CHECKING:
     from ..activation.placement.hosted_classes import HostedClass
     from ..transport.connection import Connection
-    from .authorization import FrameFilter
+    from .frame_filters import FrameFilter
     from .interfaces import IncomingPort, RouterPort
 
 EARLY_CANCEL_TIMEOUT = 10.0

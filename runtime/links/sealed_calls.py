@@ -1,6 +1,6 @@
-"""Calls that a gateway makes to an actor's owner on behalf of a client.
+"""The calls that a gateway makes to an actor's owner on behalf of a client.
 
-A client is not a member, so the owner cannot reply to it directly. The client's node, its gateway, makes the call and
+A client is not a member, so the owner cannot reply to it directly. The client's node, its *gateway*, makes the call and
 names the client. Arguments and replies are *sealed*: packed separately, so they pass through the gateway as opaque
 bytes. The gateway therefore needs no application classes, and a client's data is not decoded until the owner has
 authorized the call.
@@ -8,9 +8,8 @@ authorized the call.
 Sealed values never use pickle, and `Bounds` limits what is decoded from them. A ref to a class that no member hosts is
 refused, because the node would have to remember the name.
 
-At the owner, the sink of such a call is a `SealedReplies`. It seals replies and compares equal to the gateway's sink,
-so a CANCEL or PULL from the gateway finds the call. A client's tell has a sink too: an exception goes back as a dead
-letter and does not fail the actor. Otherwise a client could crash any activation that it may send a tell to.
+At the owner, the actor answers such a call through a `SealedReplies`. A client's tell has one too: an exception goes
+back as a dead letter and does not fail the actor. Otherwise a client could crash any actor that it may send a tell to.
 """
 
 from __future__ import annotations
@@ -29,8 +28,8 @@ from ...discovery.msgpack_check import check_msgpack
 from ...security.identity import CLIENT, HTTP_SIGNER, Identity
 from ..activation.messages.envelope import ClientSink, ErrorSink
 from ..codec.exceptions import error_from_wire, error_to_wire
-from .authorization import short_name
 from .calls import unencodable_reply
+from .credential_patterns import short_name
 from .withheld import WithheldTracebacks
 
 if TYPE_CHECKING:
@@ -39,17 +38,22 @@ if TYPE_CHECKING:
 CLIENT_CALL = Message("ringcast", "call of a client", None, False, HandlerOptions())
 """The placeholder in an `OutboundMessage` that holds a client's call. The frame has the real class and method."""
 
-_NAMES = frozenset({str})
+CALLERS_MAX = 1024
+"""Maximum number of cached client identities. The cache is emptied when it is full."""
 
-CALLERS_KEPT = 1024
-"""Maximum number of cached client identities."""
+_ONLY_STRINGS = frozenset({str})
+
+_TRACEBACK = 2
+"""The index of the traceback in an error's wire format."""
+
+_INVALID_IDENTITY = "a node has sent a client's call without a valid client identity"
 
 
 class SealedCodec:
-    """Packs and unpacks sealed values on one node."""
+    """Packs and unpacks the values, errors and identities of clients' calls on one node."""
 
     def __init__(self, codec: Codec, node_id: str, cluster: str, *, has_tracebacks: bool) -> None:
-        """Create the node's sealer.
+        """Create the node's codec for clients.
 
         Args:
             codec: An unshared codec without pickle and with the bounds for clients.
@@ -64,32 +68,38 @@ class SealedCodec:
         self._callers: dict[bytes, Identity] = {}
         self._withheld = WithheldTracebacks(node_id)
 
+    # ---- values ------------------------------------------------------------------------------------
+
     def seal(self, value: object) -> bytes:
-        """Pack a value.
+        """Pack a value for a client.
 
         Raises:
-            CodecError: If the value cannot be encoded for a client.
+            CodecError: If the value cannot be encoded without pickle.
         """
         return self._codec.pack(value)
 
     def arguments(self, sealed: bytes, *, is_validated: bool = False) -> tuple[list[Any], dict[str, Any]]:
-        """Unpack the positional and keyword arguments of a call. Validated records skip their constructors.
+        """Unpack the positional and keyword arguments of a client's call.
+
+        If a member has validated them already (`is_validated`), records among them skip their constructors.
 
         Raises:
             CodecError: If they are undecodable or malformed.
         """
-        parts: Any = (self._codec.unpack_validated if is_validated else self._codec.unpack)(sealed)
-        if parts.__class__ in (list, tuple) and len(parts) == 2:
-            args, kwargs = parts
-            if args.__class__ is list and kwargs.__class__ is dict and _NAMES.issuperset(map(type, kwargs)):
+        unpacked: Any = self._codec.unpack_validated(sealed) if is_validated else self._codec.unpack(sealed)
+        if unpacked.__class__ in (list, tuple) and len(unpacked) == 2:
+            args, kwargs = unpacked
+            if args.__class__ is list and kwargs.__class__ is dict and _ONLY_STRINGS.issuperset(map(type, kwargs)):
                 return args, kwargs
         raise CodecError("the arguments are not a list and a map with string keys")
 
+    # ---- errors ------------------------------------------------------------------------------------
+
     def error(self, error: BaseException) -> list[Any]:
-        """Return an error in wire format."""
+        """Return an error in the wire format for a client, which gets its traceback only if so configured."""
         wire = error_to_wire(error, self._node_id, self._codec, has_traceback=self._has_tracebacks)
         if not self._has_tracebacks:
-            wire[2] = f"(node {self._node_id} keeps tracebacks in its log: client_tracebacks=True sends them)"
+            wire[_TRACEBACK] = f"(node {self._node_id} keeps tracebacks in its log: client_tracebacks=True sends them)"
         return wire
 
     def unpack_error(self, wire: list[Any]) -> BaseException:
@@ -97,59 +107,67 @@ class SealedCodec:
         return error_from_wire(wire, self._codec)
 
     def failure(self, error: BaseException, message: Message, caller: Identity, *, is_told: bool) -> list[Any]:
-        """Return the error of a call in wire format. Its traceback goes to the caller or into this node's log."""
+        """Return the error of a failed call in wire format. Its traceback goes to the caller or into the log."""
+        # The call of an HTTP user ends at a member's HTTP gateway, which may see the traceback.
         is_for_member = caller.signed_by == HTTP_SIGNER
-        if is_told or not (is_for_member or self._has_tracebacks):
-            self._withheld.add(error, f"{short_name(message.class_name)}.{message.name}", caller.name, is_told=is_told)
-        return error_to_wire(error, self._node_id, self._codec) if is_for_member and not is_told else self.error(error)
+        caller_gets_traceback = not is_told and (is_for_member or self._has_tracebacks)
+        if not caller_gets_traceback:
+            handler = f"{short_name(message.class_name)}.{message.name}"
+            self._withheld.add(error, handler, caller.name, is_told=is_told)
+        if is_for_member and not is_told:
+            return error_to_wire(error, self._node_id, self._codec)
+        return self.error(error)
+
+    # ---- identities --------------------------------------------------------------------------------
 
     def caller(self, packed: bytes) -> Identity:
-        """Unpack the client identity that a gateway sent.
+        """Return the client whom a gateway has named with `packed_caller`.
 
         Raises:
             CodecError: If the identity is malformed.
         """
-        found = self._callers.get(packed)
-        if found is None:
-            found = self._identity(packed)
-            if len(self._callers) >= CALLERS_KEPT:
+        identity = self._callers.get(packed)
+        if identity is None:
+            identity = self._unpack_identity(packed)
+            if len(self._callers) >= CALLERS_MAX:
                 self._callers.clear()
-            self._callers[packed] = found
-        return found
+            self._callers[packed] = identity
+        return identity
 
-    def _identity(self, packed: bytes) -> Identity:
+    def _unpack_identity(self, packed: bytes) -> Identity:
+        """Decode and check what `packed_caller` has packed: a name, a public key, patterns and a signer."""
         try:
             check_msgpack(packed, depth=2)
-            parts: Any = cast("Any", msgpack).unpackb(packed)
+            fields: Any = cast("Any", msgpack).unpackb(packed)
         except ValueError as error:
-            raise CodecError(f"a node has sent a client's call without a valid client identity: {error}") from None
-        match parts:
+            raise CodecError(f"{_INVALID_IDENTITY}: {error}") from None
+        match fields:
             case [str(), bytes(), None | list(), None | str()]:
-                name, key, patterns, signed_by = cast(
-                    "tuple[str, bytes, list[object] | None, str | None]", tuple(cast("list[Any]", parts))
-                )
-                allowed = None if patterns is None else tuple(one for one in patterns if isinstance(one, str))
-                return Identity(CLIENT, self._cluster, name, key, allowed, signed_by)
+                checked = cast("tuple[str, bytes, list[object] | None, str | None]", fields)
+                name, key, patterns, signed_by = checked
+                allow = None if patterns is None else tuple(one for one in patterns if isinstance(one, str))
+                return Identity(CLIENT, self._cluster, name, key, allow, signed_by)
             case _:
-                raise CodecError("a node has sent a client's call without a valid client identity")
+                raise CodecError(_INVALID_IDENTITY)
 
 
 def packed_caller(identity: Identity) -> bytes:
-    """Pack a client's identity for the actor's owner."""
+    """Pack a caller's identity, so that the actor's owner can authorize a call which another node passes on."""
     allow = None if identity.allow is None else list(identity.allow)
     return cast("bytes", cast("Any", msgpack).packb([identity.name, identity.key, allow, identity.signed_by]))
 
 
 def named_message(class_name: str, method: str) -> Message:
-    """Return a single-use `Message` with the names that a client gave.
+    """Return a single-use `Message` for a handler that a client has named, and that this node does not know.
 
     All methods of a class share one number, so invented names cannot grow a link's table of definitions.
     """
-    return Message(class_name, method, None, False, HandlerOptions(), number=unknown_messages(class_name, "?").number)
+    number = unknown_messages(class_name, "?").number
+    return Message(class_name, method, None, False, HandlerOptions(), number=number)
 
 
 def check_exposed(message: Message, key: Any) -> None:
-    """Check that clients may call a handler.
+    """Check that clients may call a handler. `key` is the actor's, for the error.
 
     Raises:
         NotAllowed: If the handler is not exposed.
@@ -162,7 +180,16 @@ def check_exposed(message: Message, key: Any) -> None:
 
 
 class SealedReplies(ClientSink):
-    """The sink of a call that a gateway makes for a client."""
+    """Where an actor puts its answer to a client's call. It seals the answer and passes it to the gateway.
+
+    Attributes:
+        caller: The client.
+        request: The digest of an HTTP request, if its validation may give other arguments each time.
+        arguments: A digest of the sealed arguments, if the call has an idempotency key. Decoded arguments cannot be
+            compared, because a record class may generate new ids each time.
+        is_answered: Whether a reply or an error has been sent.
+        on_failure: Is also called with the error if the call fails.
+    """
 
     __slots__ = ("__weakref__", "is_answered", "is_told", "message", "on_failure", "packed", "peer", "request")
 
@@ -176,29 +203,27 @@ class SealedReplies(ClientSink):
             message: The handler that is called.
             packed: The client's packed identity.
             is_told: Whether the message is a tell, so that only the gateway waits for its completion.
-            seals: This node's `SealedCodec`.
+            seals: This node's codec for clients.
         """
         self.inner = inner
         self.peer = inner.peer
         self.message = message
         self.packed = packed
-        self.caller = caller = seals.caller(packed)
-        self.request: bytes | None = None
-        """The digest of an HTTP request, if its validation may give other arguments each time."""
-        if caller.signed_by == HTTP_SIGNER and caller.key:
-            self.caller, self.request = replace(caller, key=b""), caller.key
         self.is_told = is_told
+        self.seals = seals  # pyright: ignore[reportIncompatibleVariableOverride]
         self.is_answered = False
         self.on_failure: Callable[[BaseException], None] | None = None
-        self.seals = seals  # pyright: ignore[reportIncompatibleVariableOverride]
         self.arguments: bytes | None = None
-        """A digest of the sealed arguments, if the call has an idempotency key.
-
-        Decoded arguments cannot be compared, because a record class may generate new ids each time.
-        """
+        self.request: bytes | None = None
+        caller = seals.caller(packed)
+        if caller.signed_by == HTTP_SIGNER and caller.key:
+            # An HTTP user has no public key, so the gateway sends the request's digest in that field.
+            self.request = caller.key
+            caller = replace(caller, key=b"")
+        self.caller = caller
 
     def __eq__(self, other: object) -> bool:
-        """Compare equal to the inner sink, so that a cancel from the gateway matches this call."""
+        """Compare equal to the inner sink, so that a CANCEL or PULL from the gateway finds this call."""
         return other is self.inner or (isinstance(other, SealedReplies) and other.inner is self.inner)
 
     def __hash__(self) -> int:
@@ -206,7 +231,7 @@ class SealedReplies(ClientSink):
         return hash(self.inner)
 
     def reply(self, number: int, value: Any) -> None:
-        """Send a sealed reply. For a tell, send None to signal completion."""
+        """Send a sealed reply. For a tell, send None, which tells the gateway that the handler has finished."""
         self.is_answered = True
         try:
             sealed = self.seals.seal(None if self.is_told else value)
@@ -216,14 +241,14 @@ class SealedReplies(ClientSink):
             self.inner.reply(number, sealed)
 
     def fail(self, number: int, error: BaseException) -> None:
-        """Send an error reply."""
+        """Send an error in the form that a client may see."""
         self.is_answered = True
         if self.on_failure is not None:
             self.on_failure(error)
         self.inner.refuse(number, self.seals.failure(error, self.message, self.caller, is_told=self.is_told))
 
     def item(self, number: int, value: Any) -> None:
-        """Send one item of a stream."""
+        """Send one sealed item of a stream."""
         self.inner.item(number, self.seals.seal(value))
 
     def end(self, number: int) -> None:

@@ -17,17 +17,67 @@ import asyncio
 import contextlib
 import ipaddress
 import socket
-from collections.abc import Callable
+from collections.abc import AsyncGenerator, Callable
 from dataclasses import dataclass
 
 from ...discovery.address import split_address
 from ...discovery.member import Member
+from ...discovery.transport.handshake_timer import TICKS, HandshakeTimer
 from ...discovery.transport.preamble import preamble
-from ...discovery.transport.sockets import connected
+from ...discovery.transport.sockets import UNREAD_SECONDS, connected, fail_fast, probe_often
 from ...security.channels import LINKS
 
 CallInThread = Callable[[Callable[[], None]], None]
 """Has a function called on another thread's event loop."""
+
+
+class DialTimeout:
+    """The time limit of one dial, which each step of its handshake gets anew: connecting, TLS, and the hellos.
+
+    Attributes:
+        was_too_slow: Whether the dial has connected and then timed out, or this node's own loop was late during it.
+            Known once the dial has ended.
+    """
+
+    def __init__(self, seconds: float, *, waits_for_busy_peer: bool) -> None:
+        """Allow `seconds` for each step. If it `waits_for_busy_peer`, the steps after connecting get far longer."""
+        self.was_too_slow = False
+        self._seconds = seconds
+        self._waits_for_busy_peer = waits_for_busy_peer
+        self._timer: HandshakeTimer | None = None
+        self._socket: socket.socket | None = None
+
+    @contextlib.asynccontextmanager
+    async def running(self) -> AsyncGenerator[None]:
+        """Run a dial under this limit, and raise `TimeoutError` in it when a step has taken too long."""
+        scope = asyncio.timeout(None)
+        timer = self._timer = HandshakeTimer(self._seconds, lambda: scope.reschedule(0.0))  # a time in the past
+        try:
+            async with scope:
+                yield
+        finally:
+            timer.cancel()
+            peer_was_slow = scope.expired() and self._socket is not None
+            self.was_too_slow = peer_was_slow or timer.own_delay > self._seconds / TICKS
+
+    def connected(self, sock: socket.socket) -> None:
+        """Record that the TCP connection is made. During a long wait, have the kernel notice if its path breaks."""
+        self._socket = sock
+        self.step_done()
+        if self._waits_for_busy_peer:
+            probe_often(sock)
+        else:
+            fail_fast(sock)
+
+    def step_done(self) -> None:
+        """Start the time of the next step."""
+        assert self._timer is not None, "the dial is running"
+        self._timer.restart(max(self._seconds, UNREAD_SECONDS) if self._waits_for_busy_peer else self._seconds)
+
+    def handshake_done(self) -> None:
+        """Give the socket the ordinary limits of a link's connection."""
+        if self._waits_for_busy_peer and self._socket is not None:
+            fail_fast(self._socket)
 
 
 @dataclass(slots=True)

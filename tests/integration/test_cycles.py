@@ -45,7 +45,7 @@ LIMITS = (
     "ringcast.runtime.links.peers.REMOVED_MAX",
     "ringcast.discovery.agreement.view_log.VIEWS_KEPT",
     "ringcast.runtime.routing.locations.KNOWN_MAX",
-    "ringcast.runtime.links.sealed_calls.CALLERS_KEPT",
+    "ringcast.runtime.links.sealed_calls.CALLERS_MAX",
     "ringcast.runtime.clients.gateway.ROUTES_MAX",
     "ringcast.discovery.transport.admission.HOSTS_MAX",
 )

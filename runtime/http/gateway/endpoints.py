@@ -22,7 +22,7 @@ from ....actors.messages import Message
 from ....actors.signatures import signature
 from ....discovery.partitions.ring import check_key
 from ...clients.call_frame import KEY_MAX
-from ...links.authorization import short_name
+from ...links.credential_patterns import short_name
 from .bodies import check_values
 from .json_types import CONFIG, JsonType, Schema
 from .problems import Problem
