@@ -147,7 +147,7 @@ class ClusterEvents:
         parts.router.routes.view_changed(view.number)
         host.release_moved()
         parts.registry.install(view)
-        lifecycle.supervisors.view_changed()
+        lifecycle.absent_children.view_changed()
         if me.leaving and not host.is_leaving:  # the node's credential has expired
             host.release_spawned()
         parts.durable.view_changed()

@@ -1,4 +1,4 @@
-"""`ActorLifecycle`: holds the parts of supervision on one node, and passes the host's reports on to them."""
+"""`ActorLifecycle`: holds the parts of supervision on one node, and passes the host's calls on to them."""
 
 from __future__ import annotations
 
@@ -12,13 +12,23 @@ from .rejoining.stop_exchange import StopExchange
 from .rejoining.tree_changes import TreeChanges
 from .row_writer import RowWriter
 from .spawn_state import children_of, require_spawn_state, spawn_state_of
+from .spawning.departures import DepartureReports
 from .spawning.first_starts import FirstStarts
+from .spawning.hosting import SpawnedCells
 from .spawning.spawner import Spawner
+from .spawning.stopping import ActorStopper
 from .survivors import SurvivorRepair
+from .trees.absent_children import AbsentChildren
 from .trees.child_lookups import ChildLookups
-from .trees.declaring import SECOND_TURN, ChildDeclarer
+from .trees.child_reports import ChildReports
+from .trees.child_side import ChildSide
+from .trees.declaring import ChildDeclarer
+from .trees.executor import DirectiveExecutor
 from .trees.moved_children import MovedChildren
-from .trees.supervisor_side import SupervisorSide, leave_out
+from .trees.redeclaring import RECHECK_TURN, ChildRedeclarer
+from .trees.relatives import RelativeLocator
+from .trees.report_handling import ReportHandler, skip_stopped_child
+from .trees.supervisor_side import SupervisorSide
 from .watches.always_on import AlwaysOnActors
 from .watches.backups import WatchBackups
 from .watches.pin_exchange import PinExchange
@@ -40,7 +50,7 @@ if TYPE_CHECKING:
 
 
 class ActorLifecycle:
-    """Spawns, supervises and watches the actors of one node."""
+    """Spawns, supervises and watches the actors of one node. Its parts find each other through it."""
 
     def __init__(self, host: Host, router: Router, system: NodeCalls, root: Strategy, stop_timeout: float) -> None:
         """Create the parts.
@@ -55,98 +65,128 @@ class ActorLifecycle:
         self._host = host
         self._system = system
         self.stop_timeout = stop_timeout
+
+        # Where spawned actors run.
         self.registry = Registry(host, system)
         self.locator = Locator(host, router, system, self.registry)
-        self.stop_exchange = StopExchange(host, system, self)
-        self.revival = ActorRevival(host, system, self)
-        self.tree_changes = TreeChanges(host, system, self)
+        self.row_writer = RowWriter(host, self.registry)
         self.survivors = SurvivorRepair(host, system, self.registry)
-        self.notes = RowWriter(host, self.registry)
-        self.supervisors = SupervisorSide(host, system, self, root, host.rng)
-        self.spawner = self.registry.starts.starter = Spawner(host, router, system, self)
-        self.declarer = ChildDeclarer(host, system, self)
-        self.returns = MovedChildren(host, system, self)
+
+        # Creating and stopping them.
+        self.spawner = Spawner(host, router, system, self)
+        self.hosting = SpawnedCells(host, system, self)
+        self.stopper = ActorStopper(host, system, self)
+        self.departures = DepartureReports(host, router.routes, self)
         self.first_starts = FirstStarts(host, system, self)
-        self.lookups = ChildLookups()
-        self.stops = RecentStops(host, system)
+        self.registry.starts.starter = self.hosting
+
+        # Supervision trees.
+        self.relatives = RelativeLocator(host, system, self)
+        self.supervisors = SupervisorSide(host, system, self, root)
+        self.report_handler = ReportHandler(host, system, self)
+        self.executor = DirectiveExecutor(host, system, self)
+        self.absent_children = AbsentChildren(host, system, self)
+        self.child_reports = ChildReports(host, system, self)
+        self.child_side = ChildSide(host, system, self)
+        self.declarer = ChildDeclarer(host, self)
+        self.redeclarer = ChildRedeclarer(host, system, self)
+        self.moved_children = MovedChildren(host, system, self)
+        self.child_lookups = ChildLookups()
+
+        # Watches.
+        self.recent_stops = RecentStops(host, system)
         self.watchers = WatcherSide(host, system, self)
-        self.pins = PinExchange(host, router.routes, system, self.watchers)
         self.watched = WatchedSide(host, system, self)
         self.watch_backups = WatchBackups(host, system, self)
         self.always_on = AlwaysOnActors(host, system, self)
+        self.pins = PinExchange(host, router.routes, system, self.watchers)
 
-        # These methods of `activation.interfaces.ActorLifecycle` are those of its parts.
+        # Rejoining after a fence.
+        self.stop_exchange = StopExchange(host, system, self)
+        self.revival = ActorRevival(host, system, self)
+        self.tree_changes = TreeChanges(host, system, self)
+
+        # The host calls these methods of the parts directly; see `activation.interfaces.LifecyclePort`.
         self.spawn = self.spawner.spawn
         self.supervise = self.spawner.supervise
         self.declare = self.declarer.declare
-        self.answer_lookup = self.lookups.answer
-        self.released = self.spawner.released
-        self.refuse_spawns = self.spawner.refuse_spawns
-        self.has_successors = self.spawner.has_successors
-        self.started = self.supervisors.started
-        self.report_down = self.supervisors.report_down
+        self.answer_lookup = self.child_lookups.answer
+        self.released = self.departures.cell_removed
+        self.has_successors = self.departures.has_successors
+        self.refuse_spawns = self.relatives.fail_waits_for_hosts
+        self.started = self.child_reports.report_up
+        self.report_down = self.child_reports.report_down
         self.close = self.supervisors.close
         self.abandon_children = self.supervisors.abandon_children
         self.stops_with_its_parent = self.supervisors.stops_with_its_parent
         self.is_failing = self.supervisors.is_failing
-        self.child_side = self.supervisors.child_side
         self.watch = self.watchers.watch
         self.watch_for = self.watchers.watch_for
         self.unwatch_for = self.watchers.unwatch_for
 
-    def offers(self, node: str, method: RpcMethod[..., Any]) -> bool:
+    def supports(self, node: str, method: RpcMethod[..., Any]) -> bool:
         """Return whether an RPC method can be called on a node. This one has all, even if it does not announce them."""
         return node == self._host.node_id or self._system.can_call(node, method)
 
+    def local_cell(self, type_name: str, key: Any) -> Cell | None:
+        """Return the cell that an actor has on this node, if any."""
+        return self._host.kinds.named(type_name).cells.get(key)
+
     def stop_timeout_of(self, cell: Cell) -> float:
         """Return the seconds that an actor's running turn, and its `on_stop`, may take once it must stop."""
-        spawn_state = spawn_state_of(cell)
-        shutdown = None if spawn_state is None else spawn_state.terms.shutdown
-        return self.stop_timeout if shutdown is None else min(shutdown, TIMEOUT_MAX)
+        state = spawn_state_of(cell)
+        if state is None or state.options.shutdown is None:
+            return self.stop_timeout
+        return min(state.options.shutdown, TIMEOUT_MAX)
 
     async def add_child(self, parent: Cell, spec: ChildSpec, wait: bool) -> ActorRef:
-        """Spawn the child of a spec. With `wait`, raise the error of its first start."""
+        """Spawn the child that a `ChildSpec` describes. With `wait`, raise the error of its first start."""
         if not isinstance(wait, bool):
             raise TypeError(f"add_child(wait={wait!r:.100}): it takes True or False")
         return await self.spawn(spec.props, spec.name, spec.restart, spec.on, parent, shutdown=spec.shutdown, wait=wait)
 
     async def stop(self, ref: Any, by: Cell | None = None) -> None:
-        """Stop an actor permanently. If `by` is its parent, the parent leaves it out at later starts."""
+        """Stop an actor permanently. If the actor `by` is its parent, that parent leaves it out at later starts."""
         if by is None or by.children is None or ref not in by.children:
-            await self.spawner.stop(ref)
+            await self.stopper.stop(ref)
             return
-        with self.lookups.while_waiting(by, ref):
-            await self.spawner.stop(ref)
+        with self.child_lookups.while_waiting(by, ref):
+            await self.stopper.stop(ref)
         if by.spawn_state is not None:
-            leave_out(by, ref)  # a child that never started has not reported its end
-            await self.notes.write(require_spawn_state(by))
+            skip_stopped_child(by, ref)  # a child that never started has not reported its end
+            await self.row_writer.write(require_spawn_state(by))
 
     async def wait_for_handover(self, seconds: float) -> None:
         """Wait until other members have this leaving node's watches, and then its actors; `seconds` for each."""
-        await self.watchers.handed_over(seconds)
-        await self.spawner.handed_over(seconds)
+        await self.watchers.wait_for_handover(seconds)
+        await self.departures.wait_for_handover(seconds)
 
     def adopt_children(self, cell: Cell) -> None:
-        """Begin to take over the running children of an earlier activation of this actor."""
+        """Begin to take over the running children that an actor has inherited from its activation on another node."""
         children = children_of(cell)
-        if children is not None and children.is_listening:
+        if children is not None and children.awaits_declaration:
             self._host.background(self.supervisors.start_children(cell, children))
 
     def is_notice(self, envelope: Envelope) -> bool:
-        """Return whether a message is not forwarded. A call of `on_terminated` moves with its watch."""
-        return envelope.message.name in ("on_terminated", SECOND_TURN)
+        """Return whether supervision has put a message into the mailbox itself, so that it is not forwarded.
+
+        A call of `on_terminated` moves with its watch, and a supervisor checks its declarations anew after a move.
+        """
+        return envelope.message.name in ("on_terminated", RECHECK_TURN)
 
     def repeat_notice(self, cell: Mailbox, envelope: Envelope) -> bool:
-        """Deliver a notice again that has left the mailbox without a turn. Return False if it is lost."""
-        return envelope.message.name == SECOND_TURN or self.watchers.repeat_notice(cell, envelope)
+        """Deliver such a message again, because it has left the mailbox without a turn. Return False if it is lost."""
+        if envelope.message.name == RECHECK_TURN:
+            return True  # the next activation declares its children anyway
+        return self.watchers.notices.deliver_again(cell, envelope)
 
     def seek(self, cell: Cell, envelope: Envelope) -> None:
         """Forward a message to the node on which the spawned actor of `cell` continues."""
         self.locator.seek(None, cell.kind, cell.key, envelope, 0, None)
 
     def removed(self, cell: Cell, reason: str) -> None:
-        """Update the watches of and on an activation that was removed from this node."""
+        """Update the watches of and on an actor whose cell was removed from this node."""
         if cell.spawn_state is None:
-            self.watched.released(cell.kind.name, cell.key, reason)
-            self.always_on.removed(cell, reason)
-        self.watchers.released(cell, reason)
+            self.watched.keyed_cell_removed(cell.kind.name, cell.key, reason)
+            self.always_on.cell_removed(cell, reason)
+        self.watchers.cell_removed(cell, reason)

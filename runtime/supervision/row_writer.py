@@ -1,7 +1,8 @@
-"""Saves a spawned actor's `Notes` and declaration in its registry row, so they survive a restart on another node.
+"""Keeps the registry rows of this node's spawned actors up to date, so that a restart on another node loses nothing.
 
-A write completes when all replicas have it. Each actor has at most one write in flight, and the changes made
-meanwhile are combined into the next write.
+Three things in a row can change while its actor runs: the notes, the spec (arguments and placement) and the restart
+policy. A write is complete when all replicas have it. Each actor has at most one write in flight, and the changes that
+are made meanwhile are combined into the next one.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from ...actors.supervision import TEMPORARY
 from ..registry.rows import Row, RowId
-from .declaration import ChildOptions
+from .notes_format import options_in
 from .spawn_state import SpawnState
 
 if TYPE_CHECKING:
@@ -21,43 +22,56 @@ if TYPE_CHECKING:
 
 
 class RowWriter:
-    """Writes the notes of one node's actors to the registry."""
+    """Writes the changes of one node's spawned actors to the registry."""
 
     def __init__(self, host: HostServices, registry: Registry) -> None:
-        """Start with no writes in flight."""
+        """Create a writer whose writes run as background tasks of `host`."""
         self._host = host
         self._registry = registry
-        self._writing: dict[RowId, asyncio.Task[None]] = {}
+        self._writes: dict[RowId, asyncio.Task[None]] = {}
 
-    def note(self, spawn_state: SpawnState) -> asyncio.Task[None] | None:
-        """Write an actor's notes in the background if they have changed; return the task that does."""
-        return self._host.background(self.write(spawn_state)) if _outdated_row(spawn_state) else None
+    def write_soon(self, state: SpawnState) -> asyncio.Task[None] | None:
+        """Update an actor's row in the background, and return that task; None if the row is up to date."""
+        if _outdated_row(state) is None:
+            return None
+        return self._host.background(self.write(state))
 
-    async def write(self, spawn_state: SpawnState) -> None:
-        """Write an actor's current notes, and wait until all replicas have them."""
-        while (row := _outdated_row(spawn_state)) is not None:
-            task = self._writing.get(row.id)
+    async def write(self, state: SpawnState) -> None:
+        """Update an actor's row, and wait until all replicas have its current state."""
+        while (row := _outdated_row(state)) is not None:
+            task = self._writes.get(row.id)
             if task is None:
-                task = self._writing[row.id] = self._host.background(self._write(spawn_state, row))
+                task = self._host.background(self._write_once(state, row))
+                self._writes[row.id] = task
             await asyncio.wait([task])
 
-    async def _write(self, spawn_state: SpawnState, row: Row) -> None:
-        notes, spec, restart, me = spawn_state.notes, spawn_state.spec, spawn_state.restart, self._registry.me
+    async def _write_once(self, state: SpawnState, row: Row) -> None:
+        """Send the actor's present notes, spec and restart policy to the leader of its row."""
+        notes = state.notes
+        spec = state.spec
+        restart = state.restart
+        me = self._registry.me
         try:
             if me is not None:
-                new = replace(row, notes=notes, spec=spec, restart=restart)
-                await self._registry.noted(new, me, is_redeclared=(spec, restart) != (row.spec, row.restart))
-        finally:  # never retry: a write is refused only if this incarnation no longer has the actor
-            if spawn_state.row is not None:
-                spawn_state.row = replace(spawn_state.row, notes=notes, spec=spec, restart=restart)
-            del self._writing[row.id]
+                new_row = replace(row, notes=notes, spec=spec, restart=restart)
+                is_redeclared = (spec, restart) != (row.spec, row.restart)
+                await self._registry.noted(new_row, me, is_redeclared=is_redeclared)
+        finally:
+            # Count it as written in any case, so that it is never retried. A write is refused only if this node's
+            # incarnation no longer has the actor.
+            if state.row is not None:
+                state.row = replace(state.row, notes=notes, spec=spec, restart=restart)
+            del self._writes[row.id]
 
 
-def _outdated_row(spawn_state: SpawnState) -> Row | None:
-    """Return the actor's row if something still needs to be written there, otherwise None."""
-    row = spawn_state.row
-    if row is None or (row.spec, row.restart, row.notes) == (spawn_state.spec, spawn_state.restart, spawn_state.notes):
+def _outdated_row(state: SpawnState) -> Row | None:
+    """Return the actor's row if a change still has to be written there, and otherwise None."""
+    row = state.row
+    if row is None:
         return None
-    if not (row.is_local or row.restart is spawn_state.restart is TEMPORARY):
-        return row
-    return row if ChildOptions.among(row.notes.removed) != spawn_state.terms else None  # only its supervisor may move
+    if (row.spec, row.restart, row.notes) == (state.spec, state.restart, state.notes):
+        return None
+    never_moves = row.is_local or (row.restart is TEMPORARY and state.restart is TEMPORARY)
+    if never_moves and options_in(row.notes) == state.options:
+        return None  # only its options matter, which its supervisor reads after a move of its own
+    return row

@@ -2,30 +2,22 @@
 
 from __future__ import annotations
 
-import json
-from bisect import bisect_left, bisect_right
-from collections.abc import Collection
 from dataclasses import dataclass
 from itertools import islice
 from typing import TYPE_CHECKING, Any, cast
 
 from ...actors.ref import ActorRef
-from ...actors.supervision import TEMPORARY, TRANSIENT, Restart
-from ..registry.rows import Notes, Row, RowId
-from .declaration import NO_OPTIONS, TERM, ChildDeclaration, ChildOptions
+from ...actors.supervision import TEMPORARY, Restart
+from ..registry.rows import Notes, Row
+from . import notes_format
+from .actor_ids import ActorId
+from .child_events import ChildEvent
+from .declaration import NO_OPTIONS, ChildDeclaration, ChildOptions
+from .notes_format import NOTHING_SKIPPED, SkippedChildren
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from .rules.children import SupervisedChildren
-
-SUBSCRIBED = "/topic "
-"""Marks subscriptions among `Notes.removed`, where nodes of release 0.1 preserve them."""
-
-SETTLED = "\1"
-"""Marks, among `Notes.removed`, the declarations that a move does not carry out again; see `SpawnState.settle`."""
-
-_CARRIED = SETTLED + "/"
-"""Marks what a supervisor that was brought back carries for those below it. Like `SETTLED`, a restart drops it."""
 
 WATCHING_MAX = 1000
 """The most watches that move with an actor to another node. This bounds the size of a row."""
@@ -35,59 +27,60 @@ WATCHING_MAX = 1000
 class SpawnState:
     """The state of a spawned actor that lasts across its activations on one node.
 
+    A *spec* is the encoded form of an actor's constructor arguments and placement.
+
     Attributes:
         args: The constructor's positional arguments.
         kwargs: The constructor's keyword arguments.
         restart: The restart policy.
-        parent: The ref of the actor that spawned it; None for the cluster's root.
-        terms: What else its supervisor has said about it.
-        spec: The encoded arguments and placement of its next start, which belong into its row.
-        outdated: The `spec` with which the running activation was constructed, if that was another.
-        earlier: The last `outdated` with which an activation on this node has ended.
-        has_warned: Whether a spawn with other arguments has been logged.
-        is_orphan: Whether the root supervises the actor because its parent is unreachable.
+        parent: The ref of the actor that spawned it; None for an actor under the cluster's root.
+        options: What else its supervisor has said about it.
+        spec: The spec for its next start, which belongs into its row.
+        running_spec: The spec with which the running activation was constructed; None if no new spec has come since.
+        previous_spec: The last outdated spec with which an activation on this node has ended.
+        has_warned_of_arguments: Whether a spawn of its name with other arguments has been logged.
+        is_orphan: Whether the root supervises the actor, because its parent is unreachable or does not know it.
         is_down: Whether the actor has no activation and waits for its supervisor to start or end it.
-        event: The report event for going down: `failed`, `ended` or `halted`.
-        is_taken_over: Whether a new activation of the supervisor already knows `event`, and needs no report.
+        down_event: The `ChildEvent` with which it last went down.
+        is_taken_over: Whether a new activation of the supervisor already knows `down_event`, and needs no report.
         is_stopped_by_parent: Whether the supervisor is stopping the actor permanently, as one of its children in turn.
         why: The human-readable reason why the last activation ended.
         restarts: The number of restarts.
-        is_failing: Whether the actor exceeded the root's intensity and is retried at the maximum backoff.
-        has_failed_task: Whether a task has failed the actor, and the root has not heard of it yet.
-        since: The time of its last start, in monotonic seconds.
-        row: The registry row; None for an unnamed, node-local actor.
+        is_failing: Whether the actor exceeded the root's restart intensity and is retried at the maximum backoff.
+        has_failed_task: Whether one of its tasks has failed the actor, and the root has not heard of that yet.
+        started_at: The monotonic time of its last start; 0 if it has not started on this node.
+        row: Its registry row as it was last written; None for an unnamed, node-local actor.
         is_declaring: Whether the actor is a supervisor that is still creating its declared children.
-        declared: The children declared at the last start, by name; None before the first.
-        removed: The names of declared children that were stopped permanently, which later starts skip, and the marks
-            of settled ones. Sorted.
-        watching: The watched actors, with the last known node of each spawned one; see `WatcherSide`.
-        subscriptions: The terms of the actor's subscriptions to topics.
+        declared: The children that it declared at its last start, by name; None before the first.
+        skipped: The declared children that its next start leaves out.
+        watching: The actors that it watches. The value is the last known node of a spawned one, and otherwise None.
+        subscriptions: Its subscriptions to topics, encoded.
     """
 
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
     restart: Restart
     parent: ActorRef | None
-    terms: ChildOptions = NO_OPTIONS
+    options: ChildOptions = NO_OPTIONS
     spec: bytes = b""
-    outdated: bytes | None = None
-    earlier: bytes | None = None
-    has_warned: bool = False
+    running_spec: bytes | None = None
+    previous_spec: bytes | None = None
+    has_warned_of_arguments: bool = False
     is_orphan: bool = False
     is_down: bool = False
-    event: str = "halted"
+    down_event: str = ChildEvent.HALTED
     is_taken_over: bool = False
     is_stopped_by_parent: bool = False
     why: str = ""
     restarts: int = 0
     is_failing: bool = False
     has_failed_task: bool = False
-    since: float = 0.0
+    started_at: float = 0.0
     row: Row | None = None
     is_declaring: bool = False
     declared: dict[str, ChildDeclaration] | None = None
-    removed: tuple[str, ...] = ()
-    watching: dict[tuple[str, Any], str | None] | None = None
+    skipped: SkippedChildren = NOTHING_SKIPPED
+    watching: dict[ActorId, str | None] | None = None
     subscriptions: tuple[str, ...] = ()
 
     @property
@@ -98,98 +91,27 @@ class SpawnState:
     @property
     def is_outdated(self) -> bool:
         """Whether the running activation was constructed with another spec than the next one will be."""
-        return self.outdated not in (None, self.spec)
-
-    def set_removed(self, name: str, *, is_removed: bool) -> None:
-        """Add a child's name to `removed`, or take it out."""
-        removed = self.removed
-        start, end = bisect_left(removed, name), bisect_right(removed, name)
-        if is_removed != (start < end):
-            self.removed = removed[:start] + ((name,) if is_removed else ()) + removed[end:]
-
-    def is_removed(self, name: str) -> bool:
-        """Return whether `removed` has a child's name."""
-        return bisect_left(self.removed, name) < bisect_right(self.removed, name)
+        return self.running_spec not in (None, self.spec)
 
     def declaration_of(self, name: str) -> ChildDeclaration | None:
-        """Return what the actor has declared under a name at its last start."""
+        """Return what this supervisor declared under a name at its last start, if anything."""
         return None if self.declared is None else self.declared.get(name)
-
-    def settle(self, name: str, declaration: ChildDeclaration) -> None:
-        """Record that a declared child has had its run, or was replaced by an added one, until the next restart."""
-        self.set_removed(_settled(name, declaration), is_removed=True)
-
-    def is_settled(self, name: str, declaration: ChildDeclaration) -> bool:
-        """Return whether `settle` was called for a declaration of this name, class and restart policy."""
-        return self.is_removed(_settled(name, declaration))
-
-    def finished_among(self, marks: Collection[str]) -> list[str]:
-        """Return the names of the declared `TRANSIENT` children that another copy of this supervisor has settled."""
-        return [
-            name
-            for name, declaration in (self.declared or {}).items()
-            if declaration.restart is TRANSIENT and _settled(name, declaration) in marks
-        ]
-
-    def take_marks_for(self, child: RowId) -> tuple[str, ...]:
-        """Take the entries that `carried_for` has made for a child out of `removed`, and return them for its own."""
-        prefix = _carried_prefix(child)
-        start = end = bisect_left(self.removed, prefix)
-        while end < len(self.removed) and self.removed[end].startswith(prefix):
-            end += 1
-        marks = tuple(one.removeprefix(prefix) for one in self.removed[start:end])
-        if marks:
-            self.removed = self.removed[:start] + self.removed[end:]
-        return marks
-
-    def unsettle(self) -> None:
-        """Let the next start carry out all declarations, as a restart does."""
-        self.removed = tuple(name for name in self.removed if not name.startswith(SETTLED))
 
     @property
     def notes(self) -> Notes:
-        """The part of this state that moves with the actor to another node."""
-        if not (self.removed or self.watching or self.subscriptions):
-            return self.terms.notes
+        """The part of this state that is stored in the row, and so moves with the actor to another node."""
+        if not (self.skipped.texts or self.watching or self.subscriptions):
+            return notes_format.notes_with_options(self.options)
+        texts = notes_format.encode_texts(self.options, self.skipped, self.subscriptions)
         watching = islice((self.watching or {}).items(), WATCHING_MAX)
-        removed = self.terms.notes.removed + self.removed + tuple(SUBSCRIBED + terms for terms in self.subscriptions)
-        return Notes(removed, tuple((name, key, hint) for (name, key), hint in watching))
+        return Notes(texts, tuple((type_name, key, node) for (type_name, key), node in watching))
 
-    @notes.setter
-    def notes(self, notes: Notes) -> None:
-        self.terms = ChildOptions.among(notes.removed)
-        self.removed = tuple(name for name in notes.removed if not name.startswith((SUBSCRIBED, TERM)))
-        self.subscriptions = tuple(one.removeprefix(SUBSCRIBED) for one in notes.removed if one.startswith(SUBSCRIBED))
-        self.watching = {(name, key): hint for name, key, hint in notes.watching} or None
-
-
-def removed_children(notes: Notes) -> tuple[str, ...]:
-    """Return the names of the declared children that were stopped permanently, without the marks among them."""
-    return tuple(name for name in notes.removed if not name.startswith((SUBSCRIBED, TERM, SETTLED)))
-
-
-def settled_marks(notes: Notes) -> list[str]:
-    """Return the marks that `SpawnState.settle` has made."""
-    return [one for one in notes.removed if one.startswith(SETTLED) and not one.startswith(_CARRIED)]
-
-
-def settled_name(mark: str) -> str:
-    """Return the name of the child that a mark of `SpawnState.settle` is about."""
-    return mark.split(" ", 2)[2]
-
-
-def carried_for(child: Row) -> list[str]:
-    """Return a supervisor's `SpawnState.removed`, encoded so that its parent can carry it until it declares it."""
-    own = [one for one in child.notes.removed if not one.startswith((SUBSCRIBED, TERM))]
-    return [_carried_prefix(child.id) + one for one in own]
-
-
-def _carried_prefix(child: RowId) -> str:
-    return _CARRIED + json.dumps(child)
-
-
-def _settled(name: str, declaration: ChildDeclaration) -> str:
-    return f"{SETTLED}{declaration.restart.value} {declaration.type_name} {name}"
+    def restore_from(self, notes: Notes) -> None:
+        """Take over the state that the actor stored in its row on its former node."""
+        self.options = notes_format.options_in(notes)
+        self.skipped = notes_format.skipped_in(notes)
+        self.subscriptions = notes_format.subscriptions_in(notes)
+        self.watching = {(type_name, key): node for type_name, key, node in notes.watching} or None
 
 
 def require_spawn_state(cell: Cell) -> SpawnState:

@@ -39,7 +39,7 @@ LIMITS = (
     "ringcast.runtime.supervision.watches.recent_stops.STOPS_MAX",
     "ringcast.runtime.supervision.rejoining.stop_log.STOPS_MAX",
     "ringcast.runtime.supervision.watches.always_on.STOPS_MAX",
-    "ringcast.runtime.supervision.watches.watcher_side.NOTIFIED_MAX",
+    "ringcast.runtime.supervision.watches.watch_table.NOTIFIED_MAX",
     "ringcast.runtime.routing.locations.STOPPED_MAX",
     "ringcast.runtime.durable.outbox.receiver.REMEMBERED_IDS_MAX",
     "ringcast.runtime.links.peers.REMOVED_MAX",

@@ -265,7 +265,7 @@ class Interleaved(RuleBasedStateMachine):
 
     def take(self, directives: list[Directive]) -> None:
         """Record directives, and check that each is valid."""
-        assert not (self.family.is_listening and directives)
+        assert not (self.family.awaits_declaration and directives)
         for directive in directives:
             match directive:
                 case StartChild(child):
@@ -386,7 +386,7 @@ class Interleaved(RuleBasedStateMachine):
             self.family.add(child, self.restarts[child], is_up=True)
         self.family.reopen()
 
-    @precondition(lambda self: self.family.is_listening and self.unasked)
+    @precondition(lambda self: self.family.awaits_declaration and self.unasked)
     @rule(place=places, is_late=st.booleans())
     def says_how_it_is(self, place: int, is_late: bool) -> None:
         """A child's node reports its state. A start by the previous supervisor has either finished or been dropped."""
@@ -405,7 +405,7 @@ class Interleaved(RuleBasedStateMachine):
             case _:
                 self.take(self.family.halted(child))
 
-    @precondition(lambda self: self.family.is_listening and not self.unasked)
+    @precondition(lambda self: self.family.awaits_declaration and not self.unasked)
     @rule()
     def declares_what_it_has_found(self) -> None:
         directives = self.family.declare(
@@ -414,7 +414,7 @@ class Interleaved(RuleBasedStateMachine):
         self.found.clear()
         self.take(directives)
 
-    @precondition(lambda self: not self.family.is_listening)
+    @precondition(lambda self: not self.family.awaits_declaration)
     @rule(place=places)
     def an_answer_comes_twice(self, place: int) -> None:
         child = self.some(place, "down", "up")
@@ -455,7 +455,7 @@ class Interleaved(RuleBasedStateMachine):
     @rule()
     def all_goes_well(self) -> None:
         """Once failures end, all children come up."""
-        while self.family.is_listening:
+        while self.family.awaits_declaration:
             if self.unasked:
                 self.says_how_it_is(0, True)
             else:

@@ -303,7 +303,7 @@ class Subscriptions:
                 cell.reminders.keep(Reminder(SUBSCRIPTION + text, 1.0, None, "once", SUBSCRIPTION, (text,)))
         elif (state := spawn_state_of(cell)) is not None:
             state.subscriptions = tuple(sorted({*filter(stays, state.subscriptions), *added}))
-            await cast("ActorLifecycle", cell.host.lifecycle).notes.write(state)
+            await cast("ActorLifecycle", cell.host.lifecycle).row_writer.write(state)
 
 
 def _own_cursor(cell: Cell, terms: Terms) -> str | None:

@@ -1,1 +1,9 @@
-"""What comes back when a node rejoins the cluster."""
+"""What comes back when a node rejoins the cluster after a fence.
+
+A *fence* ends all of a node's activations, because the node was cut off or its cluster has yielded to another. A
+*generation* is one chain of views. A new one begins when the members cannot continue the old, as after a network split.
+
+`revival` starts actors again, from the `snapshot` that the node took at its fence, and `tree_changes` restores their
+children. `stop_log` and `stop_exchange` keep them from bringing back what was stopped on purpose meanwhile.
+`loss_reports` logs what stays away.
+"""

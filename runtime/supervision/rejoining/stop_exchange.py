@@ -1,4 +1,4 @@
-"""Keeps the `StopLog` of every member up to date, and ends the actors that were stopped elsewhere.
+"""Keeps every member's log of deliberate stops up to date, and ends the actors that were stopped elsewhere.
 
 * A node tells all members of each stop before the call of ``stop`` returns.
 * Two senior members send their logs to each node that joins, so that the stops outlive a rolling restart. A node's
@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ringcast.delays import delays
@@ -24,11 +25,13 @@ from ....discovery.member import Identity, Member, View
 from ...routing.node_calls import FIRST_RETRY, LAST_RETRY, NodeCalls
 from ...transport import rpc
 from ..spawn_state import spawn_state_of
-from .stop_log import StartOrigin, StopLog, StopRecord, Target, origin_in, stop_from_wire
+from .stop_log import StartOrigin, StopLog, StopRecord, origin_in, stop_from_wire
 
 if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
+    from ...registry.rows import Row
+    from ..actor_ids import ActorId
     from ..lifecycle import ActorLifecycle
 
 BATCH = 500
@@ -54,19 +57,20 @@ class StopExchange:
         self._system = system
         self._lifecycle = lifecycle
         self._unsent: list[StopRecord] = []
-        self._sending: asyncio.Task[None] | None = None
+        self._latest_announcement: asyncio.Task[None] | None = None
         self._has_older_member = False
         self._members: set[Identity] = set()
-        self._needs_copy = False
-        self._copying: asyncio.Task[None] | None = None
+        """The members of the last view."""
+        self._needs_first_copy = False
+        self._first_copy: asyncio.Task[None] | None = None
         system.serve(rpc.STOPPED, self._on_stopped)
         system.serve(rpc.STOP_LOG, self._on_stop_log)
 
-    # ---- origins ---------------------------------------------------------------------------------
+    # ---- origins: which start of an actor a stop is about ----------------------------------------
 
-    def new_origin(self, actor: Target, call: str) -> StartOrigin:
-        """Return the origin for a start of an actor that is asked for now."""
-        return StartOrigin(call, self._generation, self.log.time_for(actor, self.now_ms))
+    def new_origin(self, actor: ActorId, call: str) -> StartOrigin:
+        """Return the origin for a start of an actor that is asked for now. `call` is a unique id of that request."""
+        return StartOrigin(call, self._short_generation, self.log.time_for(actor, self.now_ms))
 
     def origin_of(self, cell: Cell) -> StartOrigin | None:
         """Return the origin of a local actor; None if it has none, because it would not come back after a fence."""
@@ -75,53 +79,61 @@ class StopExchange:
             return self._lifecycle.always_on.origin_of((cell.kind.name, cell.key))
         return None if state.row is None else origin_in(state.row.claim)
 
-    def is_stopped(self, actor: Target, origin: StartOrigin | None) -> bool:
+    def is_stopped(self, actor: ActorId, origin: StartOrigin | None) -> bool:
         """Return whether the actor that began at `origin` is known to have been stopped."""
         return origin is not None and self.log.cancels(actor, origin)
+
+    def is_row_stopped(self, row: Row) -> bool:
+        """Return whether the spawned actor that a registry row describes is known to have been stopped."""
+        return self.is_stopped(row.actor, origin_in(row.claim))
 
     @property
     def now_ms(self) -> int:
         """The Unix time, but not before the start of any member, in case this machine's clock is far behind."""
-        starts = [member.started_ms for member in self._host.kinds.members.values()]
-        return max([int(self._host.wall_clock.now() * 1000), *starts])
+        member_starts = [member.started_ms for member in self._host.kinds.members.values()]
+        return max([int(self._host.wall_clock.now() * 1000), *member_starts])
 
     @property
-    def _generation(self) -> str:
+    def _short_generation(self) -> str:
+        """A short name for the cluster's current generation; empty without a view."""
         view = self._host.kinds.view
         return "" if view is None else view.lineage[-_GENERATION_CHARACTERS:].replace("-", "")
 
     # ---- stops on this node ----------------------------------------------------------------------
 
-    def record(self, actor: Target, origin: StartOrigin | None, *, after_ms: int = 0) -> None:
+    def record(self, actor: ActorId, origin: StartOrigin | None, *, after_ms: int = 0) -> None:
         """Record a stop, and begin to tell the other members.
 
         Args:
             actor: The actor that was stopped.
             origin: Its origin; None if it ran nowhere in this generation.
-            after_ms: A time at which the actor is known to have been started.
+            after_ms: Without an origin: a Unix time at which the actor is known to have been started.
         """
         if self.is_stopped(actor, origin):
             return  # it ends because of an earlier stop, and a new time could cancel a start that came after that
         started_ms = after_ms if origin is None else origin.at_ms
+        call = "" if origin is None else origin.call
         at_ms = self.log.time_for(actor, max(self.now_ms, started_ms + 1))
-        stop = StopRecord(actor, "" if origin is None else origin.call, self._generation, at_ms)
+        stop = StopRecord(actor, call, self._short_generation, at_ms)
         self._add(stop)
         if self._peers() and self._host.ended is None:
-            if not self._unsent:
-                self._sending = self._host.background(self._send_unsent())
+            if not self._unsent:  # the stops of one loop iteration are announced together
+                self._latest_announcement = self._host.background(self._announce())
             self._unsent.append(stop)
 
-    async def announced(self) -> None:
+    async def wait_until_announced(self) -> None:
         """Wait until all members know of the stops that were recorded last, at most for `EXCHANGE_TIMEOUT` seconds."""
-        if self._sending is not None and not self._sending.done():
-            await asyncio.wait([self._sending], timeout=EXCHANGE_TIMEOUT)
+        announcement = self._latest_announcement
+        if announcement is not None and not announcement.done():
+            await asyncio.wait([announcement], timeout=EXCHANGE_TIMEOUT)
 
-    async def _send_unsent(self) -> None:
+    async def _announce(self) -> None:
         stops = self._unsent
         self._unsent = []
         await asyncio.gather(*(self._send(member, stops) for member in self._peers()))
 
     async def _send(self, member: Member, stops: list[StopRecord]) -> None:
+        """Send stops to a member in batches. Each also says since when this node's log is complete."""
         for start in range(0, len(stops), BATCH):
             batch = [stop.to_wire() for stop in stops[start : start + BATCH]]
             await self._call(member, rpc.STOPPED(batch, self.log.complete_since_ms))
@@ -132,26 +144,30 @@ class StopExchange:
 
     # ---- stops on other nodes --------------------------------------------------------------------
 
-    async def _on_stopped(self, parts: list[list[Any]], complete_since_ms: int) -> None:
+    async def _on_stopped(self, stops: list[list[Any]], complete_since_ms: int) -> None:
+        """Take another member's stops. If its log has a gap, this one counts as having it too."""
         self.log.may_have_missed(complete_since_ms)
-        await self._learn([stop_from_wire(one) for one in parts])
+        await self._learn([stop_from_wire(parts) for parts in stops])
 
     async def _learn(self, stops: list[StopRecord]) -> None:
         """Add stops to the log, and wait until the local actors that they cancel have ended."""
         for stop in stops:
             self._add(stop)
-        cancelled = [actor for actor in dict.fromkeys(stop.actor for stop in stops) if self._must_end(actor)]
-        await asyncio.gather(*map(self._end, cancelled))
+        actors = dict.fromkeys(stop.actor for stop in stops)
+        cancelled = [actor for actor in actors if self._must_end(actor)]
+        await asyncio.gather(*map(self._end_cancelled, cancelled))
 
-    def _must_end(self, actor: Target) -> bool:
-        name, key = actor
-        kind = self._host.kinds.by_name.get(name)
+    def _must_end(self, actor: ActorId) -> bool:
+        """Return whether this node runs an actor, or keeps it always on, although the log says that it was stopped."""
+        type_name, key = actor
+        kind = self._host.kinds.by_name.get(type_name)
         cell = None if kind is None else kind.cells.get(key)
         origin = self._lifecycle.always_on.origin_of(actor) if cell is None else self.origin_of(cell)
         return self.is_stopped(actor, origin)
 
-    async def _end(self, actor: Target) -> None:
-        if not self._must_end(actor):  # another actor may have taken its name since the caller looked
+    async def _end_cancelled(self, actor: ActorId) -> None:
+        """Stop a local actor that was stopped in another part of the cluster."""
+        if not self._must_end(actor):  # another actor may have taken its name since the caller checked
             return
         self._host.log.info(
             "an actor stops, because it was stopped in another part of the cluster", actor=display(*actor)
@@ -161,7 +177,7 @@ class StopExchange:
         self._lifecycle.always_on.allow_start(actor)
 
     async def _on_stop_log(self, digest: int) -> list[Any]:
-        """Return since when this node's log is complete, and its stops unless the caller has the same."""
+        """Return since when this node's log is complete, and its stops unless the caller's `digest` is the same."""
         # The caller is about to start the actors that it finds no row for, so those that run here need theirs first.
         await self._lifecycle.survivors.wait_until_registered()
         stops = None if digest == self.log.digest else [stop.to_wire() for stop in self.log.stops()]
@@ -170,32 +186,39 @@ class StopExchange:
     # ---- joining ---------------------------------------------------------------------------------
 
     def view_changed(self, view: View) -> None:
-        """Note whether a member reports no stops, and send the log to the nodes that have joined."""
+        """Mark the log as incomplete while a member reports no stops, and send it to the nodes that have joined."""
         had_older_member = self._has_older_member
         self._has_older_member = has_older_member(view)
         if had_older_member or self._has_older_member:
             self.log.may_have_missed(self.now_ms)
-        known = self._members
+
+        former_members = self._members
         self._members = {member.identity for member in view.members}
-        if not known:
-            self._needs_copy = bool(self._peers())
+        if not former_members:  # this node's first view
+            self._needs_first_copy = bool(self._peers())
             return
-        seniors = _senior_first(member for member in view.members if member.identity in known and _takes_part(member))
-        if not self.log.is_empty and any(member.id == self._host.node_id for member in seniors[:SENDERS]):
-            for member in self._peers():
-                if member.identity not in known:
-                    self._host.background(self._send(member, self.log.stops()))
+        staying = (member for member in view.members if member.identity in former_members and _takes_part(member))
+        senders = _senior_first(staying)[:SENDERS]
+        if self.log.is_empty or not any(member.id == self._host.node_id for member in senders):
+            return
+        for member in self._peers():
+            if member.identity not in former_members:
+                self._host.background(self._send(member, self.log.stops()))
 
-    async def copied(self) -> None:
-        """Wait until this node has copied a member's log, at most for `EXCHANGE_TIMEOUT` seconds and only once."""
-        if self._needs_copy:
-            self._copying = self._copying or self._host.background(self._copy())
-            await asyncio.wait([self._copying], timeout=EXCHANGE_TIMEOUT)
-            self._needs_copy = False
+    async def wait_for_first_copy(self) -> None:
+        """Wait until this new node has copied a member's log, at most for `EXCHANGE_TIMEOUT` seconds and only once."""
+        if not self._needs_first_copy:
+            return
+        if self._first_copy is None:
+            self._first_copy = self._host.background(self._copy_a_log())
+        await asyncio.wait([self._first_copy], timeout=EXCHANGE_TIMEOUT)
+        self._needs_first_copy = False
 
-    async def _copy(self) -> None:
+    async def _copy_a_log(self) -> None:
+        """Add the stops of the most senior member that answers."""
         for member in _senior_first(self._peers()):
-            if (stops := await self._fetch(member)) is not None:
+            stops = await self._fetch(member)
+            if stops is not None:
                 for stop in stops:
                     self._add(stop)
                 return
@@ -203,47 +226,52 @@ class StopExchange:
     async def exchange(self) -> None:
         """Learn the stops that any member knows of, and tell each of this node's. Their actors have ended by then."""
         done: set[Member] = set()
-        while members := [member for member in self._peers() if member not in done]:
+        while members := [member for member in self._peers() if member not in done]:  # more may join meanwhile
             await asyncio.gather(*map(self._exchange_with, members))
             done.update(members)
 
     async def _exchange_with(self, member: Member) -> None:
-        if theirs := await self._fetch(member):
-            await self._learn(theirs)
-        if theirs is not None:
-            known = set(theirs)
-            await self._send(member, [stop for stop in self.log.stops() if stop not in known])
+        """Learn a member's stops, and send it those that it lacks."""
+        their_stops = await self._fetch(member)
+        if their_stops is None:
+            return
+        if their_stops:
+            await self._learn(their_stops)
+        known_there = set(their_stops)
+        await self._send(member, [stop for stop in self.log.stops() if stop not in known_there])
 
     async def _fetch(self, member: Member) -> list[StopRecord] | None:
         """Return the stops that a member knows of; None if it is gone before it answers."""
-        mine = self.log.stops()
+        own_stops = self.log.stops()  # as of the digest that is sent
         answer = await self._call(member, rpc.STOP_LOG(self.log.digest))
         if answer is None:
             return None
         complete_since_ms, stops, *_ = answer
         self.log.may_have_missed(complete_since_ms)
-        return mine if stops is None else [stop_from_wire(one) for one in stops]
+        if stops is None:  # it has the same
+            return own_stops
+        return [stop_from_wire(parts) for parts in stops]
 
     def _peers(self) -> list[Member]:
-        """Return the other members that take part."""
+        """Return the other members that take part in the exchange; none if this node does not."""
         members = self._host.kinds.members
-        if not _takes_part(members.get(self._host.node_id)):
+        here = self._host.node_id
+        if not _takes_part(members.get(here)):
             return []
-        return [member for member in members.values() if member.id != self._host.node_id and _takes_part(member)]
+        return [member for member in members.values() if member.id != here and _takes_part(member)]
 
     async def _call(self, member: Member, request: rpc.Request[Any]) -> Any:
-        """Repeat a request until this run of the member answers. Return None if it refuses, or has left the view."""
+        """Repeat a request until this incarnation of a member answers. Return None if it refuses, or has left."""
 
         def is_member() -> bool:
             return self._lifecycle.registry.identity_of(member.id) == member.identity
 
-        async def attempt() -> Any:
-            return await self._system.call(member.id, request)
-
-        with contextlib.suppress(CallError):
-            pauses = delays(FIRST_RETRY, LAST_RETRY)
+        attempt = partial(self._system.call, member.id, request)
+        pauses = delays(FIRST_RETRY, LAST_RETRY)
+        try:
             return await self._system.repeat(attempt, pauses, while_=is_member, despite=(Unreachable, CallTimeout))
-        return None
+        except CallError:
+            return None
 
 
 def has_older_member(view: View) -> bool:
@@ -252,9 +280,10 @@ def has_older_member(view: View) -> bool:
 
 
 def _takes_part(member: Member | None) -> bool:
+    """Return whether a member exchanges stops: it is neither of an earlier release nor limited."""
     return member is not None and member.features.get(rpc.STOPS, rpc.LIMITED) != rpc.LIMITED
 
 
 def _senior_first(members: Iterable[Member]) -> list[Member]:
-    """Sort members by how likely their logs are complete. Mere callers come and go most."""
+    """Sort members by how likely their logs are complete. Those that host no actors come and go most."""
     return sorted(members, key=lambda member: (not member.hosts, member.seniority))

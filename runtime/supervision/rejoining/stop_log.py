@@ -1,13 +1,16 @@
 """Remembers which actors were stopped on purpose, so that a node which was away does not bring them back. No I/O.
 
-Each named spawn, and each request to keep an actor running, gets an `StartOrigin`. It stays with the actor through
-moves and revivals. A `StopRecord` cancels the origin that it names. Across a network split the two sides may have
-started one name independently, so a stop also cancels the earlier origins of that name from other generations.
+Each named spawn, and each request to keep an actor running, gets a `StartOrigin`. It stays with the actor through moves
+and revivals. A `StopRecord` cancels the origin that it names. Across a network split the two sides may have started one
+name independently, so a stop also cancels the earlier origins of that name from other generations of the cluster.
 
 Only that last comparison uses the machines' clocks. Times are chosen to be later than all that the node knows of the
 name, so a wrong clock cannot reorder a stop and a start of which one was made in the knowledge of the other.
 
 The log is a set, so nodes merge their logs in any order. It holds the last `STOPS_MAX` stops.
+
+A spawned actor's origin is stored as the claim id of its registry row, which earlier releases pass on unchanged:
+``<call> @<generation>:<time>``. If a node has brought the actor back, `` by <node> <incarnation> merged`` follows.
 """
 
 from __future__ import annotations
@@ -18,13 +21,14 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Any
 
-Target = tuple[str, Any]
-"""An actor's class name and key."""
+from ....discovery.member import Identity
+from ..actor_ids import ActorId
 
 STOPS_MAX = 10_000
 """The number of stopped actors that a node remembers."""
 
 _ORIGIN = re.compile(r"(.*) @(\w*):([0-9a-f]+)(?: by .*)?", re.DOTALL)
+_REVIVED = " merged"
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +37,7 @@ class StartOrigin:
 
     Attributes:
         call: A text that no other start of this actor has.
-        generation: The short name of the generation in which the call was made.
+        generation: The short name of the cluster's generation in which the call was made.
         at_ms: The Unix time of the call in milliseconds.
     """
 
@@ -42,14 +46,30 @@ class StartOrigin:
     at_ms: int
 
     def __str__(self) -> str:
-        """Encode the origin for fields that earlier releases pass on unchanged, such as a row's claim."""
+        """Encode the origin as a text, which `origin_in` reads."""
         return f"{self.call} @{self.generation}:{self.at_ms:x}"
 
 
 def origin_in(text: str | None) -> StartOrigin | None:
-    """Decode an origin, which may be followed by `` by …``. Return None for a text that has none."""
+    """Decode the origin in a claim id or other text. Return None if it has none, as one of an earlier release."""
     match = _ORIGIN.fullmatch(text or "")
-    return None if match is None else StartOrigin(match[1], match[2], int(match[3], 16))
+    if match is None:
+        return None
+    call, generation, at_ms = match.groups()
+    return StartOrigin(call, generation, int(at_ms, 16))
+
+
+def revived_claim(former_claim: str, by: Identity) -> str:
+    """Return the claim id with which the node incarnation `by` brings an actor back. The actor keeps its origin."""
+    origin = origin_in(former_claim)
+    node, incarnation = by
+    reviver = f"{node} {incarnation:x}{_REVIVED}"
+    return reviver if origin is None else f"{origin} by {reviver}"
+
+
+def is_revived_claim(claim: str) -> bool:
+    """Return whether a claim id is that of an actor that was brought back. Watchers take it for the same actor."""
+    return claim.endswith(_REVIVED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,11 +79,11 @@ class StopRecord:
     Attributes:
         actor: The actor's class name and key.
         call: The `StartOrigin.call` of the actor that ended. Empty if its name was stopped while it ran nowhere.
-        generation: The short name of the generation in which it was stopped.
+        generation: The short name of the cluster's generation in which it was stopped.
         at_ms: The Unix time of the stop in milliseconds.
     """
 
-    actor: Target
+    actor: ActorId
     call: str
     generation: str
     at_ms: int
@@ -83,8 +103,8 @@ class StopRecord:
 
 def stop_from_wire(parts: list[Any]) -> StopRecord:
     """Decode a stop from plain values. Further values, which a later release may add, are ignored."""
-    name, key, call, generation, at_ms, *_ = parts
-    return StopRecord((name, key), call, generation, at_ms)
+    type_name, key, call, generation, at_ms, *_ = parts
+    return StopRecord((type_name, key), call, generation, at_ms)
 
 
 class StopLog:
@@ -96,11 +116,11 @@ class StopLog:
     """
 
     def __init__(self) -> None:
-        """Start with no stops."""
+        """Create an empty log that counts as complete."""
         self.digest = 0
         self.complete_since_ms = 0
         self._in_order: deque[StopRecord] = deque()
-        self._by_actor: dict[Target, _StopsOfActor] = {}
+        self._by_actor: dict[ActorId, _StopsOfActor] = {}
 
     @property
     def is_empty(self) -> bool:
@@ -113,39 +133,42 @@ class StopLog:
 
     def add(self, stop: StopRecord) -> None:
         """Remember a stop unless it is known already, and forget the oldest if there are too many."""
-        known = self._by_actor.setdefault(stop.actor, _StopsOfActor())
-        if not known.add(stop):
+        stops_of_actor = self._by_actor.setdefault(stop.actor, _StopsOfActor())
+        is_new = stops_of_actor.add(stop)
+        if not is_new:
             return
         self._in_order.append(stop)
         self.digest ^= _digest_of(stop)
         if len(self._in_order) > STOPS_MAX:
-            self._forget(self._in_order.popleft())
+            self._forget_oldest()
 
-    def _forget(self, stop: StopRecord) -> None:
+    def _forget_oldest(self) -> None:
+        """Drop the stop that was learned first. The log is then incomplete up to that stop's time."""
+        stop = self._in_order.popleft()
         self.digest ^= _digest_of(stop)
         self.may_have_missed(stop.at_ms)
-        known = self._by_actor[stop.actor]
-        known.remove(stop)
-        if known.is_empty:
+        stops_of_actor = self._by_actor[stop.actor]
+        stops_of_actor.remove(stop)
+        if stops_of_actor.is_empty:
             del self._by_actor[stop.actor]
 
     def may_have_missed(self, until_ms: int) -> None:
         """Record that stops up to this Unix time may be missing."""
         self.complete_since_ms = max(self.complete_since_ms, until_ms)
 
-    def cancels(self, actor: Target, origin: StartOrigin) -> bool:
+    def cancels(self, actor: ActorId, origin: StartOrigin) -> bool:
         """Return whether the actor that began at `origin` was stopped."""
-        known = self._by_actor.get(actor)
-        return known is not None and known.cancels(origin)
+        stops_of_actor = self._by_actor.get(actor)
+        return stops_of_actor is not None and stops_of_actor.cancels(origin)
 
-    def knows(self, actor: Target) -> bool:
+    def knows(self, actor: ActorId) -> bool:
         """Return whether any actor of this name is known to have been stopped."""
         return actor in self._by_actor
 
-    def time_for(self, actor: Target, now_ms: int) -> int:
+    def time_for(self, actor: ActorId, now_ms: int) -> int:
         """Return the time for a new start or stop of an actor: `now_ms`, or just after its last known stop."""
-        known = self._by_actor.get(actor)
-        return now_ms if known is None else max(now_ms, known.last_ms + 1)
+        stops_of_actor = self._by_actor.get(actor)
+        return now_ms if stops_of_actor is None else max(now_ms, stops_of_actor.last_ms + 1)
 
 
 class _StopsOfActor:
@@ -155,6 +178,7 @@ class _StopsOfActor:
 
     def __init__(self) -> None:
         self.last_ms = 0
+        """The Unix time of the latest stop."""
         self._by_call: dict[str, set[StopRecord]] = {}
         self._latest: dict[str | None, StopRecord] = {}
         """The latest stop in each generation, and under None the latest that names no call."""
@@ -165,27 +189,31 @@ class _StopsOfActor:
 
     def add(self, stop: StopRecord) -> bool:
         """Add a stop, and return whether it is new."""
-        of_call = self._by_call.setdefault(stop.call, set())
-        if stop in of_call:
+        stops_of_call = self._by_call.setdefault(stop.call, set())
+        if stop in stops_of_call:
             return False
-        of_call.add(stop)
+        stops_of_call.add(stop)
         self.last_ms = max(self.last_ms, stop.at_ms)
         group = stop.generation if stop.call else None
-        if stop.at_ms >= self._latest.get(group, stop).at_ms:
+        latest = self._latest.get(group)
+        if latest is None or stop.at_ms >= latest.at_ms:
             self._latest[group] = stop
         return True
 
     def remove(self, stop: StopRecord) -> None:
-        of_call = self._by_call[stop.call]
-        of_call.remove(stop)
-        if not of_call:
+        stops_of_call = self._by_call[stop.call]
+        stops_of_call.remove(stop)
+        if not stops_of_call:
             del self._by_call[stop.call]
 
     def cancels(self, origin: StartOrigin) -> bool:
+        """Return whether a stop names this origin, or cancels it by time, as the latest of a group may."""
         return origin.call in self._by_call or any(stop.cancels(origin) for stop in self._latest.values())
 
 
 def _digest_of(stop: StopRecord) -> int:
-    text = f"{stop.call} {stop.generation} {stop.at_ms} {stop.actor[0]}".encode("utf-8", "surrogatepass")
+    """Return a hash of a stop that is the same in all processes. A log's digest is the XOR of these."""
+    type_name, _ = stop.actor
+    text = f"{stop.call} {stop.generation} {stop.at_ms} {type_name}".encode("utf-8", "surrogatepass")
     # The multiplication keeps similar stops from cancelling out, which they would because a CRC is linear.
     return (zlib.crc32(text) * (stop.at_ms | 1)) % (1 << 63)

@@ -1,6 +1,7 @@
-"""The directives that `SupervisedChildren` returns and `SupervisorSide` executes.
+"""The directives that `SupervisedChildren` returns, and that `trees.executor` carries out.
 
-A child id may be any hashable value. The runtime uses actor refs.
+Each says which method of `SupervisedChildren` is to be called afterwards. A child's id may be any hashable value; the
+runtime uses actor refs.
 """
 
 from __future__ import annotations
@@ -11,13 +12,13 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class StartChild:
-    """Start a child after `delay` seconds, then call `SupervisedChildren.up` or `SupervisedChildren.failed`.
+    """Start a child after `delay` seconds, and then call `up` or `failed`.
 
     Attributes:
         child: The child's id.
         delay: Seconds to wait first.
         cause: The child or sibling whose failure or end caused the restart; None for a first start.
-        restarts: The number of restarts in the window, including this one.
+        restarts: The number of restarts in the intensity's window, including this one.
         is_failing: Whether the child exceeded the root's intensity and is retried at the maximum backoff.
     """
 
@@ -30,11 +31,11 @@ class StartChild:
 
 @dataclass(frozen=True, slots=True)
 class StopChild:
-    """End a child's activation, then call `SupervisedChildren.halted`, or `SupervisedChildren.gone` if the stop is final.
+    """End a child's activation. Then call `halted`, or `gone` if the stop is final.
 
     Attributes:
         child: The child's id.
-        is_final: Whether the child ends permanently. Otherwise its mailbox is kept.
+        is_final: Whether the child ends permanently. Otherwise it is only *halted*, and keeps its mailbox.
     """
 
     child: Hashable
@@ -50,11 +51,11 @@ class RemoveChild:
 
 @dataclass(frozen=True, slots=True)
 class Escalate:
-    """Fail the supervisor because of too many restarts. A call of `SupervisedChildren.close` must follow.
+    """Fail the supervisor because of too many restarts. A call of `close` must follow.
 
     Attributes:
         child: The child whose failure exceeded the limit.
-        restarts: The number of restarts in the window.
+        restarts: The number of restarts in the intensity's window.
     """
 
     child: Hashable
@@ -63,17 +64,17 @@ class Escalate:
 
 @dataclass(frozen=True, slots=True)
 class Ready:
-    """Report the supervisor as up: each child from `SupervisedChildren.declare` has been started once."""
+    """Report the supervisor as up: each of its declared children has been started once."""
 
 
 @dataclass(frozen=True, slots=True)
 class Closed:
-    """Signals that `SupervisedChildren.close` has completed and no child is running."""
+    """Let the supervisor's activation end: `close` has completed, and no child is running."""
 
 
 @dataclass(frozen=True, slots=True)
 class Resume:
-    """Call `SupervisedChildren.resume` in the next loop iteration: the search for the next child to stop or start is long."""
+    """Call `resume` in the next loop iteration, because the search for the next child to stop or start is long."""
 
 
 Directive = StartChild | StopChild | RemoveChild | Escalate | Ready | Closed | Resume

@@ -11,27 +11,27 @@ class RestartIntensity:
     A restart counts for `within` seconds, the last instant included, as in Erlang's ``supervisor``.
     """
 
-    __slots__ = ("_most", "_recent", "_within")
+    __slots__ = ("_max_restarts", "_restart_times", "_within")
 
-    def __init__(self, most: int, within: float) -> None:
-        """Allow `most` restarts in any `within` seconds."""
-        self._most = most
+    def __init__(self, max_restarts: int, within: float) -> None:
+        """Allow `max_restarts` restarts in any `within` seconds."""
+        self._max_restarts = max_restarts
         self._within = within
-        self._recent: deque[float] = deque()
+        self._restart_times: deque[float] = deque()
 
-    def note(self, now: float) -> bool:
-        """Count a restart at `now`, and return whether it exceeds the limit.
+    def record(self, now: float) -> bool:
+        """Count a restart, and return whether it exceeds the limit.
 
         Args:
             now: Monotonic seconds; must not decrease between calls.
         """
-        recent = self._recent
-        recent.append(now)
-        while recent[0] < now - self._within:
-            recent.popleft()
-        return len(recent) > self._most
+        times = self._restart_times
+        times.append(now)
+        while times[0] < now - self._within:
+            times.popleft()
+        return len(times) > self._max_restarts
 
     @property
     def count(self) -> int:
-        """The restarts in the window, as of the last one."""
-        return len(self._recent)
+        """The number of restarts in the window, as of the last one."""
+        return len(self._restart_times)

@@ -1,1 +1,7 @@
-"""Creating, finding and stopping spawned actors."""
+"""Creating, finding and stopping spawned actors.
+
+A spawned actor's registry row says where it runs, and how to restart it if that node leaves or is lost. The member that
+leads the row keeps names unique, and chooses the node. Only an unnamed, node-local actor has no row.
+
+`spawner` and `stopping` run on the caller's node, and `hosting` and `departures` on the actor's.
+"""

@@ -6,6 +6,8 @@ twice, and only a part on which both evaluations agree can have changed, however
 
 That misses a part that differs by the minute or by the node. But a release replaces every node, so an actor sees at
 most two releases before it must get that of its own node. A third value on one node therefore needs no restart.
+
+A *spec* is the encoded form of an actor's arguments and placement, as its registry row has it.
 """
 
 from __future__ import annotations
@@ -25,15 +27,25 @@ if TYPE_CHECKING:
     from ...codec.codec import Codec
 
 Arguments = tuple[tuple[Any, ...], dict[str, Any]]
+"""Positional and keyword arguments."""
+
+_ABSENT = "\0absent"
+"""Stands for an argument or field that one of the compared values lacks."""
 
 
 def arguments_in(codec: Codec, spec: bytes) -> Arguments:
-    """Decode the arguments in a row's spec. Raise `CodecError` if this node lacks one of their classes."""
-    args, kwargs = codec.unpack(codec.unpack(spec)[0])
+    """Decode the arguments in a spec. Raise `CodecError` if this node lacks one of their classes."""
+    packed_arguments = codec.unpack(spec)[0]
+    args, kwargs = codec.unpack(packed_arguments)
     return tuple(args), kwargs
 
 
-def fits(cls: type[Any], arguments: Arguments) -> bool:
+def pack_arguments(codec: Codec, args: Any, kwargs: dict[str, Any]) -> bytes:
+    """Encode arguments for a spec. Raise `CodecError` if one of them cannot be serialized."""
+    return codec.with_scripts().pack([*codec.props_arguments(args, kwargs)])
+
+
+def constructor_accepts(cls: type[Any], arguments: Arguments) -> bool:
     """Return whether a class's constructor takes that many arguments, and those keywords."""
     args, kwargs = arguments
     if cls.__init__ is object.__init__:
@@ -54,44 +66,69 @@ def changed_argument(
         earlier: The spec with which it ran before on its node, if that was another.
     """
     try:
-        values = [_by_name(arguments_in(codec, spec)) for spec in (running, first, second, earlier or running)]
+        versions = [_by_name(arguments_in(codec, spec)) for spec in (running, first, second, earlier or running)]
     except CodecError:
         return "a class of its arguments"
+    running_arguments, new_arguments, *_ = versions
     with contextlib.suppress(RecursionError):  # an object that contains itself
-        for name in values[0] | values[1]:
-            if _has_changed(codec, *(arguments.get(name, _ABSENT) for arguments in values)):
+        for name in running_arguments | new_arguments:
+            values = [arguments.get(name, _ABSENT) for arguments in versions]
+            if _has_changed(codec, *values):
                 return f"argument {name}"
     return None
 
 
-_ABSENT = "\0absent"
-
-
 def _by_name(arguments: Arguments) -> dict[str, Any]:
-    return {str(number): value for number, value in enumerate(arguments[0], 1)} | arguments[1]
+    """Return all arguments in one dict. The positional ones are named by their numbers, from 1."""
+    args, kwargs = arguments
+    return {str(number): value for number, value in enumerate(args, 1)} | kwargs
 
 
 def _has_changed(codec: Codec, old: object, new: object, again: object, earlier: object) -> bool:
+    """Return whether a value, or any part of it, differs because the code has changed.
+
+    Args:
+        codec: Compares values that have no usable ``==``.
+        old: The value with which the actor runs.
+        new: The value that the code gives now.
+        again: The value that the same code gave a moment later.
+        earlier: The value with which the actor ran before on its node; `old` if there was no other.
+    """
     if _is_same(codec, old, new):
         return False
-    olds, news, agains = _parts(old), _parts(new), _parts(again)
-    if olds is None or news is None or agains is None:
+    old_parts = _parts(old)
+    new_parts = _parts(new)
+    again_parts = _parts(again)
+    if old_parts is None or new_parts is None or again_parts is None:
         is_steady = _is_same(codec, new, again)
-    elif (is_steady := news.keys() == agains.keys()) and type(old) is type(new) and olds.keys() == news.keys():
-        earliers = {**olds, **(_parts(earlier) or {})}
-        return any(_has_changed(codec, olds[key], news[key], agains[key], earliers[key]) for key in news)
-    return is_steady and (_is_same(codec, earlier, old) or _is_same(codec, earlier, new))
+    else:
+        is_steady = new_parts.keys() == again_parts.keys()
+        if is_steady and type(old) is type(new) and old_parts.keys() == new_parts.keys():
+            # All have the same shape. Compare them part by part, because only some parts may be steady.
+            earlier_parts = {**old_parts, **(_parts(earlier) or {})}
+            return any(
+                _has_changed(codec, old_parts[key], new_parts[key], again_parts[key], earlier_parts[key])
+                for key in new_parts
+            )
+    if not is_steady:
+        return False  # it differs at each evaluation, like the time of day
+    # A third value on one node does not come from a release, but from something like the hour of the day.
+    return _is_same(codec, earlier, old) or _is_same(codec, earlier, new)
 
 
 def _is_same(codec: Codec, one: object, other: object) -> bool:
+    """Return whether two values have the same type and are equal: by ``==``, part by part, or in encoded form."""
     if type(one) is not type(other):
         return False
     with contextlib.suppress(Exception):  # the application's `__eq__` may raise, or return an array
         if (one == other) is True:
             return True
-    parts, others = _parts(one), _parts(other)
-    if parts is not None and others is not None:
-        return parts.keys() == others.keys() and all(_is_same(codec, parts[key], others[key]) for key in parts)
+    parts = _parts(one)
+    other_parts = _parts(other)
+    if parts is not None and other_parts is not None:
+        if parts.keys() != other_parts.keys():
+            return False
+        return all(_is_same(codec, parts[key], other_parts[key]) for key in parts)
     with contextlib.suppress(CodecError):
         return codec.digest(one) == codec.digest(other)
     return False
@@ -107,7 +144,9 @@ def _parts(value: object) -> Mapping[Any, object] | None:
         return None
     if dataclasses.is_dataclass(value):
         return {field.name: getattr(value, field.name, _ABSENT) for field in dataclasses.fields(value)}
-    if (names := getattr(value, "__struct_fields__", None)) is not None:  # msgspec
-        return {name: getattr(value, name) for name in names}
+    msgspec_fields = getattr(value, "__struct_fields__", None)
+    if msgspec_fields is not None:
+        return {name: getattr(value, name) for name in msgspec_fields}
     attributes: dict[str, object] = getattr(value, "__dict__", {})
-    return {**attributes, **(getattr(value, "__pydantic_extra__", None) or {})} or None
+    pydantic_extras: dict[str, object] = getattr(value, "__pydantic_extra__", None) or {}
+    return {**attributes, **pydantic_extras} or None

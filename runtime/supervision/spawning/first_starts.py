@@ -22,93 +22,117 @@ if TYPE_CHECKING:
     from ...routing.node_calls import NodeCalls
     from ..lifecycle import ActorLifecycle
 
+_Outcome = list[Exception] | None
+"""The result of a first start, as it is sent: no error, one error, or None if the actor is no longer on its node."""
+
 
 class FirstStarts:
-    """Both ends of the RPC method `FIRST_START`."""
+    """Both ends of the RPC method `FIRST_START`, which starts a new child and returns how that went."""
 
     def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
         """Install the request handler."""
         self._host = host
         self._lifecycle = lifecycle
-        self._outcomes: dict[Cell, asyncio.Future[list[Exception] | None]] = {}
-        """For each start in progress: no error, its error, or None if the actor has left this node."""
+        self._outcomes: dict[Cell, asyncio.Future[_Outcome]] = {}
+        """The first starts that are in progress on this node."""
         system.serve(rpc.FIRST_START, self._on_first_start)
 
-    async def wait(self, parent: Cell, child: ActorRef, where: str | None) -> None:
-        """Start a new child that is held on a node, or has found none. Raise why it did not start."""
-        errors: list[Exception] = []
+    # ---- on the supervisor's node ----------------------------------------------------------------
+
+    async def start_and_wait(self, parent: Cell, child: ActorRef, node: str | None) -> None:
+        """Start a new child that waits on `node`, or has found none, and raise the reason if it does not come up."""
+        error: Exception | None = None
 
         async def start() -> None:
-            errors.extend(await self._start(parent, child, where))
+            nonlocal error
+            error = await self._start(parent, child, node)
 
-        with self._lifecycle.lookups.while_waiting(parent, child):
+        # Shielded, because the child must start or end even if the caller stops waiting.
+        with self._lifecycle.child_lookups.while_waiting(parent, child):
             await asyncio.shield(self._host.background(start()))
-        if errors and isinstance(errors[0], parent.kind.actor.failures):  # it would fail the supervisor
-            raise _not_started(display(child._type_name, child._key), where, errors[0]) from errors[0]
-        if errors:
-            raise errors[0]
+        if error is None:
+            return
+        if isinstance(error, parent.kind.actor.failures):  # raised as it is, it would fail the supervisor
+            raise _not_started(display(child._type_name, child._key), node, error) from error
+        raise error
 
-    async def _start(self, parent: Cell, child: ActorRef, where: str | None) -> list[Exception]:
-        supervisors, actor = self._lifecycle.supervisors, display(child._type_name, child._key)
-        children = supervisors.ensure_children(parent)
-        if where is None:
-            await self._lifecycle.spawner.stop(child)
+    async def _start(self, parent: Cell, child: ActorRef, node: str | None) -> Exception | None:
+        """Have the child's node start it. If that fails, make the parent forget the child, and return the error."""
+        lifecycle = self._lifecycle
+        actor = display(child._type_name, child._key)
+        children = lifecycle.supervisors.ensure_children(parent)
+        error: Exception
+        if node is None:
+            await lifecycle.stopper.stop(child)
             what = f"{actor} was not started, because no node fits its placement: start one, or add it without wait"
-            errors: list[Exception] | None = [Unreachable(what, certainty=NOT_SENT, actor=actor)]
-        elif self._lifecycle.offers(where, rpc.FIRST_START):
-            errors = await supervisors.call_host_of(child, rpc.FIRST_START(child._type_name, child._key))
-        else:  # a node of an earlier release can only start it
-            supervisors.execute(parent, children, [StartChild(child, 0.0, None, 0)])
-            return []
-        if errors is None:
-            errors = [ActorStopped(f"{actor} has ended before it was up", certainty=NOT_SENT, actor=actor, node=where)]
-        if errors:
-            supervisors.execute(parent, children, children.gone(child))
-        return errors
+            error = Unreachable(what, certainty=NOT_SENT, actor=actor)
+        elif not lifecycle.supports(node, rpc.FIRST_START):
+            # A node of an earlier release can only start it, and reports a failure to the supervisor as usual.
+            lifecycle.executor.execute(parent, children, [StartChild(child, 0.0, None, 0)])
+            return None
+        else:
+            outcome = await lifecycle.relatives.call_host_of(child, rpc.FIRST_START(child._type_name, child._key))
+            if outcome is None:
+                error = ActorStopped(f"{actor} has ended before it was up", certainty=NOT_SENT, actor=actor, node=node)
+            elif outcome:
+                error = outcome[0]
+            else:
+                return None
+        lifecycle.executor.execute(parent, children, children.gone(child))
+        return error
 
-    async def _on_first_start(self, name: str, key: Any) -> list[Exception] | None:
+    # ---- on the child's node ---------------------------------------------------------------------
+
+    async def _on_first_start(self, type_name: str, key: Any) -> _Outcome:
         """Start an actor. Return no error once it is up, or its error once it has ended; None if it is not here."""
-        cell = self._host.kinds.named(name).cells.get(key)
+        cell = self._lifecycle.local_cell(type_name, key)
         if cell is None or cell.life.is_ending_permanently:
             return None
         if not require_spawn_state(cell).is_down:
             return []
-        if (outcome := self._outcomes.get(cell)) is None:
-            outcome = self._outcomes[cell] = self._host.loop.create_future()
-            self._lifecycle.supervisors.child_side.revive(name, key, 0.0, None, 0, False)
-        if errors := await asyncio.shield(outcome):
+        outcome = self._outcomes.get(cell)
+        if outcome is None:  # otherwise the request was repeated
+            outcome = self._host.loop.create_future()
+            self._outcomes[cell] = outcome
+            self._lifecycle.child_side.revive(type_name, key, 0.0, None, 0, False)
+        errors = await asyncio.shield(outcome)
+        if errors:
+            # Answer only once the name is free again, so that the caller can add another child at once.
             while cell.is_registered:
                 await self._host.wait_until_retired(cell)
-            await self._lifecycle.spawner.reported(name, key)
+            await self._lifecycle.departures.wait_until_reported(type_name, key)
         return errors
 
-    def started(self, cell: Cell) -> None:
-        """Note that an actor is up."""
-        if (outcome := self._outcomes.pop(cell, None)) is not None:
+    def actor_started(self, cell: Cell) -> None:
+        """Answer the caller that waits for this actor's first start, if there is one: the actor is up."""
+        outcome = self._outcomes.pop(cell, None)
+        if outcome is not None:
             outcome.set_result([])
 
-    def removed(self, cell: Cell) -> None:
-        """Note that an actor has left this node."""
-        if (outcome := self._outcomes.pop(cell, None)) is not None:
+    def cell_removed(self, cell: Cell) -> None:
+        """Answer the caller that waits for this actor's first start, if there is one: the actor has left this node."""
+        outcome = self._outcomes.pop(cell, None)
+        if outcome is not None:
             outcome.set_result(None)
 
-    def failed(self, cell: Cell, error: BaseException) -> bool:
-        """End an actor whose failure is that of an awaited first start, and return whether it was."""
-        if (outcome := self._outcomes.pop(cell, None)) is None:
+    def take_failure(self, cell: Cell, error: BaseException) -> bool:
+        """If a caller waits for this actor's first start, give it the error and end the actor. Return whether so."""
+        outcome = self._outcomes.pop(cell, None)
+        if outcome is None:
             return False
-        outcome.set_result([self._sendable(cell, error)])
-        self._lifecycle.supervisors.child_side.end(cell.kind.name, cell.key)
+        outcome.set_result([self._sendable_error(cell, error)])
+        self._lifecycle.child_side.remove(cell.kind.name, cell.key)
         return True
 
-    def _sendable(self, cell: Cell, error: BaseException) -> Exception:
-        if isinstance(error, Exception):
-            try:
-                self._host.codec.copy(error)
-            except CodecError:
-                pass
-            else:
-                return error
-        return _not_started(cell.name, self._host.node_id, error)
+    def _sendable_error(self, cell: Cell, error: BaseException) -> Exception:
+        """Return the error itself if it can be sent to another node, and otherwise one that describes it."""
+        if not isinstance(error, Exception):
+            return _not_started(cell.name, self._host.node_id, error)
+        try:
+            self._host.codec.copy(error)
+        except CodecError:
+            return _not_started(cell.name, self._host.node_id, error)
+        return error
 
 
 def _not_started(actor: str, node: str | None, error: BaseException) -> ActorStopped:

@@ -1,1 +1,23 @@
-"""Supervision trees across nodes."""
+"""Supervision trees across nodes.
+
+A supervisor's decisions are made on its own node, by `rules.children`. Reports from children on other nodes, and orders
+to them, are requests between nodes; on one node they are plain calls. Both follow an actor that has moved. The
+cluster's root treats each child separately, so every node has its own root.
+
+A spawned actor that is *down* keeps its cell, mailbox, watchers and position among its siblings until its supervisor
+decides. The children of a restarting `Supervisor` are kept in the same way. The children of other actors end with the
+activation that spawned them.
+
+The registry finds a node for a child that has lost its own. It also restarts a lost supervisor, which then takes over
+its living children. If the registry no longer knows a supervisor, its children keep running under the root, as
+*orphans*, until they are spawned again by name.
+
+| On the child's node | On the supervisor's node |
+| --- | --- |
+| `child_reports` sends events | `report_handling` gives them to the rules |
+| `child_side` carries out orders | `executor` turns the rules' directives into orders |
+| | `supervisor_side` and `declaring` start and stop the supervisor's children |
+| | `absent_children` notices those whose nodes are gone |
+
+`moved_children` and `redeclaring` have both ends of their requests.
+"""

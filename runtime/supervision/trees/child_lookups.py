@@ -1,7 +1,7 @@
 """Answers `Supervisor.child` while the supervisor takes no turns, because it waits for a child to stop or start.
 
-That child may be looking up a sibling, so the calls of the supervisor's descendants are answered at once. Any other
-call is, too, if the messages that it overtakes cannot be meant to change its answer.
+That child may be looking up a sibling, which would be a deadlock. So the lookups of the supervisor's descendants are
+answered at once. Any other lookup is too, if the messages that it overtakes cannot be meant to change its answer.
 """
 
 from __future__ import annotations
@@ -18,49 +18,72 @@ from ...activation.turns import side_runner
 if TYPE_CHECKING:
     from ...activation.cell import Cell
 
+_LOOKUP = "child"
+"""The name of the method `Supervisor.child`."""
+
 
 class ChildLookups:
-    """The supervisors of one node that wait for children."""
+    """The supervisors of one node that wait for children, and meanwhile answer lookups beside their blocked turn."""
 
     def __init__(self) -> None:
-        """Start with none."""
-        self._waiting: dict[Cell, list[ActorRef | None]] = {}
+        """Create the table, in which no supervisor waits."""
+        self._awaited: dict[Cell, list[ActorRef | None]] = {}
+        """What each supervisor waits for: single children, or None for all of them."""
 
     @contextlib.contextmanager
-    def while_waiting(self, cell: Cell, child: ActorRef | None) -> Generator[None]:
-        """Answer an actor's lookups while it waits for one child, or with None for all, because it stops."""
-        awaited = self._waiting.setdefault(cell, [])
+    def while_waiting(self, supervisor: Cell, child: ActorRef | None) -> Generator[None]:
+        """Answer a supervisor's lookups while it waits for one child, or with None for all, because it stops."""
+        awaited = self._awaited.setdefault(supervisor, [])
         awaited.append(child)
         try:
-            queued = cell.queue if cell.kind.supervises else None
-            for envelope in [one for one in queued or () if one.message.name == "child"]:
-                if self._is_due(cell, envelope) and cell.withdraw(key_of(envelope)) is not None:
-                    uncharge(envelope)
-                    cell.use_freed_room()
-                    side_runner.start(cell, envelope)
+            if supervisor.kind.supervises:
+                self._answer_queued(supervisor)
             yield
         finally:
             awaited.remove(child)
             if not awaited:
-                del self._waiting[cell]
+                del self._awaited[supervisor]
+
+    def _answer_queued(self, supervisor: Cell) -> None:
+        """Take the lookups that may skip the queue out of the mailbox, and run them."""
+        lookups = [envelope for envelope in supervisor.queue or () if envelope.message.name == _LOOKUP]
+        for envelope in lookups:
+            if self._may_skip_queue(supervisor, envelope) and supervisor.withdraw(key_of(envelope)) is not None:
+                uncharge(envelope)
+                supervisor.use_freed_room()
+                side_runner.start(supervisor, envelope)
 
     def answer(self, cell: Cell, envelope: Envelope) -> bool:
-        """Run a call that has just arrived if it is such a lookup, and return whether it was."""
-        if cell not in self._waiting or not self._is_due(cell, envelope):
+        """Run a call that has just arrived if it is a lookup that may skip the queue, and return whether it was."""
+        if cell not in self._awaited or not self._may_skip_queue(cell, envelope):
             return False
         side_runner.start(cell, envelope)
         return True
 
-    def _is_due(self, cell: Cell, envelope: Envelope) -> bool:
-        if envelope.message.name != "child" or envelope.sink is None or cell.children is None:
+    def _may_skip_queue(self, supervisor: Cell, envelope: Envelope) -> bool:
+        """Return whether a message is a call of `Supervisor.child` that a waiting supervisor answers at once."""
+        has_caller = envelope.sink is not None
+        if envelope.message.name != _LOOKUP or not has_caller or supervisor.children is None:
             return False
-        is_reader = cell.kind.supervises and envelope.message.options.read_only
-        if not (is_reader and cell.is_sound and cell.host.gate.is_open):
+        # A subclass may have replaced the method with one that needs its own turn.
+        is_read_only = supervisor.kind.supervises and envelope.message.options.read_only
+        if not (is_read_only and supervisor.is_sound and supervisor.host.gate.is_open):
             return False
-        below = f"{spawned_path(cell.me)}/"
-        if any(is_spawned(key) and key[1].startswith(below) for _, key, _, _ in envelope.chain or ()):
+        if _is_from_descendant(supervisor, envelope):
             return True
-        awaited, name = self._waiting[cell], envelope.args[0] if envelope.args else (envelope.kwargs or {}).get("name")
-        found = cell.children.by_name.get(name) if isinstance(name, str) else None
-        is_first = not cell.queue or cell.queue[0] is envelope
-        return found is not None and found not in awaited and (None in awaited or is_first)
+
+        name = envelope.args[0] if envelope.args else (envelope.kwargs or {}).get("name")
+        child = supervisor.children.by_name.get(name) if isinstance(name, str) else None
+        awaited = self._awaited[supervisor]
+        if child is None or child in awaited:
+            return False  # the answer may be another once the wait is over
+        is_stopping = None in awaited
+        overtakes_nothing = not supervisor.queue or supervisor.queue[0] is envelope
+        return is_stopping or overtakes_nothing
+
+
+def _is_from_descendant(supervisor: Cell, envelope: Envelope) -> bool:
+    """Return whether one of the actors that wait for this call, directly or not, is below the supervisor."""
+    prefix = f"{spawned_path(supervisor.me)}/"
+    caller_keys = (key for _, key, _, _ in envelope.chain or ())
+    return any(is_spawned(key) and key[1].startswith(prefix) for key in caller_keys)

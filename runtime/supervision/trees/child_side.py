@@ -1,6 +1,8 @@
-"""Executes a supervisor's requests on the node of the child.
+"""On a child's node: carries out the orders to start, halt, remove or stop it.
 
-A supervisor on another node sends them through `NodeCalls`. It repeats unanswered requests, so each may arrive twice.
+To *halt* an actor is to end its activation and keep its cell, so that it can start again with its mailbox. A supervisor
+on another node repeats unanswered orders, so each may arrive twice. An answer of None means "the actor is not here",
+and makes the sender look it up again.
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ from ringcast.errors import MAYBE_EXECUTED, Unreachable
 from ....actors.ref import SPAWNED, ActorRef, is_spawned
 from ...activation.lifecycle.life import FENCED
 from ...transport import rpc
+from ..child_events import ChildEvent
 from ..spawn_state import require_spawn_state, spawn_state_of
 
 if TYPE_CHECKING:
@@ -28,233 +31,317 @@ SIBLINGS_LOGGED = 100
 
 
 class ChildSide:
-    """Starts, halts and ends the spawned actors of one node."""
+    """Starts, halts and ends the spawned actors of one node. It also carries out the stops of its keyed actors."""
 
     def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
         """Install the request handlers."""
         self._host = host
         self._lifecycle = lifecycle
-        self._orders = 0
-        """Counts the requests that start, stop or take over an actor. Each ends the runs that are in progress."""
-        self._siblings = 0
-        self.in_run: set[Cell] = set()
-        """The starting actors that need not report being up, because the reply to a run says so."""
-        system.serve(rpc.START_RUN, self._on_start_run)
-        system.serve(rpc.HALT_RUN, self._on_halt_run)
+        self._order_count = 0
+        """Counts the orders that start, stop or take over an actor. A batch ends when any other order arrives."""
+        self._recent_sibling_restarts = 0
+        self.starting_in_batch: set[Cell] = set()
+        """The starting actors that need not report being up, because the reply to their batch says so."""
+        system.serve(rpc.START_RUN, self._on_start_batch)
+        system.serve(rpc.HALT_RUN, self._on_halt_batch)
         system.serve(rpc.START, self._on_start)
         system.serve(rpc.HALT, self.halt)
         system.serve(rpc.TAKE_OVER, self._on_take_over)
-        system.serve(rpc.END, self._on_end)
+        system.serve(rpc.END, self._on_remove)
         system.serve(rpc.STOP, self._on_stop)
         system.serve(rpc.STOP_CHILD, self._on_stop)
 
-    async def _on_start(
-        self, name: str, key: Any, delay: float, cause: ActorRef | None, restarts: int, is_failing: bool
-    ) -> bool | None:
-        self._orders += 1
-        cell = self._host.kinds.named(name).cells.get(key)
-        if cell is not None and cell.spawn_state is not None:
-            self._lifecycle.supervisors.adopt(cell)  # the request shows that the actor has a supervisor again
-        return self.revive(name, key, delay, cause, restarts, is_failing) or None
+    # ---- starting --------------------------------------------------------------------------------
 
-    async def _on_start_run(
-        self, names: list[str], paths: list[str], cause: list[str] | None, restarts: int
+    async def _on_start(
+        self, type_name: str, key: Any, delay: float, cause: ActorRef | None, restarts: int, is_failing: bool
+    ) -> bool | None:
+        """Carry out a remote supervisor's order to start an actor. Return True, or None if it is not here."""
+        self._order_count += 1
+        cell = self._lifecycle.local_cell(type_name, key)
+        if cell is not None and cell.spawn_state is not None:
+            self._lifecycle.child_reports.return_to_parent(cell)  # the order shows that it has a supervisor again
+        is_here = self.revive(type_name, key, delay, cause, restarts, is_failing)
+        return True if is_here else None
+
+    async def _on_start_batch(
+        self, type_names: list[str], paths: list[str], cause: list[str] | None, restarts: int
     ) -> list[int]:
-        """Start actors in order while each comes up at once. Return how many are up, and how many were started."""
-        kinds, up = self._host.kinds, 0
-        failed = None if cause is None else kinds.ref_by_name(cause[0], (SPAWNED, cause[1]), "")
-        for name, path in zip(names, paths, strict=True):
-            cell = kinds.named(name).cells.get((SPAWNED, path))
-            if cell is None or not await self._on_start(name, cell.key, 0.0, failed, restarts, False):
+        """Start actors in order, as long as each comes up within one loop iteration.
+
+        Args:
+            type_names: The class of each actor.
+            paths: The path of each actor.
+            cause: The class and path of the sibling whose failure caused the restart, if any.
+            restarts: The number of restarts in the supervisor's window, for the log.
+
+        Returns:
+            How many are up, and how many were started. One that was started and is not up yet reports by itself.
+        """
+        cause_ref = None
+        if cause is not None:
+            cause_type, cause_path = cause
+            cause_ref = self._host.kinds.ref_by_name(cause_type, (SPAWNED, cause_path), "")
+        up = 0
+        for type_name, path in zip(type_names, paths, strict=True):
+            cell = self._lifecycle.local_cell(type_name, (SPAWNED, path))
+            if cell is None or not await self._on_start(type_name, cell.key, 0.0, cause_ref, restarts, False):
                 break
-            orders = self._orders
-            self.in_run.add(cell)
+            order_count = self._order_count
+            self.starting_in_batch.add(cell)
             await asyncio.sleep(0)
-            self.in_run.discard(cell)
+            self.starting_in_batch.discard(cell)
             if require_spawn_state(cell).is_down or cell.actor is None:
                 return [up, up + 1]
             up += 1
-            if orders != self._orders:
-                break
+            if order_count != self._order_count:
+                break  # a newer order may contradict the rest of this batch
         return [up, up]
 
-    async def _on_halt_run(self, names: list[str], paths: list[str]) -> int:
-        """Halt actors in order, and return how many were halted."""
-        count, orders = 0, self._orders
-        for name, path in zip(names, paths, strict=True):
-            if self._orders != orders + count or not await self.halt(name, (SPAWNED, path)):
-                break
-            count += 1
-        return count
-
     def revive(
-        self, name: str, key: Any, delay: float, cause: ActorRef | None, restarts: int, is_failing: bool
+        self, type_name: str, key: Any, delay: float, cause: ActorRef | None, restarts: int, is_failing: bool
     ) -> bool:
-        """Start an actor in its existing cell; return False if it has ended or is moving. See `directives.Start`."""
-        cell = self._host.kinds.named(name).cells.get(key)
+        """Start a spawned actor in its existing cell. Return False if it is not here, is ending or is moving.
+
+        Args:
+            type_name: The wire name of its class.
+            key: Its key.
+            delay: Seconds to wait first.
+            cause: The actor or sibling whose failure or end caused this restart; None for a first start.
+            restarts: The number of restarts in the supervisor's window, for the log.
+            is_failing: Whether it exceeded the root's restart intensity, and is retried at the maximum backoff.
+        """
+        cell = self._lifecycle.local_cell(type_name, key)
         if cell is None or cell.spawn_state is None or cell.life.is_ending_permanently:
             return False
-        spawn_state = require_spawn_state(cell)
-        self._lifecycle.returns.ordered(cell)
+        state = require_spawn_state(cell)
+        self._lifecycle.moved_children.end_wait(cell)
         if cause is not None:
-            spawn_state.restarts += 1
+            state.restarts += 1
             self._host.restarts += 1
-        if cause is not None and (cause._key == key or self._may_log_sibling()):
-            keeps_failing = is_failing and not spawn_state.is_failing
-            log = self._host.log.error if keeps_failing else self._host.log.warning
-            log(
-                "actor keeps failing: it is retried at the backoff's limit" if keeps_failing else "actor starts again",
-                actor=cell.name,
-                supervisor=supervisor_of(cell),
-                why=spawn_state.why if cause == cell.me else f"together with {cause!r}",
-                restarts_in_window=restarts,
-                delay=round(delay, 3),
-            )
-        spawn_state.is_failing = is_failing
-        if cell.actor is not None and not cell.life.is_ending and not spawn_state.is_down:
-            self._lifecycle.supervisors.started(cell)  # the registry has already started the actor
-            return True
-        cell.revive_at(monotonic() + delay)
+            if cause._key == key or self._count_sibling_restart():
+                self._log_restart(cell, cause, delay, restarts, begins_failing=is_failing and not state.is_failing)
+        state.is_failing = is_failing
+        is_running = cell.actor is not None and not cell.life.is_ending and not state.is_down
+        if is_running:
+            self._lifecycle.child_reports.report_up(cell)  # the registry has already started it
+        else:
+            cell.revive_at(monotonic() + delay)
         return True
 
-    def _may_log_sibling(self) -> bool:
-        if not self._siblings:
+    def _log_restart(self, cell: Cell, cause: ActorRef, delay: float, restarts: int, *, begins_failing: bool) -> None:
+        """Log a restart as a warning, or as an error if it is the first at the maximum backoff."""
+        if begins_failing:
+            log = self._host.log.error
+            event = "actor keeps failing: it is retried at the backoff's limit"
+        else:
+            log = self._host.log.warning
+            event = "actor starts again"
+        log(
+            event,
+            actor=cell.name,
+            supervisor=supervisor_of(cell),
+            why=require_spawn_state(cell).why if cause == cell.me else f"together with {cause!r}",
+            restarts_in_window=restarts,
+            delay=round(delay, 3),
+        )
+
+    def _count_sibling_restart(self) -> bool:
+        """Count a healthy actor that restarts with a failed sibling, and return whether it gets its own log line."""
+        if not self._recent_sibling_restarts:
             self._host.loop.call_later(1.0, self._log_further_siblings)
-        self._siblings += 1
-        return self._siblings <= SIBLINGS_LOGGED
+        self._recent_sibling_restarts += 1
+        return self._recent_sibling_restarts <= SIBLINGS_LOGGED
 
     def _log_further_siblings(self) -> None:
-        count, self._siblings = self._siblings - SIBLINGS_LOGGED, 0
-        if count > 0:
-            self._host.log.warning("more actors start again together with a failed sibling", count=count)
+        """Log how many such restarts of the last second got no line of their own."""
+        unlogged = self._recent_sibling_restarts - SIBLINGS_LOGGED
+        self._recent_sibling_restarts = 0
+        if unlogged > 0:
+            self._host.log.warning("more actors start again together with a failed sibling", count=unlogged)
 
-    def halt_now(self, name: str, key: Any) -> bool:
-        """Halt a local actor if that needs no waiting: it is idle, and has no `on_stop`, children or tasks."""
-        cell = self._host.kinds.named(name).cells.get(key)
+    # ---- halting ---------------------------------------------------------------------------------
+
+    def try_halt_now(self, type_name: str, key: Any) -> bool:
+        """Halt an actor if that needs no waiting: it is here and idle, and has no `on_stop`, children or tasks."""
+        cell = self._lifecycle.local_cell(type_name, key)
         if cell is None or cell.actor is None or not cell.can_end_at_once:
             return False
         if not cell.is_idle or not cell.life.is_serving or cell.children is not None:
             return False
-        cell.actor = cell.remembered = None
-        self._lifecycle.supervisors.report_down(cell, "halted", "restarting")
+        cell.actor = None
+        cell.remembered = None  # the replies to idempotent calls belong to the activation
+        self._lifecycle.child_reports.report_down(cell, ChildEvent.HALTED, "restarting")
         return True
 
-    async def halt(self, name: str, key: Any) -> bool | None:
-        """End an activation but keep its cell. Return None if the actor has ended or moved."""
-        self._orders += 1
-        if self.halt_now(name, key):
+    async def halt(self, type_name: str, key: Any) -> bool | None:
+        """End an activation but keep its cell. Return True once it is down; None if the actor has ended or moved."""
+        self._order_count += 1
+        if self.try_halt_now(type_name, key):
             return True
-        cells = self._host.kinds.named(name).cells
+        cells = self._host.kinds.named(type_name).cells
         cell = cells.get(key)
         if cell is None:
             return None
-        spawn_state = require_spawn_state(cell)
-        self._lifecycle.returns.ordered(cell)
-        if spawn_state.is_down and cell.actor is None:
-            cell.life.stay_down()  # cancel the scheduled restart
+        state = require_spawn_state(cell)
+        self._lifecycle.moved_children.end_wait(cell)
+        if state.is_down and cell.actor is None:
+            cell.life.stay_down()  # cancels a scheduled restart
         else:
             cell.retire("restarting")
-            self._cancel_turns_later(cell)
-        while cells.get(key) is cell and (cell.life.is_ending or not spawn_state.is_down):
+            self._cancel_turns_if_overdue(cell)
+        while cells.get(key) is cell and (cell.life.is_ending or not state.is_down):
             await self._host.wait_until_retired(cell)
-        return cells.get(key) is cell or None
+        return True if cells.get(key) is cell else None
 
-    async def _on_take_over(self, name: str, key: Any) -> str | None:
-        """Return an actor's state, as a report event, to a starting supervisor; None if the actor is not here.
+    async def _on_halt_batch(self, type_names: list[str], paths: list[str]) -> int:
+        """Halt actors in order, until one is not here or another order arrives. Return how many were halted."""
+        halted = 0
+        orders_before = self._order_count
+        for type_name, path in zip(type_names, paths, strict=True):
+            has_other_order = self._order_count != orders_before + halted  # each halt counts as one order itself
+            if has_other_order or not await self.halt(type_name, (SPAWNED, path)):
+                break
+            halted += 1
+        return halted
 
-        The previous supervisor's requests are completed or cancelled first. The actor then stays down until the new
+    async def _on_take_over(self, type_name: str, key: Any) -> str | None:
+        """Tell a supervisor that has just started what state its child is in, as a `ChildEvent`; None if not here.
+
+        The previous supervisor's orders are completed or cancelled first. The actor then stays down until the new
         supervisor starts it, or stays up until its next report.
         """
-        self._orders += 1
-        cells = self._host.kinds.named(name).cells
+        self._order_count += 1
+        cells = self._host.kinds.named(type_name).cells
         cell = cells.get(key)
-        while cell is not None and cells.get(key) is cell and cell.life.reason == "restarting":
-            await self._host.wait_until_retired(cell)
-        if cell is None or cells.get(key) is not cell or cell.life.is_ending_permanently:
+        if cell is None:
             return None
-        self._lifecycle.supervisors.adopt(cell)
-        self._lifecycle.returns.taken(cell)
-        spawn_state = require_spawn_state(cell)
-        if not spawn_state.is_down or cell.actor is not None:
-            return "up"
+        while cells.get(key) is cell and cell.life.reason == "restarting":
+            await self._host.wait_until_retired(cell)
+        if cells.get(key) is not cell or cell.life.is_ending_permanently:
+            return None
+        self._lifecycle.child_reports.return_to_parent(cell)
+        self._lifecycle.moved_children.mark_accepted(cell)
+        state = require_spawn_state(cell)
+        if not state.is_down or cell.actor is not None:
+            return ChildEvent.UP
         cell.life.stay_down()
-        spawn_state.is_taken_over = True
-        return spawn_state.event
+        state.is_taken_over = True
+        return state.down_event
 
-    async def _on_end(self, name: str, key: Any) -> bool:
-        self.end(name, key)
+    # ---- ending ----------------------------------------------------------------------------------
+
+    async def _on_remove(self, type_name: str, key: Any) -> bool:
+        self.remove(type_name, key)
         return True
 
-    def end(self, name: str, key: Any) -> None:
-        """Remove an actor that is down and is not going to restart."""
-        cell = self._host.kinds.named(name).cells.get(key)
-        if cell is not None and cell.spawn_state is not None:
-            spawn_state = require_spawn_state(cell)
-            cell.life.give_up()
-            is_unused = spawn_state.event == "halted" and not spawn_state.since  # it has only waited here
-            cell.retire("stopped" if is_unused else "ended" if spawn_state.why == "ended" else "failed")
+    def remove(self, type_name: str, key: Any) -> None:
+        """Remove a spawned actor that is down and is not going to restart. Its watchers learn why it went down."""
+        cell = self._lifecycle.local_cell(type_name, key)
+        if cell is None or cell.spawn_state is None:
+            return
+        state = require_spawn_state(cell)
+        cell.life.give_up()
+        has_only_waited_here = state.down_event == ChildEvent.HALTED and not state.started_at
+        if has_only_waited_here:
+            cell.retire("stopped")
+        elif state.why == "ended":
+            cell.retire("ended")
+        else:
+            cell.retire("failed")
 
-    async def _on_stop(self, name: str, key: Any, reason: str = "stopped", is_supervised: bool = False) -> bool | None:
-        """Stop an actor permanently, or deactivate a keyed actor, and wait. Return None if it is not here."""
-        self._orders += 1
-        kind = self._host.kinds.named(name)
-        cell = kind.cells.get(key)
+    async def _on_stop(
+        self, type_name: str, key: Any, reason: str = "stopped", is_by_supervisor: bool = False
+    ) -> bool | None:
+        """Stop a spawned actor permanently, or deactivate a keyed one, and wait until that is done and reported.
+
+        Returns:
+            True if the actor has ended; None if it is not here, or may continue on another node.
+
+        Raises:
+            Unreachable: If a fence of this node has cut the stop of a keyed actor short.
+        """
+        lifecycle = self._lifecycle
+        self._order_count += 1
+        cell = lifecycle.local_cell(type_name, key)
         if cell is None:
             if not is_spawned(key):
-                self._lifecycle.watched.ended(name, key, reason)  # to its watchers, an idle actor is alive
-                await self._lifecycle.stop_exchange.announced()
+                # To its watchers, a keyed actor without an activation is alive. So this is its end.
+                lifecycle.watched.actor_ended(type_name, key, reason)
+                await lifecycle.stop_exchange.wait_until_announced()
             return None
-        me, was_ending = self._lifecycle.registry.me, cell.life.is_ending
+        if cell.spawn_state is None:
+            await self._stop_keyed(cell, reason)
+            return True
+        return await self._stop_spawned(cell, reason, is_by_supervisor=is_by_supervisor)
+
+    async def _stop_keyed(self, cell: Cell, reason: str) -> None:
+        """Deactivate a keyed actor after its running turn, however long that takes, and tell the other members."""
+        was_ending = cell.life.is_ending
         cell.retire(reason)
-        if cell.spawn_state is not None:
-            require_spawn_state(cell).is_stopped_by_parent |= is_supervised
-            self._cancel_turns_later(cell)
-        elif cell.current is not None and not was_ending:
-            self._host.loop.call_later(self._lifecycle.stop_timeout, self._warn_of_turn, cell, cell.current)
-        while kind.cells.get(key) is cell:
-            await self._host.wait_until_retired(cell)
-        if cell.spawn_state is None and cell.life.is_fenced:  # its next owner and its watchers know of no stop
+        if cell.current is not None and not was_ending:
+            self._host.loop.call_later(self._lifecycle.stop_timeout, self._warn_of_long_turn, cell, cell.current)
+        await self._wait_until_removed(cell)
+        if cell.life.is_fenced:  # its next owner and its watchers know of no stop
             node = self._host.node_id
             what = f"the stop of {cell.name} was cut short, because node {node} was declared lost: stop it again"
             raise Unreachable(what, certainty=MAYBE_EXECUTED, actor=cell.name, node=node)
-        if cell.spawn_state is None:
-            await self._lifecycle.stop_exchange.announced()
-        is_recorded = await self._lifecycle.spawner.reported(name, key) and me == self._lifecycle.registry.me
-        if cell.spawn_state is None or not cell.spawn_state.outlives_its_node:
-            return True
-        if not (is_recorded or is_supervised):
-            return None  # this node is cut off, and the others may start the actor again: the caller asks the registry
-        goes_on = cell.life.reason in ("leaving", FENCED)
-        return None if goes_on and reason != "leaving" else True  # None: the caller retries on the new host
+        await self._lifecycle.stop_exchange.wait_until_announced()
 
-    def _warn_of_turn(self, cell: Cell, turn: Envelope) -> None:
+    async def _stop_spawned(self, cell: Cell, reason: str, *, is_by_supervisor: bool) -> bool | None:
+        """Stop a spawned actor. Return True if it has ended for certain; None if the caller must look for it again."""
+        lifecycle = self._lifecycle
+        state = require_spawn_state(cell)
+        incarnation = lifecycle.registry.me
+        cell.retire(reason)
+        state.is_stopped_by_parent |= is_by_supervisor
+        self._cancel_turns_if_overdue(cell)
+        await self._wait_until_removed(cell)
+        is_reported = await lifecycle.departures.wait_until_reported(cell.kind.name, cell.key)
+        if not state.outlives_its_node:
+            return True
+        is_recorded = is_reported and incarnation == lifecycle.registry.me
+        if not (is_recorded or is_by_supervisor):
+            return None  # this node is cut off, and the others may start the actor again
+        has_moved_instead = cell.life.reason in ("leaving", FENCED) and reason != "leaving"
+        return None if has_moved_instead else True
+
+    async def _wait_until_removed(self, cell: Cell) -> None:
+        while cell.kind.cells.get(cell.key) is cell:
+            await self._host.wait_until_retired(cell)
+
+    def _warn_of_long_turn(self, cell: Cell, turn: Envelope) -> None:
         """Name the turn for which the stop of a keyed actor still waits. It may be long work that must finish."""
         if cell.current is turn and cell.is_registered:
             what = "the stop of a keyed actor still waits for its turn: `ringcast restart` cancels one that hangs"
             self._host.log.warning(what, actor=cell.name, method=turn.message.name, after=self._lifecycle.stop_timeout)
 
-    def _cancel_turns_later(self, cell: Cell) -> None:
-        """Cancel the running turns of a stopping actor unless they finish in time."""
-        epoch, stop_timeout = cell.epoch, self._lifecycle.stop_timeout_of(cell)
+    def _cancel_turns_if_overdue(self, cell: Cell) -> None:
+        """Cancel the running turns of a stopping actor unless they finish within its stop timeout."""
+        epoch = cell.epoch
+        stop_timeout = self._lifecycle.stop_timeout_of(cell)
 
-        def give_up() -> None:
+        def cancel_turns() -> None:
             running = [envelope for envelope, *_ in cell.side_turns]
             if cell.current is not None:
                 running.append(cell.current)
-            if running and cell.epoch == epoch and cell.life.is_ending and not cell.life.is_deactivating:
+            still_waits_for_turns = cell.epoch == epoch and cell.life.is_ending and not cell.life.is_deactivating
+            if running and still_waits_for_turns:
                 methods = ", ".join(envelope.message.name for envelope in running)
                 what = "turns are cancelled because their actor must stop"
                 self._host.log.warning(what, actor=cell.name, methods=methods, after=stop_timeout)
                 self._host.cancel_overdue_turns(cell)
-                self._host.loop.call_later(max(stop_timeout, 1.0), give_up)  # a turn may catch its cancellation
+                self._host.loop.call_later(max(stop_timeout, 1.0), cancel_turns)  # a turn may catch its cancellation
 
         if cell.current is not None or cell.side:
-            self._host.loop.call_later(stop_timeout, give_up)
+            self._host.loop.call_later(stop_timeout, cancel_turns)
 
 
 def supervisor_of(cell: Cell) -> str | None:
-    """Return the name of an actor's supervisor; None for a keyed actor, which has no supervisor."""
-    spawn_state = spawn_state_of(cell)
-    if spawn_state is None:
+    """Return the name of an actor's supervisor, for people; None for a keyed actor, which has no supervisor."""
+    state = spawn_state_of(cell)
+    if state is None:
         return None
-    return "root" if spawn_state.parent is None or spawn_state.is_orphan else repr(spawn_state.parent)[5:-1]
+    if state.parent is None or state.is_orphan:
+        return "root"
+    return repr(state.parent)[len("<ref ") : -len(">")]

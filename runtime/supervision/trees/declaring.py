@@ -1,295 +1,201 @@
 """Makes a supervisor's children what its ``children()`` says, at each of its starts.
 
-The code on the supervisor's node decides, also while two releases run. It creates the children that are missing, and
-gives each of the others its declaration, which the child's node keeps for its next start and writes into its row. A
-child that runs with other arguments is restarted; see `arguments`. `SupervisedChildren` stops those that are no longer
-declared.
+The code on the supervisor's node decides, also while two releases run. The children that are missing are created, and
+the others get their current declarations (`redeclaring`). The rules then start them in order, and stop those that are
+no longer declared.
 
-A start after a move differs from a restart in one thing: it leaves out the declarations that are *settled*. Those are
-of children that have had their run, or in whose place another was added.
+Every start leaves out the children that were *removed*. A start after a move also leaves out the declarations that are
+*completed*: their children have had their run, or another child was added in their place.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections import deque
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, cast
 
 from ringcast.clock import monotonic
-from ringcast.errors import CallError, CodecError
 
 from ....actors.actor import actor_type
 from ....actors.placement import LeastLoaded, Near
-from ....actors.ref import ActorRef, child_name, display
-from ....actors.supervision import PERMANENT, TEMPORARY, Restart
+from ....actors.ref import ActorRef, child_name
+from ....actors.supervision import PERMANENT, Restart
 from ....actors.supervisor import ChildSpec, Supervisor, specs_of
 from ...flow.slices import TASKS_PER_SLICE, UPDATE, Job, consume, run_to_end
-from ...transport import rpc
 from ..declaration import ChildDeclaration, ChildOptions
-from ..spawn_state import require_spawn_state, spawn_state_of
-from ..spawning.arguments import arguments_in, changed_argument, fits
-from ..spawning.spawner import key_of
+from ..spawn_state import spawn_state_of
+from ..spawning.spawner import new_actor_key
 
 if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
-    from ...routing.node_calls import NodeCalls
     from ..lifecycle import ActorLifecycle
 
 DECLARING_MAX = 256
 """The number of declared children whose rows and cells are created concurrently. They still start one at a time."""
 
-SECOND_LOOK = 1.1
-"""Seconds between the two evaluations of ``children()``. A time in whole seconds has changed by then."""
-
-SECOND_TURN = "ringcast:children"
-"""The name of the turn in which the second evaluation runs. Like a notice, it is not forwarded after a move."""
-
 _DECLARED = ChildOptions(is_declared=True)
-
-_Suspect = tuple[ActorRef, bytes, bytes, bytes]
-"""A child, and three specs: with which it runs, with which it ran before, and which it has been given now."""
 
 
 class ChildDeclarer:
-    """Carries out the declarations of one node's supervisors, and takes those for its actors."""
+    """Carries out the declarations of one node's supervisors."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
-        """Install the request handlers."""
+    def __init__(self, host: Host, lifecycle: ActorLifecycle) -> None:
+        """Create the declarer for the supervisors of `host`."""
         self._host = host
-        self._system = system
         self._lifecycle = lifecycle
-        self._spawner = lifecycle.spawner
-        self._supervisors = lifecycle.supervisors
-        self._suspects: dict[tuple[Cell, int], list[_Suspect]] = {}
-        """The children that wait for the second evaluation, by their supervisor's cell and epoch."""
-        system.serve(rpc.REDECLARE, self._on_redeclare)
-        system.serve(rpc.RENEW, self._on_renew)
-
-    # ---- on the supervisor's node ----------------------------------------------------------------
 
     async def declare(self, cell: Cell, actor: Supervisor) -> None:
-        """Start a supervisor's declared children in order, both kept and new ones."""
-        children, spawn_state = self._supervisors.ensure_children(cell), spawn_state_of(cell)
-        groups: list[deque[ChildSpec]] = [deque()]
-        declarations: dict[str, ChildDeclaration] = {}
-        declared: list[tuple[ActorRef, Restart]] = []
-
-        def collect() -> Job:
-            for spec in specs_of(actor, set()):
-                declarations[spec.name] = self._bare(spec)
-                if isinstance(spec.on or actor_type(spec.props.cls).options.placement, LeastLoaded | Near):
-                    groups.extend((deque([spec]), deque()))  # its placement may depend on its earlier siblings
-                else:
-                    groups[-1].append(spec)
-                yield UPDATE
-
-        def is_due(child: tuple[ActorRef, Restart]) -> bool:  # asked twice, because a child may end meanwhile
-            if spawn_state is None or not spawn_state.removed:
-                return True
-            name = child_name(cell.me, child[0])
-            is_over = spawn_state.is_settled(name, declarations[name]) and not children.is_declared(child[0])
-            is_over = is_over and (child[1] is not PERMANENT or name in children.by_name)  # unless its stand-in is lost
-            return not (is_over or spawn_state.is_removed(name))
-
-        async def create(spec: ChildSpec) -> None:
-            bare = declarations[spec.name]
-            ref = self._spawner.ref(self._host.kinds.named(bare.type_name), key_of(cell, spec.name))
-            if not is_due((ref, spec.restart)):
-                return
-            is_settled = spawn_state is not None and spawn_state.is_settled(spec.name, bare)
-            index = len(declared)
-            declared.append((ref, spec.restart))
-            declaration = declarations[spec.name] = self._spawner.encoded(bare, spec.props, spec.on)
-            declared[index] = await self._find_or_create(cell, ref, spec, declaration, is_settled), spec.restart
-
-        if spawn_state is not None:
-            spawn_state.is_declaring = True
+        """Create or update the children that a starting supervisor declares, and begin to start them in order."""
+        state = spawn_state_of(cell)
+        declaring = _DeclaringSupervisor(self._host, self._lifecycle, cell)
+        if state is not None:
+            state.is_declaring = True
         try:
-            await run_to_end(collect())
-            if spawn_state is not None:
-                spawn_state.declared = declarations
-            for group in consume(groups):
-                await _for_each(group, create)
-            await self._supervisors.start_children(cell, children, filter(is_due, consume(declared)))
+            await declaring.declare_children(actor)
         finally:
-            if spawn_state is not None:
-                spawn_state.is_declaring = False
+            if state is not None:
+                state.is_declaring = False
 
-    def _bare(self, spec: ChildSpec) -> ChildDeclaration:
-        terms = _DECLARED if spec.shutdown is None else ChildOptions(is_declared=True, shutdown=spec.shutdown)
-        return ChildDeclaration(self._host.kinds.of(actor_type(spec.props.cls)).name, spec.restart, terms)
+    def declaration_for(self, spec: ChildSpec) -> ChildDeclaration:
+        """Return the declaration for an entry of ``children()``, still without its encoded arguments."""
+        options = _DECLARED if spec.shutdown is None else ChildOptions(is_declared=True, shutdown=spec.shutdown)
+        kind = self._host.kinds.of(actor_type(spec.props.cls))
+        return ChildDeclaration(kind.name, spec.restart, options)
+
+    def record_added_child(self, parent: Cell, child: ActorRef, options: ChildOptions, *, is_new: bool) -> ChildOptions:
+        """Return the options for a child that is added at run time, which include its position among its siblings.
+
+        If the parent declares that name too, and the declared child is gone, a new child takes its place. The
+        declaration then counts as completed, so that a move of the parent does not bring its child back.
+        """
+        lifecycle = self._lifecycle
+        name = child_name(parent.me, child)
+        state = spawn_state_of(parent)
+        children = lifecycle.supervisors.ensure_children(parent)
+        declaration = None if state is None else state.declaration_of(name)
+        if is_new and state is not None and declaration is not None:
+            declared_child = lifecycle.spawner.make_ref(self._host.kinds.named(declaration.type_name), child._key)
+            if not children.is_declared(declared_child):
+                state.skipped = state.skipped.with_completed(name, declaration)
+        return ChildOptions(is_declared=False, rank=children.rank_of(child), shutdown=options.shutdown)
+
+
+class _DeclaringSupervisor:
+    """One start of one supervisor, while it goes through its declarations."""
+
+    def __init__(self, host: Host, lifecycle: ActorLifecycle, cell: Cell) -> None:
+        self._host = host
+        self._lifecycle = lifecycle
+        self._spawner = lifecycle.spawner
+        self._cell = cell
+        self._state = spawn_state_of(cell)
+        self._children = lifecycle.supervisors.ensure_children(cell)
+        self._declarations: dict[str, ChildDeclaration] = {}
+        self._groups: list[deque[ChildSpec]] = [deque()]
+        """The entries of ``children()``. Those of one group are created concurrently, and the groups in order."""
+        self._declared: list[tuple[ActorRef, Restart]] = []
+        """The children that are to start, in the order of their declarations."""
+
+    async def declare_children(self, actor: Supervisor) -> None:
+        """Evaluate ``children()``, create the children that are missing, and give the list to the rules."""
+        await run_to_end(self._evaluate(actor))
+        if self._state is not None:
+            self._state.declared = self._declarations
+        for group in consume(self._groups):
+            await _create_concurrently(group, self._declare_child)
+        # Check each child again, because it may have ended while its siblings were created.
+        wanted = (child for child in consume(self._declared) if self._is_wanted(*child))
+        await self._lifecycle.supervisors.start_children(self._cell, self._children, wanted)
+
+    def _evaluate(self, actor: Supervisor) -> Job:
+        """Call ``children()``, and sort its entries into groups."""
+        for spec in specs_of(actor, set()):
+            self._declarations[spec.name] = self._lifecycle.declarer.declaration_for(spec)
+            placement = spec.on or actor_type(spec.props.cls).options.placement
+            if isinstance(placement, LeastLoaded | Near):
+                # Its node may depend on where its earlier siblings are, so it is a group of its own.
+                self._groups.append(deque([spec]))
+                self._groups.append(deque())
+            else:
+                self._groups[-1].append(spec)
+            yield UPDATE
+
+    def _is_wanted(self, child: ActorRef, restart: Restart) -> bool:
+        """Return False if this start leaves a declared child out, because it was removed or has been completed."""
+        if self._state is None or not self._state.skipped:
+            return True
+        skipped = self._state.skipped
+        name = child_name(self._cell.me, child)
+        if skipped.is_removed(name):
+            return False
+        if not skipped.is_completed(name, self._declarations[name]) or self._children.is_declared(child):
+            return True
+        # A permanent child is completed only by one that was added in its place. It returns if that one is lost.
+        return restart is PERMANENT and name not in self._children.by_name
+
+    async def _declare_child(self, spec: ChildSpec) -> None:
+        """Find or create the child of one entry, unless it is left out, and add it to those that are to start."""
+        declaration = self._declarations[spec.name]
+        kind = self._host.kinds.named(declaration.type_name)
+        ref = self._spawner.make_ref(kind, new_actor_key(self._cell, spec.name))
+        if not self._is_wanted(ref, spec.restart):
+            return
+        is_completed = self._state is not None and self._state.skipped.is_completed(spec.name, declaration)
+        # Take the position before the first wait, because later siblings are created concurrently.
+        position = len(self._declared)
+        self._declared.append((ref, spec.restart))
+        declaration = self._spawner.encode(declaration, spec.props, spec.on)
+        self._declarations[spec.name] = declaration
+        located = await self._find_or_create(ref, spec, declaration, is_completed=is_completed)
+        self._declared[position] = located, spec.restart
 
     async def _find_or_create(
-        self, parent: Cell, ref: ActorRef, spec: ChildSpec, declaration: ChildDeclaration, is_settled: bool
+        self, ref: ActorRef, spec: ChildSpec, declaration: ChildDeclaration, *, is_completed: bool
     ) -> ActorRef:
-        children, spawner = self._supervisors.ensure_children(parent), self._spawner
-        kept = cast("ActorRef | None", children.get(ref))
-        where = None if kept is None else self._lifecycle.registry.known_host(kept)
-        if kept is not None and where is not None and await self._renew(parent, kept, where, spec, declaration):
-            return kept
-        if is_settled and spec.restart is not PERMANENT:
+        """Give an existing child its declaration, or create it unstarted. Return a ref that names its node."""
+        lifecycle = self._lifecycle
+        parent = self._cell
+        children = lifecycle.supervisors.ensure_children(parent)
+        redeclare = lifecycle.redeclarer.redeclare
+
+        # A child that an earlier activation had is usually still on its node.
+        known = cast("ActorRef | None", children.get(ref))
+        node = None if known is None else lifecycle.registry.known_host(known)
+        if known is not None and node is not None and await redeclare(parent, known, node, spec, declaration):
+            return known
+        if is_completed and spec.restart is not PERMANENT:
             return ref  # it may have ended just now, and must not be created again
-        where, is_new = await spawner.create(ref, spec.props, declaration, parent, is_named=True, is_held=True)
-        if is_new and where is not None:
-            children.gone(ref)  # the record of a predecessor
+
+        node, is_new = await self._spawner.create(ref, spec.props, declaration, parent, is_named=True, is_held=True)
+        if node is None:
+            self._spawner.add_to_parent(parent, ref, spec.restart, is_up=False)
+            lifecycle.absent_children.mark_away(parent, ref, is_expected=False)
+        elif is_new:
+            children.gone(ref)  # forgets the record of a predecessor
         else:
-            is_up = bool(where and await spawner.is_up(ref, where))
-            spawner.add_child(parent, ref, spec.restart, is_up=is_up)
-            if where is None:
-                self._supervisors.away(parent, ref, is_expected=False)
-            elif await self._renew(parent, ref, where, spec, declaration) and is_up:
+            is_up = bool(await self._spawner.ask_if_up(ref, node))
+            self._spawner.add_to_parent(parent, ref, spec.restart, is_up=is_up)
+            if await redeclare(parent, ref, node, spec, declaration) and is_up:
                 children.up(ref, monotonic())
-        return spawner.ref(self._host.kinds.named(ref._type_name), ref._key, where)
-
-    async def _renew(
-        self, parent: Cell, ref: ActorRef, where: str, spec: ChildSpec, declaration: ChildDeclaration
-    ) -> bool:
-        """Give an existing child its declaration. Return False if it is not on that node, or cannot be reached."""
-        name, key, props = ref._type_name, ref._key, spec.props
-        with contextlib.suppress(CallError):
-            if declaration.is_local and where == self._host.node_id:
-                is_there = await self._on_renew(name, key, props.args, props.kwargs)
-                return is_there and await self._on_redeclare(name, key, b"", *_rest_of(declaration)) is not None
-            if not declaration.is_local and self._lifecycle.offers(where, rpc.REDECLARE):
-                return await self.redeclare(parent, ref, where, declaration)
-            args, kwargs = self._host.codec.props_arguments(props.args, props.kwargs)
-            return await self._system.call(where, rpc.RENEW(name, key, args, kwargs))
-        return False
-
-    async def redeclare(self, parent: Cell, child: ActorRef, where: str, declaration: ChildDeclaration) -> bool:
-        """Send a child its declaration, and have it restarted if it runs with other arguments.
-
-        Returns:
-            Whether the child is on that node.
-
-        Raises:
-            CallError: If the node does not reply.
-        """
-        request = rpc.REDECLARE(child._type_name, child._key, declaration.spec, *_rest_of(declaration))
-        specs = await self._system.call(where, request)
-        if specs and changed_argument(self._host.codec, specs[0], declaration.spec, declaration.spec):
-            if (suspects := self._suspects.get((parent, parent.epoch))) is None:
-                suspects = self._suspects[parent, parent.epoch] = []
-                self._host.background(self._restart_changed(parent, parent.epoch))
-            suspects.append((child, specs[0], specs[1], declaration.spec))
-        return specs is not None
-
-    async def _restart_changed(self, parent: Cell, epoch: int) -> None:
-        """Evaluate ``children()`` again, between two turns, and restart the suspects whose arguments have changed."""
-        await asyncio.sleep(SECOND_LOOK)
-        suspects = self._suspects.pop((parent, epoch))
-
-        async def look_again(actor: Supervisor) -> None:
-            if parent.epoch == epoch:
-                await run_to_end(self._compare(parent, actor, suspects))
-
-        if parent.epoch == epoch and parent.actor is not None and parent.life.is_serving:
-            parent.run_hook(replace(parent.kind.hooks["on_start"], name=SECOND_TURN, function=look_again))
-
-    def _compare(self, parent: Cell, actor: Supervisor, suspects: list[_Suspect]) -> Job:
-        children, by_name = self._supervisors.ensure_children(parent), dict[str, ChildSpec]()
-        for spec in specs_of(actor, set()):
-            by_name[spec.name] = spec
-            yield UPDATE
-        outdated: list[ActorRef] = []
-        for child, running, earlier, first in suspects:
-            found = by_name.get(child_name(parent.me, child))
-            if found is not None and found.restart is not TEMPORARY and children.is_declared(child):
-                second = self._spawner.encoded(self._bare(found), found.props, found.on).spec
-                log = self._host.log.bind(actor=display(child._type_name, child._key), supervisor=parent.name)
-                if changed := changed_argument(self._host.codec, running, first, second, earlier):
-                    log.warning(
-                        "a child restarts, because its declaration has changed",
-                        differs=changed,
-                        advice="if no release has changed it, make that value in the child's constructor",
-                    )
-                    outdated.append(child)
-                elif changed := changed_argument(self._host.codec, running, first, second):
-                    log.warning(
-                        "an argument of a child has changed once more without a release on its node, so it applies "
-                        "only at the child's next start: `ringcast restart` gives it one",
-                        differs=changed,
-                    )
-            yield 10 * UPDATE
-        for child in sorted(filter(children.is_declared, outdated), key=children.rank_of, reverse=True):
-            self._supervisors.execute(parent, children, children.outdated(child))
-            yield UPDATE
-
-    def added(self, parent: Cell, child: ActorRef, terms: ChildOptions, *, is_new: bool) -> ChildOptions:
-        """Return the terms of a child that is added at run time. It takes the place of a declared one of its name."""
-        name, spawn_state = child_name(parent.me, child), spawn_state_of(parent)
-        if is_new and spawn_state is not None and (declaration := spawn_state.declaration_of(name)) is not None:
-            children = self._supervisors.ensure_children(parent)
-            declared = self._spawner.ref(self._host.kinds.named(declaration.type_name), child._key)
-            if not children.is_declared(declared):
-                spawn_state.settle(name, declaration)
-        return ChildOptions(False, self._supervisors.ensure_children(parent).rank_of(child), terms.shutdown)
-
-    # ---- on the child's node ---------------------------------------------------------------------
-
-    async def _on_redeclare(
-        self, name: str, key: Any, spec: bytes, restart: str, terms: list[str]
-    ) -> list[bytes] | None:
-        """Take a declaration. Return None if the actor is not here.
-
-        If a restart would change its spec, return that with which it runs and the one before, and otherwise none.
-        """
-        cell = self._host.kinds.named(name).cells.get(key)
-        if cell is None or cell.life.is_ending_permanently or cell.spawn_state is None:
-            return None
-        spawn_state = require_spawn_state(cell)
-        spawn_state.restart, spawn_state.terms = Restart(restart), ChildOptions.among(terms)
-        is_taken = spec in (b"", spawn_state.spec) or self.take_spec(cell, spec)
-        self._lifecycle.notes.note(spawn_state)
-        running = spawn_state.outdated if is_taken and spawn_state.is_outdated else None
-        return [] if running is None else [running, spawn_state.earlier or running]
-
-    def take_spec(self, cell: Cell, spec: bytes) -> bool:
-        """Keep a spec for an actor's next start. Return False if only another release's code can take its arguments."""
-        spawn_state = require_spawn_state(cell)
-        if cell.actor is not None and spawn_state.outdated is None:
-            spawn_state.outdated = spawn_state.spec
-        spawn_state.spec = spec
-        with contextlib.suppress(CodecError):
-            if fits(cell.kind.actor.cls, arguments := arguments_in(self._host.codec, spec)):
-                spawn_state.args, spawn_state.kwargs = arguments
-                return True
-        return False
-
-    async def _on_renew(self, name: str, key: Any, args: Any, kwargs: dict[str, Any]) -> bool:
-        """Replace the arguments of a child that is down: one that is local, or whose supervisor is of release 0.3."""
-        cell = self._host.kinds.named(name).cells.get(key)
-        if cell is None or cell.life.is_ending_permanently or cell.spawn_state is None:
-            return False
-        spawn_state = require_spawn_state(cell)
-        if spawn_state.is_down:
-            spawn_state.args, spawn_state.kwargs = tuple(args), kwargs
-            with contextlib.suppress(CodecError):
-                if spawn_state.row is not None and not spawn_state.row.is_local:
-                    codec = self._host.codec
-                    packed = codec.with_scripts().pack([*codec.props_arguments(args, kwargs)])
-                    spawn_state.spec = codec.pack([packed, codec.unpack(spawn_state.spec)[1]])
-        return True
+        return self._spawner.make_ref(self._host.kinds.named(ref._type_name), ref._key, node)
 
 
-def _rest_of(declaration: ChildDeclaration) -> tuple[str, list[str]]:
-    return declaration.restart.value, [*declaration.terms.notes.removed]
+async def _create_concurrently(specs: deque[ChildSpec], create: Callable[[ChildSpec], Awaitable[None]]) -> None:
+    """Run `create` for all entries concurrently, beginning a few more in each loop iteration.
 
-
-async def _for_each(specs: deque[ChildSpec], create: Callable[[ChildSpec], Awaitable[None]]) -> None:
-    """Create children concurrently, a few more in each loop iteration, until the first error."""
+    After the first error no more are begun. It is raised once the running ones have ended.
+    """
     errors: list[BaseException] = []
     running: set[asyncio.Future[None]] = set()
-    has_ended = asyncio.Event()
+    one_has_ended = asyncio.Event()
 
-    def done(task: asyncio.Future[None]) -> None:
+    def on_done(task: asyncio.Future[None]) -> None:
         running.remove(task)
-        has_ended.set()
-        if (error := asyncio.CancelledError() if task.cancelled() else task.exception()) is not None:
+        one_has_ended.set()
+        error = asyncio.CancelledError() if task.cancelled() else task.exception()
+        if error is not None:
             errors.append(error)
             specs.clear()
 
@@ -297,10 +203,14 @@ async def _for_each(specs: deque[ChildSpec], create: Callable[[ChildSpec], Await
         while specs or running:
             count = min(len(specs), TASKS_PER_SLICE // 2, DECLARING_MAX - len(running))
             for _ in range(count):
-                running.add(task := asyncio.ensure_future(create(specs.popleft())))
-                task.add_done_callback(done)
-            has_ended.clear()
-            await (asyncio.sleep(0) if count else has_ended.wait())
+                task = asyncio.ensure_future(create(specs.popleft()))
+                running.add(task)
+                task.add_done_callback(on_done)
+            one_has_ended.clear()
+            if count:
+                await asyncio.sleep(0)
+            else:
+                await one_has_ended.wait()
     finally:
         for unfinished in running:
             unfinished.cancel()

@@ -1,8 +1,8 @@
 """Lets a child that has moved wait on its new node until its supervisor starts it: in order, and as it is declared now.
 
-The registry gives the child a cell, and the child reports that it has *returned*. A supervisor that is itself stopping
-or starting is *busy*, and is asked again. One that does not order its children, or does not know this one, or is of an
-earlier release, leaves it *free* to start at once.
+The registry gives the child a cell, and the child reports that it has *returned*. The supervisor usually *accepts* the
+report, and starts the child in its turn. One that is itself stopping or starting is *busy*, and is asked again. One
+that does not order its children, does not know this one, or is of an earlier release, leaves it *free* to start.
 
 The wait must not cause a deadlock: the stop or start that comes first may be calling this child. So a child for which
 messages have been waiting starts before its turn. Nor may slow starts add up to an outage, or one that never ends keep
@@ -11,8 +11,9 @@ the later siblings down. So the wait for a turn has a limit, also without messag
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
 from ringcast.delays import delays
@@ -22,6 +23,7 @@ from ....actors.ref import ActorRef, child_name, is_spawned
 from ....actors.supervision import OneForAll, RestForOne
 from ...routing.node_calls import NodeCalls, TryAgain
 from ...transport import rpc
+from ..child_events import ChildEvent
 from ..rules.children import restarts_on_loss
 from ..spawn_state import children_of, require_spawn_state, spawn_state_of
 
@@ -31,18 +33,24 @@ if TYPE_CHECKING:
     from ...activation.placement.hosted_classes import HostedClass
     from ..lifecycle import ActorLifecycle
 
-TAKEN, BUSY, FREE = "taken", "busy", "free"
+# The supervisor's answers, as they are sent.
+ACCEPTED = "taken"
+BUSY = "busy"
+FREE = "free"
 
-FIRST_RETRY, LAST_RETRY = 0.01, 0.25
+FIRST_RETRY = 0.01
+LAST_RETRY = 0.25
 """The shortest and the longest pause, in seconds, before a supervisor is asked again."""
 
-CALLED_WHILE_BUSY, CALLED_WHILE_TAKEN = 1, 10
-"""Seconds for which messages wait for a child's turn, before and after its supervisor has taken the report."""
+MESSAGE_WAIT_WHILE_BUSY = 1
+MESSAGE_WAIT_ONCE_ACCEPTED = 10
+"""Seconds for which messages wait for a child's turn, before and after its supervisor has accepted the report."""
 
-TURN_MAX, TURN_MAX_IN_GROUP = 3, 10
-"""Seconds for which a child waits for its turn: under `OneForOne`, and among siblings that restart together."""
+TURN_WAIT = 3
+TURN_WAIT_IN_GROUP = 10
+"""Seconds that an accepted child waits for its turn: under `OneForOne`, and among siblings that restart together."""
 
-BUSY_MAX = 60
+BUSY_WAIT = 60
 """Seconds after which a child starts without a supervisor that stays busy, or waits for a node."""
 
 
@@ -51,135 +59,184 @@ def orders_children(kind: HostedClass) -> bool:
     return kind.supervises or isinstance(kind.actor.options.supervision, OneForAll | RestForOne)
 
 
-def _turn_max(parent: HostedClass) -> float:
-    """Return the seconds for which a child waits for its turn. One that restarts with its group has no limit."""
-    strategy = parent.actor.options.supervision if parent.is_here else OneForAll()  # unknown on this node
-    if restarts_on_loss(strategy):
-        return float("inf")
-    return TURN_MAX_IN_GROUP if isinstance(strategy, OneForAll | RestForOne) else TURN_MAX
-
-
 @dataclass(slots=True)
-class _Wait:
-    is_taken: bool = False
+class _TurnWait:
+    """A moved child's wait for its turn, counted in whole seconds.
+
+    Attributes:
+        parent: Its supervisor.
+        is_accepted: Whether the supervisor has answered, or has found the child by itself.
+        seconds: How long the child has waited.
+        seconds_accepted: How long it has waited since it was accepted.
+        seconds_with_messages: How long its mailbox has not been empty.
+    """
+
+    parent: ActorRef
+    is_accepted: bool = False
     seconds: int = 0
-    taken_for: int = 0
-    called_for: int = 0
+    seconds_accepted: int = 0
+    seconds_with_messages: int = 0
 
 
 class MovedChildren:
-    """Both ends of the RPC method `RETURNED`."""
+    """Both ends of the RPC method `RETURNED`, with which a child that has moved asks its supervisor for a start."""
 
     def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
         """Install the request handler."""
         self._host = host
         self._system = system
         self._lifecycle = lifecycle
-        self._waits: dict[Cell, _Wait] = {}
+        self._waits: dict[Cell, _TurnWait] = {}
         system.serve(rpc.RETURNED, self._on_returned)
 
     # ---- on the child's node ---------------------------------------------------------------------
 
-    def waits_for(self, parent: ActorRef | None) -> bool:
+    def must_ask(self, parent: ActorRef | None) -> bool:
         """Return whether a child of this parent asks it before it starts after a move."""
         if parent is None:
             return False
         kind = self._host.kinds.named(parent._type_name)
-        return not kind.is_here or orders_children(kind)
+        return not kind.is_here or orders_children(kind)  # a class that this node lacks may order its children
 
-    def hold(self, cell: Cell) -> None:
-        """Report a child that has got a cell here, and is down."""
-        wait = self._waits[cell] = _Wait()
-        require_spawn_state(cell).why = "it has moved"
-        self._host.background(self._report(cell, wait))
-        self._host.loop.call_later(1.0, self._check, cell, wait)
+    def wait_for_turn(self, cell: Cell) -> None:
+        """Report a child that has got a cell here and is down, and check each second whether it has waited too long."""
+        state = require_spawn_state(cell)
+        assert state.parent is not None, "only a child waits for its turn"
+        wait = _TurnWait(state.parent)
+        self._waits[cell] = wait
+        state.why = "it has moved"
+        self._host.background(self._report_return(cell, wait))
+        self._host.loop.call_later(1.0, self._check_wait, cell, wait)
 
-    def taken(self, cell: Cell) -> None:
-        """Note that a supervisor has found a child by itself, and will start it."""
-        if (wait := self._waits.get(cell)) is not None:
-            wait.is_taken = True
+    def mark_accepted(self, cell: Cell) -> None:
+        """Record that a supervisor has found a waiting child by itself, and will start it."""
+        wait = self._waits.get(cell)
+        if wait is not None:
+            wait.is_accepted = True
 
-    def ordered(self, cell: Cell) -> None:
+    def end_wait(self, cell: Cell) -> None:
         """End a child's wait, because its supervisor starts or halts it."""
         self._waits.pop(cell, None)
 
-    async def _report(self, cell: Cell, wait: _Wait) -> None:
-        parent, afresh = cast("ActorRef", require_spawn_state(cell).parent), False
+    async def _report_return(self, cell: Cell, wait: _TurnWait) -> None:
+        """Tell the supervisor of the child's return until it is no longer busy. Start the child if it is free."""
+        parent = wait.parent
+        must_look_up = False
 
         async def attempt() -> str | TryAgain:
-            nonlocal afresh
+            nonlocal must_look_up
             try:
-                where = await self._lifecycle.spawner.locate_relative(parent, afresh=afresh)
+                node = await self._lifecycle.relatives.locate(parent, afresh=must_look_up)
             except CallError:
+                return FREE  # the supervisor has ended
+            if not self._lifecycle.supports(node, rpc.RETURNED):
                 return FREE
-            if not self._lifecycle.offers(where, rpc.RETURNED):
-                return FREE
-            afresh = True
+            must_look_up = True  # in case the call fails
             request = rpc.RETURNED(parent._type_name, parent._key, cell.me, self._host.view_number)
-            answer = await self._system.call(where, request)
-            afresh = answer is None
+            answer = await self._system.call(node, request)
+            must_look_up = answer is None
             return TryAgain() if answer is None or answer == BUSY else answer
 
-        def is_due() -> bool:
-            return cell in self._waits and cell.is_registered and not wait.is_taken
+        def needs_answer() -> bool:
+            return cell in self._waits and cell.is_registered and not wait.is_accepted
 
-        answer = await self._system.repeat(attempt, delays(FIRST_RETRY, LAST_RETRY), while_=is_due)
-        wait.is_taken = True
-        if answer == FREE and self._waits.pop(cell, None) is not None:
-            self._start(cell)
+        answer = await self._system.repeat(attempt, delays(FIRST_RETRY, LAST_RETRY), while_=needs_answer)
+        wait.is_accepted = True
+        if answer == FREE and cell in self._waits:
+            del self._waits[cell]
+            _start_unless_started(cell)
 
-    def _check(self, cell: Cell, wait: _Wait) -> None:
-        """Start a child that has waited for too long. Its report still follows, so that it gets its declaration."""
-        is_over = wait.is_taken and require_spawn_state(cell).since > 0
+    def _check_wait(self, cell: Cell, wait: _TurnWait) -> None:
+        """Count one second, and start a child that has waited for too long.
+
+        Its report still follows, so that it gets its declaration.
+        """
+        is_over = wait.is_accepted and require_spawn_state(cell).started_at > 0
         if is_over or cell not in self._waits or not cell.is_registered or self._host.ended is not None:
             self._waits.pop(cell, None)
             return
         wait.seconds += 1
-        wait.taken_for += wait.is_taken
-        wait.called_for = wait.called_for + 1 if cell.queue else 0
-        is_called = wait.called_for > (CALLED_WHILE_TAKEN if wait.is_taken else CALLED_WHILE_BUSY)
-        parent = self._host.kinds.named(cast("ActorRef", require_spawn_state(cell).parent)._type_name)
-        if is_called or wait.taken_for >= _turn_max(parent) or (wait.seconds == BUSY_MAX and not wait.is_taken):
-            self._start(cell)
-        self._host.loop.call_later(1.0, self._check, cell, wait)
+        if wait.is_accepted:
+            wait.seconds_accepted += 1
+        wait.seconds_with_messages = wait.seconds_with_messages + 1 if cell.queue else 0
 
-    def _start(self, cell: Cell) -> None:
-        spawn_state = require_spawn_state(cell)
-        has_run = spawn_state.since > 0 or spawn_state.event != "halted"
-        if cell.is_registered and cell.actor is None and not (has_run or cell.life.is_ending):
-            cell.revive_at(monotonic())
+        message_wait = MESSAGE_WAIT_ONCE_ACCEPTED if wait.is_accepted else MESSAGE_WAIT_WHILE_BUSY
+        turn_wait = _turn_wait_under(self._host.kinds.named(wait.parent._type_name))
+        are_messages_overdue = wait.seconds_with_messages > message_wait
+        is_turn_overdue = wait.seconds_accepted >= turn_wait
+        is_answer_overdue = wait.seconds == BUSY_WAIT and not wait.is_accepted
+        if are_messages_overdue or is_turn_overdue or is_answer_overdue:
+            _start_unless_started(cell)
+        self._host.loop.call_later(1.0, self._check_wait, cell, wait)
 
     # ---- on the supervisor's node ----------------------------------------------------------------
 
-    async def _on_returned(self, name: str, key: Any, child: ActorRef, view: int) -> str | None:
-        """Give a child that has returned its declaration, and plan its start. Return None if this actor has moved."""
-        host, lifecycle = self._host, self._lifecycle
-        parent, where = host.kinds.named(name).cells.get(key), lifecycle.registry.identity_of(child._node or "")
+    async def _on_returned(self, type_name: str, key: Any, child: ActorRef, child_view: int) -> str | None:
+        """Give a child that has returned its current declaration, and plan its start.
+
+        Args:
+            type_name: The supervisor's class.
+            key: The supervisor's key.
+            child: The child's ref, which names its new node.
+            child_view: The number of that node's view.
+
+        Returns:
+            `ACCEPTED`, `BUSY` or `FREE`; None if the supervisor has moved.
+        """
+        lifecycle = self._lifecycle
+        parent = lifecycle.local_cell(type_name, key)
         if parent is None:
             return None if is_spawned(key) else FREE
         if not orders_children(parent.kind):
             return FREE
-        if where is None or view > host.view_number:  # this node does not know yet which siblings were lost
-            return BUSY
-        lifecycle.registry.locations.learn(child._type_name, child._key, where)
-        if (answer := _refusal(parent, child)) is not None:
-            return answer
-        spawn_state, children = spawn_state_of(parent), lifecycle.supervisors.ensure_children(parent)
-        declaration = None if spawn_state is None else spawn_state.declaration_of(child_name(parent.me, child))
-        if declaration is not None and children.is_declared(child) and declaration.is_for(child):
-            if not await lifecycle.declarer.redeclare(parent, child, where[0], declaration):
+        child_host = lifecycle.registry.identity_of(child._node or "")
+        if child_host is None or child_view > self._host.view_number:
+            return BUSY  # this node does not know yet which siblings were lost
+        lifecycle.registry.locations.learn(child._type_name, child._key, child_host)
+        refusal = _refusal(parent, child)
+        if refusal is not None:
+            return refusal
+
+        state = spawn_state_of(parent)
+        children = lifecycle.supervisors.ensure_children(parent)
+        declaration = None if state is None else state.declaration_of(child_name(parent.me, child))
+        if declaration is not None and children.is_declared(child) and declaration.can_be_sent_to(child):
+            child_node, _ = child_host
+            if not await lifecycle.redeclarer.send_declaration(parent, child, child_node, declaration):
                 return BUSY
-            if (answer := _refusal(parent, child)) is not None:
-                return answer
-        lifecycle.supervisors.execute(parent, children, children.returned(children.get(child)))
-        return TAKEN
+            refusal = _refusal(parent, child)  # the supervisor may have begun to stop meanwhile
+            if refusal is not None:
+                return refusal
+        lifecycle.executor.execute(parent, children, children.returned(children.get(child)))
+        return ACCEPTED
+
+
+def _turn_wait_under(parent: HostedClass) -> float:
+    """Return the seconds for which an accepted child of such a parent waits for its turn."""
+    if not parent.is_here:
+        return TURN_WAIT_IN_GROUP  # its strategy is unknown on this node
+    strategy = parent.actor.options.supervision
+    if restarts_on_loss(strategy):
+        return math.inf  # the child must not start before its siblings have stopped
+    return TURN_WAIT_IN_GROUP if isinstance(strategy, OneForAll | RestForOne) else TURN_WAIT
+
+
+def _start_unless_started(cell: Cell) -> None:
+    """Start a waiting child without its supervisor's order, unless it has already run on this node or is ending."""
+    state = require_spawn_state(cell)
+    has_run = state.started_at > 0 or state.down_event != ChildEvent.HALTED
+    if cell.is_registered and cell.actor is None and not has_run and not cell.life.is_ending:
+        cell.revive_at(monotonic())
 
 
 def _refusal(parent: Cell, child: ActorRef) -> str | None:
-    """Return why a supervisor does not take a child's report now, if it does not."""
+    """Return `BUSY` or `FREE` if a supervisor cannot accept a returned child now, and otherwise None."""
     children = children_of(parent)
     if parent.actor is None or not parent.life.is_serving:
+        # A spawned supervisor may restart and keep its children. Those of a keyed actor end with its activation.
         return BUSY if parent.spawn_state is not None else FREE
-    if children is not None and children.is_listening:
+    if children is not None and children.awaits_declaration:
         return BUSY
-    return FREE if children is None or child not in children else None
+    if children is None or child not in children:
+        return FREE
+    return None

@@ -1,195 +1,212 @@
-"""Starts the keyed actors that keep running (`Context.keep_running`) again, without a message.
+"""Starts always-on keyed actors (`Context.keep_running`) again, without a message.
 
-After a failure the cell does that by itself. When a cell is removed, its node follows the actor: it activates it anew,
-or hands it to its owner. If that node is lost, a durable actor is found by its row, which a reminder keeps due. Any
-other has a record on two backups, which hand it over as they do a watch (`WatchBackups`).
+One node at a time has the *duty* to keep such an actor running. After a failure, the cell restarts the actor by itself.
+When the cell is removed, its node follows the actor: it activates it anew, or hands the duty to the actor's owner.
 
-Such a record has a negative ``since``. Earlier releases store it and pass it on like any other, and as its last
-receiver take it for a watch that has ended. It encodes the view in which the actor asked to keep running, so that an
-owner which has seen the actor end in a later view ignores a handover that comes late or twice. Its ``hint`` is the
-`StartOrigin` of the request, by which a node that rejoins learns whether the actor was stopped meanwhile (`revival`).
+If that node is lost, a durable actor is found by its row in the store, which a reminder keeps due. Any other has a
+record on two backups, which hand it over as they do a watch (`backups`).
 """
 
 from __future__ import annotations
 
 import itertools
-from dataclasses import dataclass
+from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING
 
 from ...activation.lifecycle.life import FENCED, STOPPED_REASONS
+from ...registry.claim_ids import new_claim_id
 from ...routing.node_calls import NodeCalls, TryAgain
-from ...transport import rpc
-from ..rejoining.stop_log import STOPS_MAX, StartOrigin, Target, origin_in
+from ..rejoining.stop_log import STOPS_MAX, StartOrigin
+from .handover_format import AlwaysOnHandover, always_on_id, handover_request
 
 if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
+    from ..actor_ids import ActorId
     from ..lifecycle import ActorLifecycle
-
-KEPT: Target = "ringcast:keep-running", 0
-"""Stands for the watched actor in a record. It names no class."""
 
 RETRY_DELAY = 0.5
 """Seconds until an unanswered handover is repeated."""
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class _Duty:
-    """This node's duty to have an actor run. Each handover makes a new one, so two that cross cannot both end it.
-
-    Attributes:
-        view: The number of the view in which the actor asked to keep running.
-        origin: Identifies that request; None for a durable actor, whose row decides.
-    """
-
-    view: int
-    origin: StartOrigin | None
-
-    @property
-    def hint(self) -> str | None:
-        return None if self.origin is None else str(self.origin)
-
-    @property
-    def since(self) -> int:
-        return -1 - self.view
-
-
 class AlwaysOnActors:
-    """The actors that one node must keep running, or hand over. A durable one counts only until it has its row."""
+    """The actors that one node must keep running, or hand over. A durable one counts only until its row says so."""
 
     def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
-        """Start with none."""
-        self._host, self._system, self._lifecycle = host, system, lifecycle
-        self._duties: dict[Target, _Duty] = {}
-        self._requests = itertools.count()
-        self._ends: dict[Target, int] = {}  # an OrderedDict would take twice the memory
-        """The view in which each actor was last stopped here or ceased to keep running, unless it has begun again."""
+        """Create the table of duties, which it hands over through `system`."""
+        self._host = host
+        self._system = system
+        self._lifecycle = lifecycle
+        self._duties: dict[ActorId, AlwaysOnHandover] = {}
+        """They are compared by identity. Each handover makes a new one, so two that cross cannot both end the duty."""
+        self._request_numbers = itertools.count()
+        self._ended_in_view: dict[ActorId, int] = {}  # an OrderedDict would take twice the memory
+        """The view in which each actor was last stopped here or ceased to be always on, unless it has begun again."""
+
+    # ---- the requests of actors ------------------------------------------------------------------
 
     def keeps(self, cell: Cell) -> bool:
         """Return whether this node has the duty to keep a cell's actor running."""
         return bool(self._duties) and (cell.kind.name, cell.key) in self._duties
 
     async def keep(self, cell: Cell) -> None:
-        """Keep an actor that is not durable running, and wait until the backups know."""
+        """Keep an actor that is not durable running from now on, and wait until the backups know."""
         actor = cell.kind.name, cell.key
-        self._ends.pop(actor, None)
+        self._ended_in_view.pop(actor, None)
         if actor not in self._duties:
-            self._duties[actor] = _Duty(self._host.view_number, self._new_origin(actor))
+            self._duties[actor] = AlwaysOnHandover(actor, self._host.view_number, self._new_origin(actor))
         await self._back_up(actor)
 
-    def _new_origin(self, actor: Target) -> StartOrigin | None:
-        if self._host.kinds.named(actor[0]).is_durable:
-            return None
-        node, incarnation = self._lifecycle.registry.me or (self._host.node_id, 0)
-        return self._lifecycle.stop_exchange.new_origin(actor, f"{node} {incarnation:x} {next(self._requests):x}")
-
-    def origin_of(self, actor: Target) -> StartOrigin | None:
-        """Return the origin of this node's duty to keep an actor running, if it has one."""
-        duty = self._duties.get(actor)
-        return None if duty is None else duty.origin
-
-    def end(self, actor: Target) -> None:
-        """Note that a keyed actor was stopped, or no longer keeps running."""
-        if (origin := self.origin_of(actor)) is not None:
+    def end(self, actor: ActorId) -> None:
+        """Record that a keyed actor was stopped, or is no longer always on, so that no node starts it again."""
+        origin = self.origin_of(actor)
+        if origin is not None:
             self._lifecycle.stop_exchange.record(actor, origin)
-        self._drop(actor)
-        self._ends.pop(actor, None)
-        self._ends[actor] = self._host.view_number
-        if len(self._ends) > STOPS_MAX:
-            del self._ends[next(iter(self._ends))]
+        self._drop_duty(actor)
+        self._ended_in_view.pop(actor, None)  # so that it is inserted last, and the oldest entry stays first
+        self._ended_in_view[actor] = self._host.view_number
+        if len(self._ended_in_view) > STOPS_MAX:
+            oldest = next(iter(self._ended_in_view))
+            del self._ended_in_view[oldest]
 
     def has_ended(self, cell: Cell) -> bool:
         """Return whether a durable actor was stopped in this view, and has not run since."""
-        return self._ends.get((cell.kind.name, cell.key)) == self._host.view_number
+        return self._ended_in_view.get((cell.kind.name, cell.key)) == self._host.view_number
 
     def leave_to_row(self, cell: Cell) -> None:
-        """Forget a durable actor, because its row now says whether it keeps running."""
-        self._duties.pop((cell.kind.name, cell.key), None)
-        self._ends.pop((cell.kind.name, cell.key), None)
-
-    def allow_start(self, actor: Target) -> None:
-        """Forget an end that has only carried out an earlier stop, so that it refuses no later request."""
-        self._ends.pop(actor, None)
-
-    def removed(self, cell: Cell, reason: str) -> None:
-        """Follow a keyed actor whose cell was removed, if it keeps running."""
+        """Forget a durable actor, because its row in the store now says whether it is always on."""
         actor = cell.kind.name, cell.key
-        if reason not in STOPPED_REASONS and reason != FENCED and cell.is_always_on:
-            self._follow(actor, self._duties.get(actor) or _Duty(self._host.view_number, None))
+        self._duties.pop(actor, None)
+        self._ended_in_view.pop(actor, None)
 
-    async def take_over(self, actor: Target, since: int, origin: StartOrigin | None) -> None:
-        """Accept a handover unless the actor was stopped since, and wait until the backups know."""
-        if (duty := self._accepted(actor, -1 - since, origin)) is not None:
-            self._follow(actor, duty)
-            await self._back_up(actor)
+    def allow_start(self, actor: ActorId) -> None:
+        """Forget an end that has only carried out an earlier stop, so that it refuses no later request."""
+        self._ended_in_view.pop(actor, None)
 
-    def revive(self, actor: Target, origin: StartOrigin | None, rejoined_in: int) -> None:
-        """Start an actor that kept running before a fence, unless it was stopped in the view `rejoined_in` or later."""
-        if (duty := self._accepted(actor, max(rejoined_in - 1, 0), origin)) is not None:
-            # Only the owner may back it up. Another node's record would replace the owner's, and then be withdrawn.
-            self._follow(actor, duty, backs_up_if_here=True)
+    def origin_of(self, actor: ActorId) -> StartOrigin | None:
+        """Return the origin of the request for which this node keeps an actor running, if there is one."""
+        duty = self._duties.get(actor)
+        return None if duty is None else duty.origin
 
-    def _accepted(self, actor: Target, view: int, origin: StartOrigin | None) -> _Duty | None:
-        """Return the duty for a request from the view with this number; None if the actor was stopped since."""
-        stop_exchange = self._lifecycle.stop_exchange
-        if stop_exchange.is_stopped(actor, origin):
+    def _new_origin(self, actor: ActorId) -> StartOrigin | None:
+        """Return the id for a new request, by which a later stop cancels it. A durable actor's row decides instead."""
+        if self._is_durable(actor):
             return None
-        if self._ends.get(actor, -1) > view:
-            if origin is not None:  # the stop came before this handover, so no other node has heard of it
-                stop_exchange.record(actor, origin)
+        me = self._lifecycle.registry.me or (self._host.node_id, 0)
+        call = new_claim_id(me, next(self._request_numbers))
+        return self._lifecycle.stop_exchange.new_origin(actor, call)
+
+    def _is_durable(self, actor: ActorId) -> bool:
+        type_name, _ = actor
+        return self._host.kinds.named(type_name).is_durable
+
+    # ---- getting a duty --------------------------------------------------------------------------
+
+    def cell_removed(self, cell: Cell, reason: str) -> None:
+        """Follow an always-on actor whose cell was removed, unless it was stopped or this node was fenced."""
+        if reason in STOPPED_REASONS or reason == FENCED or not cell.is_always_on:
+            return
+        actor = cell.kind.name, cell.key
+        duty = self._duties.get(actor)
+        if duty is None:  # a durable actor, which was left to its row
+            duty = AlwaysOnHandover(actor, self._host.view_number, None)
+        self._follow(duty)
+
+    async def take_over(self, handover: AlwaysOnHandover) -> None:
+        """Accept a handover unless the actor was stopped since its request, and wait until the backups know."""
+        duty = self._duty_unless_stopped(handover)
+        if duty is not None:
+            self._follow(duty)
+            await self._back_up(duty.actor)
+
+    def revive(self, actor: ActorId, origin: StartOrigin | None, rejoined_in: int) -> None:
+        """Start an actor that was always on before a fence, unless it was stopped in view `rejoined_in` or later."""
+        duty = self._duty_unless_stopped(AlwaysOnHandover(actor, max(rejoined_in - 1, 0), origin))
+        if duty is not None:
+            # Only the owner may back it up. Another node's record would replace the owner's, and then be withdrawn.
+            self._follow(duty, backs_up_if_here=True)
+
+    def _duty_unless_stopped(self, request: AlwaysOnHandover) -> AlwaysOnHandover | None:
+        """Return the duty that results from an earlier request; None if the actor was stopped after that."""
+        stop_exchange = self._lifecycle.stop_exchange
+        actor = request.actor
+        if stop_exchange.is_stopped(actor, request.origin):
+            return None
+        if self._ended_in_view.get(actor, -1) > request.requested_in_view:
+            if request.origin is not None:  # the stop came before this handover, so no other node has heard of it
+                stop_exchange.record(actor, request.origin)
             return None
         # A message may have started the actor here meanwhile. Nodes that are away know only the older origin.
-        origins = [one for one in (origin, self.origin_of(actor)) if one is not None]
-        oldest = min(origins, key=lambda one: one.at_ms, default=None)
-        return _Duty(view, oldest or self._new_origin(actor))
+        origins = [origin for origin in (request.origin, self.origin_of(actor)) if origin is not None]
+        if not origins:
+            return replace(request, origin=self._new_origin(actor))
+        return replace(request, origin=min(origins, key=lambda origin: origin.at_ms))
 
-    def always_on(self) -> dict[Target, StartOrigin | None]:
-        """Return the actors without a row that this node keeps running, or is a backup for."""
-        actors = {record.watcher: origin_in(record.hint) for record in self._lifecycle.watch_backups.backed_up(KEPT)}
-        actors.update((actor, duty.origin) for actor, duty in self._duties.items() if duty.origin is not None)
-        return actors
+    # ---- fulfilling it ---------------------------------------------------------------------------
 
-    def fenced(self) -> None:
-        """Drop all duties, because this node's incarnation has ended. `revival` has noted them."""
-        self._duties.clear()
-        self._ends.clear()
-
-    async def _back_up(self, actor: Target) -> None:
-        duty = self._duties.get(actor)
-        if duty is not None and not self._host.kinds.named(actor[0]).is_durable:
-            await self._lifecycle.watch_backups.store(actor, KEPT, duty.hint, None, duty.since)
-
-    def _drop(self, actor: Target) -> None:
-        if self._duties.pop(actor, None) is not None:
-            self._lifecycle.watch_backups.withdraw(actor, KEPT)
-
-    def _follow(self, actor: Target, duty: _Duty, *, backs_up_if_here: bool = False) -> None:
-        """Activate an actor or hand it over. A node that leaves waits for that."""
-        host, kind, key = self._host, self._host.kinds.named(actor[0]), actor[1]
-        self._duties[actor] = duty = _Duty(duty.view, duty.origin)
-
-        async def attempt() -> TryAgain | None:
-            owner, cell = host.kinds.owner_or_none(kind, key), kind.cells.get(key)
-            if cell is None and owner == host.node_id and not host.is_leaving:
-                cell = host.activate(kind, key)
-            if cell is not None:  # its removal comes here again
-                if cell.actor is None and cell.task is None and not cell.life.is_ending:
-                    cell.start()
-                elif kind.is_durable and cell.actor is not None and self._duties.get(actor) is duty:
-                    del self._duties[actor]
-                if backs_up_if_here:
-                    await self._back_up(actor)
-                return None
-            if owner is None or owner == host.node_id:
-                me = host.kinds.members.get(host.node_id)
-                return None if me is not None and me.leaving else TryAgain()  # the backups wait for a host
-            if not await self._system.call(owner, rpc.REWATCH(actor, KEPT, duty.hint, None, duty.since, None)):
-                return TryAgain()
-            if self._duties.get(actor) is duty and key not in kind.cells:
-                self._drop(actor)
-            return None
+    def _follow(self, request: AlwaysOnHandover, *, backs_up_if_here: bool = False) -> None:
+        """Take on a duty, and activate its actor or hand it over in the background. A leaving node waits for that."""
+        duty = replace(request)  # a new object, which ends any earlier attempt for this actor
+        self._duties[duty.actor] = duty
 
         async def follow() -> None:
-            await self._system.repeat(attempt, RETRY_DELAY, while_=lambda: self._duties.get(actor) is duty)
+            attempt = partial(self._activate_or_hand_over, duty, backs_up_if_here)
+            await self._system.repeat(attempt, RETRY_DELAY, while_=partial(self._is_current, duty))
 
-        self._lifecycle.watchers.start_handing(follow())
+        self._lifecycle.watchers.moves.run_handover(follow())
+
+    async def _activate_or_hand_over(self, duty: AlwaysOnHandover, backs_up_if_here: bool) -> TryAgain | None:
+        """Try once to have an actor run: here if this node owns it or still has its cell, otherwise on its owner."""
+        host = self._host
+        type_name, key = duty.actor
+        kind = host.kinds.named(type_name)
+        owner = host.kinds.owner_or_none(kind, key)
+        cell = kind.cells.get(key)
+        if cell is None and owner == host.node_id and not host.is_leaving:
+            cell = host.activate(kind, key)
+
+        if cell is not None:  # if it is removed again, `cell_removed` follows the actor anew
+            if cell.actor is None and cell.task is None and not cell.life.is_ending:
+                cell.start()
+            elif kind.is_durable and cell.actor is not None and self._is_current(duty):
+                del self._duties[duty.actor]  # it runs, and so its row has taken over
+            if backs_up_if_here:
+                await self._back_up(duty.actor)
+            return None
+
+        if owner is None or owner == host.node_id:
+            # No node can run it now. If this one is leaving, the backups wait for a host in its place.
+            me = host.kinds.members.get(host.node_id)
+            return None if me is not None and me.leaving else TryAgain()
+        if not await self._system.call(owner, handover_request(duty)):
+            return TryAgain()
+        if self._is_current(duty) and key not in kind.cells:
+            self._drop_duty(duty.actor)
+        return None
+
+    def _is_current(self, duty: AlwaysOnHandover) -> bool:
+        return self._duties.get(duty.actor) is duty
+
+    async def _back_up(self, actor: ActorId) -> None:
+        """Wait until the backups have this node's duty for an actor. A durable actor's row is its backup."""
+        duty = self._duties.get(actor)
+        if duty is not None and not self._is_durable(actor):
+            await self._lifecycle.watch_backups.store(duty)
+
+    def _drop_duty(self, actor: ActorId) -> None:
+        if self._duties.pop(actor, None) is not None:
+            self._lifecycle.watch_backups.withdraw(always_on_id(actor))
+
+    # ---- fences ----------------------------------------------------------------------------------
+
+    def known_origins(self) -> dict[ActorId, StartOrigin | None]:
+        """Return the always-on actors that are not durable, and that this node keeps running or is a backup for."""
+        origins = {stored.actor: stored.origin for stored in self._lifecycle.watch_backups.stored_always_on()}
+        origins.update((actor, duty.origin) for actor, duty in self._duties.items() if duty.origin is not None)
+        return origins
+
+    def fenced(self) -> None:
+        """Drop all duties, because this node's incarnation has ended. They were saved for its rejoining."""
+        self._duties.clear()
+        self._ended_in_view.clear()

@@ -1,15 +1,13 @@
-"""Backs up the watches of keyed actors, so they survive the loss of the watcher's node.
+"""Backs up the watches of keyed actors, and their requests to be always on, so they survive the loss of their node.
 
-A spawned watcher's watches are stored in its row. A keyed actor has no row, so its node sends a `WatchRecord` for each
-watch to two *backups*: the first other holders of its partition in the registry. When that node is gone, a backup hands
+A spawned watcher's watches are stored in its row. A keyed actor has no row, so its node sends a record for each watch
+to two *backups*: the first other holders of its partition in the registry. When that node is gone, a backup hands
 the watch to the watcher's new owner, which backs it up again before acknowledging. A watch is therefore lost only if
 three nodes fail at once, whether or not the watched actor's node is among them.
 
 The first backup acts at once. The second acts a little later, unless it learns that the handover is done. Handing over
-a watch that the owner already has, or that has already fired, has no effect; see `WatcherSide`. A keyed target may have
-stopped while its notice could only go to the lost node, so the backup then asks the target's node (`RecentStops`).
-
-`AlwaysOnActors` stores its records here too.
+a watch that the owner already has, or that has already fired, has no effect. A keyed target may have stopped while its
+notice could only go to the lost node, so the backup then asks the target's node (`recent_stops`).
 
 A limited node has no backups, because no member would accept its records. It may not watch either, so a backup takes
 over the watch itself if the new owner is limited.
@@ -18,7 +16,8 @@ over the watch itself if the new owner is limited.
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass, replace
+from collections.abc import Iterable
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -27,16 +26,22 @@ from ....discovery.partitions.ring import key_hash, partition_of
 from ...flow.slices import CHECK, TASK, Job, consume
 from ...routing.node_calls import NodeCalls, TryAgain
 from ...transport import rpc
-from ..rejoining.stop_log import Target
+from .handover_format import (
+    AlwaysOnHandover,
+    BackupRecord,
+    Handover,
+    HandoverId,
+    handover_request,
+    record_from_wire,
+)
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from ...activation.host_services import HostServices
+    from ..actor_ids import ActorId
     from ..lifecycle import ActorLifecycle
 
 BACKUPS = 2
-"""The number of members that store a record, besides the watcher's node."""
+"""The number of members that store a record, besides the actor's node."""
 
 RETRY_DELAY = 0.5
 """Seconds until an unanswered request is retried; also the delay between the first and the second backup."""
@@ -44,53 +49,9 @@ RETRY_DELAY = 0.5
 BATCH = 50
 """The most records in one message."""
 
-WatchId = tuple[Target, Target]
-"""The watcher and the watched actor."""
-
-
-@dataclass(frozen=True, slots=True)
-class WatchRecord:
-    """The data needed to resume a watch on another node.
-
-    Attributes:
-        watcher: The keyed actor that watches.
-        target: The watched actor.
-        hint: The node in the target's ref, if the target is spawned.
-        host: The node incarnation that runs the target; None if not located yet.
-        since: The number of the view in which the watch began.
-        run: The node incarnation that created the record.
-        backups: The node incarnations that store the record, in handover order.
-    """
-
-    watcher: Target
-    target: Target
-    hint: str | None
-    host: Identity | None
-    since: int
-    run: Identity
-    backups: tuple[Identity, ...] = ()
-
-    @property
-    def id(self) -> WatchId:
-        """The watcher and the target, which identify the watch."""
-        return self.watcher, self.target
-
-    def to_wire(self) -> list[Any]:
-        """Encode the record as plain values."""
-        host = None if self.host is None else [*self.host]
-        return [*self.id, self.hint, host, self.since, [*self.run], [[*run] for run in self.backups]]
-
-
-def record_from_wire(parts: list[Any]) -> WatchRecord:
-    """Decode a record from plain values."""
-    watcher, target, hint, host, since, run, backups = parts
-    known = None if host is None else (host[0], host[1])
-    runs = tuple((node, incarnation) for node, incarnation in backups)
-    return WatchRecord((watcher[0], watcher[1]), (target[0], target[1]), hint, known, since, (run[0], run[1]), runs)
-
 
 class WatchBackups:
-    """The watch records that one node has created, and those that it stores as a backup."""
+    """The records that one node has sent to its backups, and those that it stores as a backup of other nodes."""
 
     def __init__(self, host: HostServices, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
         """Install the request handlers."""
@@ -98,155 +59,192 @@ class WatchBackups:
         self._lifecycle = lifecycle
         self._registry = lifecycle.registry
         self._system = system
-        self._made: dict[WatchId, WatchRecord] = {}
-        self._kept: dict[WatchId, WatchRecord] = {}
-        self._handing: set[WatchId] = set()
+        self._own: dict[HandoverId, BackupRecord] = {}
+        """The records that this node has made."""
+        self._stored: dict[HandoverId, BackupRecord] = {}
+        """The records of which this node is a backup."""
+        self._handing_over: set[HandoverId] = set()
         system.serve(rpc.WITNESS, self._on_store)
         system.serve(rpc.UNWITNESS, self._on_delete)
 
-    # ---- the node of the watcher -----------------------------------------------------------------
+    # ---- on the actor's node ---------------------------------------------------------------------
 
-    async def store(self, watcher: Target, target: Target, hint: str | None, host: Identity | None, since: int) -> None:
-        """Create or replace the record of a watch, and wait until the backups have it."""
+    async def store(self, handover: Handover) -> None:
+        """Create or replace the record of a watch or request, and wait until the backups have it."""
         me = self._registry.me
         if me is None:
             return  # between two incarnations of this node
-        made = self._with_backups(WatchRecord(watcher, target, hint, host, since, me))
-        if self._made.get(made.id) != made:
-            self._replace(made)
-            await asyncio.gather(*(self._send(backup, [made]) for backup in made.backups))
+        record = self._with_current_backups(BackupRecord(handover, me))
+        if self._own.get(record.id) != record:
+            self._replace_own(record)
+            await asyncio.gather(*(self._send(backup, [record]) for backup in record.backups))
 
-    def _with_backups(self, record: WatchRecord) -> WatchRecord:
-        if self._system.peers.is_limited(self._host.node_id):
-            return record
-        partition = partition_of(key_hash(*record.watcher))
-        holders = map(self._registry.identity_of, self._registry.holders(partition))
-        others = [holder for holder in holders if holder is not None and holder != record.run]
-        return replace(record, backups=tuple(others[:BACKUPS]))
-
-    def _replace(self, record: WatchRecord) -> None:
-        old = self._made.get(record.id)
-        self._made[record.id] = record
-        self._delete_from(record, () if old is None else set(old.backups) - set(record.backups))
-
-    def withdraw(self, watcher: Target, target: Target) -> None:
-        """Delete the record of a watch that has ended or moved to another node."""
-        record = self._made.pop((watcher, target), None)
+    def withdraw(self, handover_id: HandoverId) -> None:
+        """Delete the record of a watch or request that has ended, or has moved to another node."""
+        record = self._own.pop(handover_id, None)
         if record is not None:
             self._delete_from(record, record.backups)
 
-    def _delete_from(self, record: WatchRecord, backups: Iterable[Identity]) -> None:
-        def is_due(node: str) -> bool:  # false if the watch has begun again, with that node as a backup
-            made = self._made.get(record.id)
-            return made is None or made.run != record.run or node not in dict(made.backups)
+    def _with_current_backups(self, record: BackupRecord) -> BackupRecord:
+        """Return a record with the backups that the current view gives its actor; none if this node is limited."""
+        if self._system.peers.is_limited(self._host.node_id):
+            return record
+        partition = partition_of(key_hash(*record.handover.actor))
+        holders = map(self._registry.identity_of, self._registry.holders(partition))
+        others = [holder for holder in holders if holder is not None and holder != record.made_by]
+        return replace(record, backups=tuple(others[:BACKUPS]))
+
+    def _replace_own(self, record: BackupRecord) -> None:
+        """Make a record the current one for its id, and delete its predecessor from former backups."""
+        old = self._own.get(record.id)
+        self._own[record.id] = record
+        if old is not None:
+            self._delete_from(record, set(old.backups) - set(record.backups))
+
+    def _delete_from(self, record: BackupRecord, backups: Iterable[Identity]) -> None:
+        """Tell these backups, in the background, to delete a record."""
+
+        def is_still_due(node: str) -> bool:
+            # False if the watch has begun again with that node as a backup. A repetition would delete the new record.
+            current = self._own.get(record.id)
+            return current is None or current.made_by != record.made_by or node not in dict(current.backups)
 
         for node, _ in sorted(backups):
-            self._system.post(node, rpc.UNWITNESS(*record.id, [*record.run]), repeat_while=partial(is_due, node))
+            request = rpc.UNWITNESS(*record.id, list(record.made_by))
+            self._system.post(node, request, repeat_while=partial(is_still_due, node))
 
-    async def _send(self, backup: Identity, records: list[WatchRecord]) -> None:
+    async def _send(self, backup: Identity, records: list[BackupRecord]) -> None:
         """Send records to a backup, while it is a member and they are current. `view_changed` replaces a lost one."""
+        node, _ = backup
 
-        def are_current() -> bool:
-            return all(self._made.get(one.id) == one for one in batch)
+        def is_current(record: BackupRecord) -> bool:
+            return self._own.get(record.id) == record
 
-        # Not `repeat`: `call_while` repeats the call. This loop only drops the records that have been replaced.
-        while batch := [one for one in records if self._made.get(one.id) == one]:
-            await self._system.call_while(are_current, backup[0], rpc.WITNESS([one.to_wire() for one in batch]))
-            if are_current():
+        def are_all_current() -> bool:
+            return all(map(is_current, batch))
+
+        # `call_while` repeats an unanswered call. This loop only drops the records that have been replaced meanwhile.
+        while batch := list(filter(is_current, records)):
+            await self._system.call_while(are_all_current, node, rpc.WITNESS([record.to_wire() for record in batch]))
+            if are_all_current():
                 return
 
-    # ---- a backup node ---------------------------------------------------------------------------
+    # ---- on a backup -----------------------------------------------------------------------------
 
     async def _on_store(self, records: list[list[Any]]) -> None:
         for parts in records:
             record = record_from_wire(parts)
-            self._kept[record.id] = record
+            self._stored[record.id] = record
 
-    async def _on_delete(self, watcher: Target, target: Target, run: list[Any]) -> None:
-        watch_id = (watcher[0], watcher[1]), (target[0], target[1])
-        record = self._kept.get(watch_id)
-        if record is not None and record.run == (run[0], run[1]):
-            del self._kept[watch_id]
+    async def _on_delete(self, actor: ActorId, target: ActorId, made_by: list[Any]) -> None:
+        """Delete a record, unless another node than `made_by` has replaced it with its own."""
+        handover_id = (actor[0], actor[1]), (target[0], target[1])
+        record = self._stored.get(handover_id)
+        if record is not None and record.made_by == (made_by[0], made_by[1]):
+            del self._stored[handover_id]
 
-    async def _hand_to_owner(self, record: WatchRecord, runs: set[Identity]) -> None:
-        """Hand a watch to the watcher's owner, and fire it there if its target has ended meanwhile."""
+    def stored_always_on(self) -> list[AlwaysOnHandover]:
+        """Return the requests to be always on that this node stores for other nodes."""
+        handovers = (record.handover for record in self._stored.values())
+        return [handover for handover in handovers if isinstance(handover, AlwaysOnHandover)]
+
+    async def _hand_to_owner(self, record: BackupRecord, members: set[Identity]) -> None:
+        """Hand the record of a lost node to its actor's owner, and fire a watch whose target has ended meanwhile."""
         me = self._registry.me
-        first = [backup for backup in record.backups if backup in runs]
+        living_backups = [backup for backup in record.backups if backup in members]
+        backups_ahead = living_backups.index(me) if me in living_backups else 0
         try:
-            await asyncio.sleep(first.index(me) * RETRY_DELAY if me in first else 0.0)
-            if self._kept.get(record.id) != record:
-                return
-            await self._rewatch(record, None)
-            if (reason := await self._missed_stop(record)) is not None:
-                await self._rewatch(record, reason)
-            if self._kept.get(record.id) == record:
-                del self._kept[record.id]
+            await asyncio.sleep(backups_ahead * RETRY_DELAY)
+            if self._stored.get(record.id) != record:
+                return  # an earlier backup has handed it over
+            await self._send_handover(record, None)
+            end_reason = await self._missed_stop(record)
+            if end_reason is not None:
+                await self._send_handover(record, end_reason)
+            if self._stored.get(record.id) == record:
+                del self._stored[record.id]
                 self._delete_from(record, [backup for backup in record.backups if backup != me])
         finally:
-            self._handing.discard(record.id)
+            self._handing_over.discard(record.id)
 
-    async def _rewatch(self, record: WatchRecord, reason: str | None) -> None:
-        """Repeat a handover until it is accepted. Without a `reason`, the new owner's own record also ends that."""
+    async def _send_handover(self, record: BackupRecord, end_reason: str | None) -> None:
+        """Repeat a handover until the actor's owner accepts it. This node takes it if the owner is limited.
+
+        It also ends once the owner has replaced the record with its own, unless it brings the news of a target's end.
+        """
         kinds = self._host.kinds
-        host = None if record.host is None else [*record.host]
-        request = rpc.REWATCH(*record.id, record.hint, host, record.since, reason)
+        type_name, key = record.handover.actor
+        request = handover_request(record.handover, end_reason)
 
         async def attempt() -> TryAgain | None:
-            owner = kinds.owner_or_none(kinds.named(record.watcher[0]), record.watcher[1])
-            if owner is not None and not await self._registry.hosts.is_unrestricted(owner):
+            owner = kinds.owner_or_none(kinds.named(type_name), key)
+            if owner is None:
+                return TryAgain()
+            if not await self._registry.hosts.is_unrestricted(owner):
                 owner = self._host.node_id
-            return None if owner is not None and await self._system.call(owner, request) else TryAgain()
+            return None if await self._system.call(owner, request) else TryAgain()
 
-        await self._system.repeat(
-            attempt, RETRY_DELAY, while_=lambda: reason is not None or self._kept.get(record.id) == record
-        )
+        def is_due() -> bool:
+            return end_reason is not None or self._stored.get(record.id) == record
 
-    async def _missed_stop(self, record: WatchRecord) -> str | None:
+        await self._system.repeat(attempt, RETRY_DELAY, while_=is_due)
+
+    async def _missed_stop(self, record: BackupRecord) -> str | None:
         """Return the reason of a keyed target's stop that the lost node has missed; None if there was none."""
-        if record.hint is not None or record.host is None:
+        watch = record.handover
+        if isinstance(watch, AlwaysOnHandover) or watch.target_host is None:
             return None
-        stops = await self._lifecycle.stops.missed(record.run, record.since, [record.target], record.host[:1])
-        return stops.get(record.target)
+        if watch.target_node_hint is not None:
+            return None  # the registry knows whether a spawned target has ended
+        target_node, _ = watch.target_host
+        recent_stops = self._lifecycle.recent_stops
+        stops = await recent_stops.ask_for_missed(record.made_by, watch.began_in_view, [watch.target], [target_node])
+        return stops.get(watch.target)
 
     # ---- views -----------------------------------------------------------------------------------
 
-    def backed_up(self, target: Target) -> list[WatchRecord]:
-        """Return the records with this target that this node stores for other nodes."""
-        return [record for record in self._kept.values() if record.target == target]
-
     def fenced(self) -> None:
         """Drop all records because this node's incarnation has ended. Other members hand over or replace them."""
-        self._made.clear()
-        self._kept.clear()
+        self._own.clear()
+        self._stored.clear()
         self._lifecycle.always_on.fenced()
 
     def view_changed(self, view: View) -> None:
-        """Update the backups of this node's records, and hand over the watches of lost nodes."""
+        """Update the backups of this node's records, and hand over the records of lost nodes."""
         self._host.run_in_slices(self._update_backups())
         self._host.run_in_slices(self._hand_over_lost(view))
 
     def _update_backups(self) -> Job:
-        updates: dict[Identity, list[WatchRecord]] = {}
-        for watch_id in consume(list(self._made)):
-            record = self._made.get(watch_id)
-            if record is not None and (now := self._with_backups(record)).backups != record.backups:
-                self._replace(now)
-                for backup in now.backups:
-                    updates.setdefault(backup, []).append(now)
-                    if len(updates[backup]) == BATCH:  # the old backups are deleted already, so do not wait for all
-                        self._host.background(self._send(backup, updates.pop(backup)))
+        """Send each of this node's records to its backups, in batches, if the view has changed who those are."""
+        unsent: dict[Identity, list[BackupRecord]] = {}
+        for handover_id in consume(list(self._own)):
+            old = self._own.get(handover_id)
+            if old is not None:
+                record = self._with_current_backups(old)
+                if record.backups != old.backups:
+                    self._replace_own(record)
+                    self._add_to_batches(record, unsent)
             yield TASK
-        for backup, records in updates.items():
+        for backup, records in unsent.items():
             self._host.background(self._send(backup, records))
 
+    def _add_to_batches(self, record: BackupRecord, unsent: dict[Identity, list[BackupRecord]]) -> None:
+        """Add a record to the batch for each of its backups. Send a full one at once: the old copies are deleted."""
+        for backup in record.backups:
+            batch = unsent.setdefault(backup, [])
+            batch.append(record)
+            if len(batch) == BATCH:
+                self._host.background(self._send(backup, unsent.pop(backup)))
+
     def _hand_over_lost(self, view: View) -> Job:
-        runs = {member.identity for member in view.members}
-        for watch_id in consume(list(self._kept)):
+        """Start a handover for each stored record whose node is not in `view`."""
+        members = {member.identity for member in view.members}
+        for handover_id in consume(list(self._stored)):
             if self._host.kinds.view is not view:
                 return  # the next view has its own job
-            record = self._kept.get(watch_id)
-            if record is not None and record.run not in runs and watch_id not in self._handing:
-                self._handing.add(watch_id)
-                self._host.background(self._hand_to_owner(record, runs))
+            record = self._stored.get(handover_id)
+            if record is not None and record.made_by not in members and handover_id not in self._handing_over:
+                self._handing_over.add(handover_id)
+                self._host.background(self._hand_to_owner(record, members))
                 yield 3 * TASK
             yield CHECK

@@ -1,7 +1,12 @@
-"""Carries the updates of `Pins` between nodes, and makes routes and watches follow the keys that they move."""
+"""Tells the other members which keyed actors are pinned to this node, and makes routes and watches follow them.
+
+An actor that is in the middle of long work *lingers* on its node although the view has given its key to another. The
+key is then *pinned* to that node. `discovery.partitions.pins` has the rules, and this module carries their updates.
+"""
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ....actors.keys import plain_key
@@ -20,58 +25,70 @@ RETRY_DELAY = 0.02
 """Seconds until an update is sent again to a member whose view is behind."""
 
 REVIEW_DELAY = 0.1
-"""Seconds for which moves are collected, because a review looks at all watches of the node."""
+"""Seconds for which moves are collected, because a review checks all watches of the node."""
 
 
 class PinExchange:
     """Sends one node's pins to the other members, and receives theirs."""
 
     def __init__(self, host: Host, routes: RouteTable, system: NodeCalls, watchers: WatcherSide) -> None:
-        """Install the request handler."""
-        self._host, self._routes, self._system, self._watchers = host, routes, system, watchers
+        """Install the request handler, and have the host report each change of the pins."""
+        self._host = host
+        self._routes = routes
+        self._system = system
+        self._watchers = watchers
         self._pins = host.kinds.pins
-        self._sending: set[Identity] = set()
-        self._is_review_due = False
-        host.lingering.on_changed = self._changed
+        self._sending_to: set[Identity] = set()
+        self._is_review_scheduled = False
+        host.lingering.on_changed = self._pins_changed
         host.lingering.is_limited = lambda: system.peers.is_limited(host.node_id)
         system.serve(rpc.PINS, self._on_update)
 
-    def _changed(self, has_moved: bool) -> None:
+    def _pins_changed(self, has_moved: bool) -> None:
+        """Update the members that lack a change. If a key `has_moved` to another node, routes and watches follow it."""
         for member in self._pins.behind():
-            if member not in self._sending:
-                self._sending.add(member)
-                self._host.background(self._send(member))
+            if member not in self._sending_to:
+                self._sending_to.add(member)
+                self._host.background(self._send_updates(member))
         if has_moved and self._pins.me is not None:
             self._routes.view_changed(self._routes.view_number)
-            if not self._is_review_due:
-                self._is_review_due = True
-                self._host.loop.call_later(REVIEW_DELAY, self._review)
+            if not self._is_review_scheduled:
+                self._is_review_scheduled = True
+                self._host.loop.call_later(REVIEW_DELAY, self._review_watches)
 
-    def _review(self) -> None:
-        self._is_review_due = False
-        if self._host.ended is None and self._pins.me is not None and (view := self._host.kinds.view) is not None:
+    def _review_watches(self) -> None:
+        """Have all watches check where their actors are, as they do in a new view."""
+        self._is_review_scheduled = False
+        view = self._host.kinds.view
+        if self._host.ended is None and self._pins.me is not None and view is not None:
             self._watchers.view_changed(view)
 
-    async def _send(self, member: Identity) -> None:
-        async def send_next() -> TryAgain | None:
-            if (update := self._pins.update_for(member)) is None or (me := self._pins.me) is None:
-                return None
-            changes = [[name, plain_key(key), is_pinned] for (name, key), is_pinned in update.changes]
-            request = rpc.PINS(me, member, update.number, changes)
-            if not await self._system.call_while(lambda: True, member[0], request):
-                return TryAgain()
-            self._host.lingering.follow(self._pins.acknowledged(member, update))
-            return AT_ONCE
-
+    async def _send_updates(self, member: Identity) -> None:
+        """Send a member one update after the other, until it has all of this node's pins."""
         try:
-            await self._system.repeat(send_next, RETRY_DELAY)
+            await self._system.repeat(partial(self._send_next_update, member), RETRY_DELAY)
         finally:
-            self._sending.discard(member)
+            self._sending_to.discard(member)
+
+    async def _send_next_update(self, member: Identity) -> TryAgain | None:
+        """Send a member the changes that it lacks. Return None if there are none, or else ask for another round."""
+        update = self._pins.update_for(member)
+        me = self._pins.me
+        if update is None or me is None:
+            return None
+        node, _ = member
+        changes = [[type_name, plain_key(key), is_pinned] for (type_name, key), is_pinned in update.changes]
+        is_accepted = await self._system.call_while(lambda: True, node, rpc.PINS(me, member, update.number, changes))
+        if not is_accepted:
+            return TryAgain()
+        self._host.lingering.follow(self._pins.acknowledged(member, update))
+        return AT_ONCE
 
     async def _on_update(self, sender: Identity, to: Identity, number: int, changes: list[list[Any]]) -> bool:
-        update = Update(number, [((name, key), is_pinned) for name, key, is_pinned in changes])
-        changed = self._pins.receive((sender[0], sender[1]), (to[0], to[1]), update)
-        if changed:
-            self._watchers.unpinned.update(key for key, is_pinned in update.changes if not is_pinned)
-            self._host.lingering.follow(changed)
-        return changed is not None
+        """Apply another member's changes. Return False if this node cannot yet, so that they are sent again."""
+        update = Update(number, [((type_name, key), is_pinned) for type_name, key, is_pinned in changes])
+        moved_keys = self._pins.receive((sender[0], sender[1]), (to[0], to[1]), update)
+        if moved_keys:
+            self._watchers.unpinned.update(actor for actor, is_pinned in update.changes if not is_pinned)
+            self._host.lingering.follow(moved_keys)
+        return moved_keys is not None

@@ -10,24 +10,31 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import Counter, OrderedDict
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringcast.delays import delays
 from ringcast.errors import CallError, CallTimeout, Unreachable
 
 from ...routing.node_calls import AT_ONCE, FIRST_RETRY, LAST_RETRY, TryAgain
 from ...transport import rpc
-from ..rejoining.stop_log import STOPS_MAX, Target
+from ..rejoining.stop_log import STOPS_MAX
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
     from ....discovery.member import Identity
     from ...activation.host_services import HostServices
     from ...routing.node_calls import NodeCalls
+    from ..actor_ids import ActorId
 
 BATCH = 200
 """The most actors in one question."""
+
+
+class _RecentStop(NamedTuple):
+    """Why an actor was last stopped, and the number of the view in which that happened."""
+
+    reason: str
+    view: int
 
 
 class RecentStops:
@@ -37,76 +44,98 @@ class RecentStops:
         """Install the request handler."""
         self._host = host
         self._system = system
-        self._stops: OrderedDict[Target, tuple[str, int]] = OrderedDict()
-        """The reason of each actor's last stop, and the number of the view in which it happened."""
-        self._last = "", 0
-        """The latest of these pairs. Stops share it, to take little memory."""
-        self._unheard: dict[Target, Counter[Identity]] = {}
-        """For the few actors that have any: the notices that each node incarnation has not acknowledged."""
+        self._stops: OrderedDict[ActorId, _RecentStop] = OrderedDict()
+        """The oldest is first."""
+        self._latest = _RecentStop("", 0)
+        """Consecutive stops with the same reason and view share this object, to take little memory."""
+        self._unacknowledged: dict[ActorId, Counter[Identity]] = {}
+        """For the few actors that have any: the number of notices that each node incarnation has not acknowledged."""
         system.serve(rpc.MISSED_STOPS, self._on_missed_stops)
 
-    def add(self, target: Target, reason: str) -> None:
-        """Remember that a keyed actor has ended on this node."""
-        if (stop := (reason, self._host.view_number)) != self._last:
-            self._last = stop
-        self._stops[target] = self._last
-        self._stops.move_to_end(target)
+    # ---- on the stopped actor's node -------------------------------------------------------------
+
+    def add(self, actor: ActorId, reason: str) -> None:
+        """Remember that a keyed actor has ended on this node, and forget the oldest stop if there are too many."""
+        view = self._host.view_number
+        if self._latest != (reason, view):
+            self._latest = _RecentStop(reason, view)
+        self._stops[actor] = self._latest
+        self._stops.move_to_end(actor)
         if len(self._stops) > STOPS_MAX:
-            self._unheard.pop(self._stops.popitem(last=False)[0], None)
+            oldest, _ = self._stops.popitem(last=False)
+            self._unacknowledged.pop(oldest, None)
 
-    def follow_notice(self, target: Target, node: str, notice: asyncio.Task[None] | None) -> None:
-        """Count the notice of a remembered stop as unheard, unless it ends while `node` is still the same member."""
+    def track_notice(self, actor: ActorId, node: str, notice: asyncio.Task[None] | None) -> None:
+        """Count the notice of a remembered stop as unacknowledged, until `node` has answered it.
+
+        The task `notice` also ends if that node leaves the view. The notice then stays unacknowledged.
+        """
         member = self._host.kinds.members.get(node)
-        if target not in self._stops or member is None or notice is None:
+        if actor not in self._stops or member is None or notice is None:
             return
-        run, unheard = member.identity, self._unheard.setdefault(target, Counter())
-        unheard[run] += 1
+        incarnation = member.identity
+        counts = self._unacknowledged.setdefault(actor, Counter())
+        counts[incarnation] += 1
 
-        def ended(_: object) -> None:
-            if (now := self._host.kinds.members.get(node)) is not None and now.identity == run:
-                unheard[run] -= 1
-                if not unheard.total() and self._unheard.get(target) is unheard:
-                    del self._unheard[target]
+        def on_done(_: object) -> None:
+            current = self._host.kinds.members.get(node)
+            if current is None or current.identity != incarnation:
+                return
+            counts[incarnation] -= 1
+            if not counts.total() and self._unacknowledged.get(actor) is counts:
+                del self._unacknowledged[actor]
 
-        notice.add_done_callback(ended)
+        notice.add_done_callback(on_done)
 
-    async def _on_missed_stops(self, run: list[Any] | None, since: int, targets: list[Target]) -> list[str | None]:
-        def missed(target: Target) -> str | None:
-            reason, view = self._stops.get(target, (None, 0))
-            is_unheard = run is not None and target in self._unheard and self._unheard[target][run[0], run[1]] > 0
-            return reason if view > since or is_unheard else None
+    async def _on_missed_stops(
+        self, lost_node: list[Any] | None, after_view: int, actors: list[ActorId]
+    ) -> list[str | None]:
+        """Answer `ask_for_missed`: for each actor, the reason of a stop that its watch has missed, or None."""
+        incarnation = None if lost_node is None else (lost_node[0], lost_node[1])
+        return [self._missed_reason((type_name, key), incarnation, after_view) for type_name, key in actors]
 
-        return [missed((name, key)) for name, key in targets]
+    def _missed_reason(self, actor: ActorId, lost_node: Identity | None, after_view: int) -> str | None:
+        """Return the reason of an actor's last stop, if that came after a view or its notice to a node was lost."""
+        stop = self._stops.get(actor)
+        if stop is None:
+            return None
+        counts = self._unacknowledged.get(actor)
+        is_notice_lost = lost_node is not None and counts is not None and counts[lost_node] > 0
+        return stop.reason if stop.view > after_view or is_notice_lost else None
 
-    async def missed(
-        self, run: Identity | None, since: int, targets: Sequence[Target], nodes: Iterable[str]
-    ) -> dict[Target, str]:
+    # ---- on the watcher's node, or a backup ------------------------------------------------------
+
+    async def ask_for_missed(
+        self, lost_node: Identity | None, after_view: int, targets: Sequence[ActorId], nodes: Iterable[str]
+    ) -> dict[ActorId, str]:
         """Ask `nodes` for the stops of `targets` that their watches have missed, and return the reasons.
 
         Args:
-            run: The lost node incarnation that held the watches, if any.
-            since: The number of a view in which the watches existed.
+            lost_node: The node incarnation that held the watches, if that was lost.
+            after_view: The number of a view in which the watches existed. Stops in later views were missed.
             targets: The watched keyed actors.
             nodes: The members on which those may have run since.
         """
-        reasons: dict[Target, str] = {}
+        reasons: dict[ActorId, str] = {}
+        encoded_node = None if lost_node is None else list(lost_node)
 
         async def ask(node: str) -> None:
-            left = list(targets)
+            remaining = list(targets)
 
-            async def ask_next() -> TryAgain:
-                batch = left[-BATCH:]
-                answers = await self._system.call(node, rpc.MISSED_STOPS(run and [*run], since, batch))
-                reasons.update((target, why) for target, why in zip(batch, answers, strict=True) if why)
-                del left[-BATCH:]
+            async def ask_next_batch() -> TryAgain:
+                batch = remaining[-BATCH:]
+                answers = await self._system.call(node, rpc.MISSED_STOPS(encoded_node, after_view, batch))
+                reasons.update((target, reason) for target, reason in zip(batch, answers, strict=True) if reason)
+                del remaining[-BATCH:]
                 return AT_ONCE
 
+            def has_more_to_ask() -> bool:
+                return bool(remaining) and node in self._host.kinds.members
+
             with contextlib.suppress(CallError):  # a node of an earlier release remembers no stops, and refuses
+                pauses = delays(FIRST_RETRY, LAST_RETRY)
                 await self._system.repeat(
-                    ask_next,
-                    delays(FIRST_RETRY, LAST_RETRY),
-                    while_=lambda: bool(left) and node in self._host.kinds.members,
-                    despite=(Unreachable, CallTimeout),
+                    ask_next_batch, pauses, while_=has_more_to_ask, despite=(Unreachable, CallTimeout)
                 )
 
         await asyncio.gather(*map(ask, nodes))

@@ -11,7 +11,7 @@ from ringcast import Actor, ChildSpec, Node, Supervisor, props
 from ringcast.discovery.profile import LOCAL
 from ringcast.runtime.simulation import Simulation
 from ringcast.runtime.simulation.simulation import LEAVE_GRACE
-from ringcast.runtime.supervision.spawning.spawner import REPORT_TIMEOUT
+from ringcast.runtime.supervision.spawning.departures import REPORT_TIMEOUT
 from ringcast.testing import Quality
 
 

@@ -134,7 +134,7 @@ async def test_a_message_is_forwarded_if_its_view_does_not_come(lag: Lag, monkey
 async def test_a_spawned_actor_first_gets_the_messages_that_waited_for_it(
     here: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    parts, start = here.node._parts, type(here.node._parts.lifecycle.spawner)._start
+    parts, start = here.node._parts, type(here.node._parts.lifecycle.hosting)._create_cell
 
     def start_between_messages(spawner: Any, kind: HostedClass, key: Any, spawn_state: Any) -> Any:
         def arrives(number: int) -> None:
@@ -146,7 +146,7 @@ async def test_a_spawned_actor_first_gets_the_messages_that_waited_for_it(
         arrives(1)
         return cell
 
-    monkeypatch.setattr(type(parts.lifecycle.spawner), "_start", start_between_messages)
+    monkeypatch.setattr(type(parts.lifecycle.hosting), "_create_cell", start_between_messages)
     await here.node.spawn(props(Notes))
     await eventually(lambda: len(gates.seen) == 2)
     assert gates.seen == [0, 1]

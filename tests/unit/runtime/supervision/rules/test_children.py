@@ -158,11 +158,11 @@ def test_a_starting_child_joins_a_group_restart() -> None:
 
 def test_the_window_slides() -> None:
     window = RestartIntensity(2, 10.0)
-    assert [window.note(at) for at in (0.0, 1.0)] == [False, False]
-    assert window.note(10.0)  # the one at 0 s still counts at its last instant
+    assert [window.record(at) for at in (0.0, 1.0)] == [False, False]
+    assert window.record(10.0)  # the one at 0 s still counts at its last instant
     assert window.count == 3
-    assert window.note(11.0)
-    assert not window.note(21.0)
+    assert window.record(11.0)
+    assert not window.record(21.0)
     assert window.count == 2
 
 
@@ -362,7 +362,7 @@ def found(strategy: Strategy, *children: str) -> SupervisedChildren:
     for child in children:
         one.add(child, PERMANENT, is_up=True)
     one.reopen()
-    assert one.is_listening
+    assert one.awaits_declaration
     return one
 
 
@@ -376,7 +376,7 @@ def test_children_that_a_lost_supervisor_has_halted_are_started_in_their_turn() 
     assert one.halted("c") == one.halted("b") == one.halted("x") == []
     assert not one.is_started("c")
     assert one.declare(ABC, 0.0) == [StartChild("b", 0.0, None, 0)]
-    assert not one.is_listening
+    assert not one.awaits_declaration
     assert one.up("b", 0.0) == [StartChild("c", 0.0, None, 0)]
     assert one.up("c", 0.0) == [Ready()]
 

@@ -13,7 +13,7 @@ from ringcast.runtime.flow.slices import TASKS_PER_SLICE
 from ringcast.runtime.node import assembly
 from ringcast.runtime.registry import serving
 from ringcast.runtime.registry.replicas import BATCH
-from ringcast.runtime.supervision.spawning import spawner as spawning
+from ringcast.runtime.supervision.spawning import departures
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.places import LOCAL, a_place
 
@@ -54,7 +54,7 @@ async def test_order_is_kept_before_and_after_the_supervisor_is_lost(
     has_batches: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     size = BATCH + 10 if has_batches else 10
-    monkeypatch.setattr(spawning, "END_BURST", 5)
+    monkeypatch.setattr(departures, "END_BURST", 5)
     if not has_batches:
         monkeypatch.setattr(assembly, "BATCHES", "other")  # the nodes treat each other as release 0.1
     STARTED.clear()

@@ -1,0 +1,206 @@
+"""Spawning, on the node that runs the actor: creates its cell when the leader of its registry row says so."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
+
+from ringcast.clock import monotonic
+from ringcast.errors import NOT_SENT, NodeStopped, Unreachable
+
+from ....actors.ref import SPAWNED, ActorRef, display, is_spawned
+from ...activation.lifecycle.life import LifeState
+from ...registry.rows import NONE, Row
+from ...transport import rpc
+from ..rejoining.stop_log import is_revived_claim
+from ..spawn_state import SpawnState, require_spawn_state, spawn_state_of
+from .arguments import Arguments, arguments_in, changed_argument, constructor_accepts
+
+if TYPE_CHECKING:
+    from ....actors.props import Props
+    from ....actors.supervision import Restart
+    from ...activation.cell import Cell
+    from ...activation.host import Host
+    from ...activation.placement.hosted_classes import HostedClass
+    from ...routing.node_calls import NodeCalls
+    from ..actor_ids import ActorId
+    from ..lifecycle import ActorLifecycle
+
+
+class SpawnedCells:
+    """Creates the cells of one node's spawned actors, and answers other nodes' questions about them."""
+
+    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
+        """Install the request handlers."""
+        self._host = host
+        self._lifecycle = lifecycle
+        self._registry = lifecycle.registry
+        self.local_arguments: dict[str, Arguments] = {}
+        """The arguments of the node-local actors that are being spawned, by claim id. They are not in the rows."""
+        self._last_parent_ref: ActorRef | None = None
+        system.serve(rpc.RESPAWN, self._on_respawn)
+        system.serve(rpc.HAS, self._on_has)
+        system.serve(rpc.LOAD, self._on_load)
+
+    # ---- the orders of the registry --------------------------------------------------------------
+
+    def confirm(self, row: Row) -> bool:
+        """Return whether this node already has the actor of a row, or is reporting its end, so it must not start it."""
+        state = spawn_state_of(self._lifecycle.local_cell(*row.actor))
+        if state is None or state.row is None or state.row.claim != row.claim:
+            return self._lifecycle.departures.is_reporting_end(row)
+        state.row = row
+        self._lifecycle.row_writer.write_soon(state)  # a leader of an earlier release has not stored a new spec
+        return True
+
+    async def begin(self, row: Row, children: Iterable[Row] | None, *, is_held: bool, is_restart: bool) -> None:
+        """Create the cell of a spawned actor at the request of its row's leader.
+
+        Args:
+            row: The actor's row.
+            children: The rows of the named children that it had on its former node, if any.
+            is_held: Whether it starts only when its supervisor says so.
+            is_restart: Whether it may have run on another node before.
+
+        Raises:
+            CodecError: If this node cannot decode the arguments.
+            Unreachable: If this node does not host the class.
+            NodeStopped: If the incarnation that the row names has ended or is leaving.
+        """
+        lifecycle = self._lifecycle
+        kind = self._host.kinds.named(row.type_name)
+        key = SPAWNED, row.path
+        inherited = None
+        if children is not None and kind.is_here:
+            inherited = await lifecycle.supervisors.restore_children(kind, key, children)
+
+        # Start nothing if the actor is here already, has just ended here, or this node takes no actors.
+        while (cell := kind.cells.get(key)) is not None and _is_predecessor(cell, row):
+            await self._host.wait_until_retired(cell)
+        if cell is not None:
+            require_spawn_state(cell).row = row
+            return
+        if lifecycle.departures.is_reporting_end(row):
+            return
+        if self._host.is_leaving or not self._registry.has_view or row.host != self._registry.me:
+            raise NodeStopped(f"node {self._host.node_id} starts no more actors", certainty=NOT_SENT)
+
+        # Create the cell. A child that has moved stays down until its supervisor starts it, in order.
+        arguments = self.local_arguments.get(row.claim)
+        args, kwargs = arguments if arguments is not None else arguments_in(self._host.codec, row.spec)
+        parent = self._parent_ref(row.parent)
+        has_moved = is_restart and not is_held and row.is_named
+        waits_for_turn = has_moved and lifecycle.moved_children.must_ask(parent)
+        state = SpawnState(args, kwargs, row.restart, parent, spec=row.spec, is_down=is_held or waits_for_turn, row=row)
+        cell = self._create_cell(kind, key, state)
+        cell.children = inherited or None
+        if row.notes is not NONE:
+            state.restore_from(row.notes)
+            lifecycle.watchers.resume(cell)
+
+        has_run_before = is_restart or is_revived_claim(row.claim)
+        if has_run_before and lifecycle.stop_exchange.is_row_stopped(row):
+            cell.retire("stopped")  # another part of the cluster has stopped it, while it had no node in this one
+        elif waits_for_turn:
+            lifecycle.moved_children.wait_for_turn(cell)
+
+    async def stop(self, ref: Any) -> None:
+        """Stop an actor that the registry no longer wants, wherever it runs, and wait until it has ended."""
+        await self._lifecycle.stopper.stop(ref)
+
+    # ---- creating a cell -------------------------------------------------------------------------
+
+    def start_without_row(
+        self, kind: HostedClass, key: Any, props: Props[Any], restart: Restart, parent: ActorId | None, *, is_held: bool
+    ) -> None:
+        """Create the cell of an unnamed, node-local actor. If it `is_held`, it waits for its supervisor to start it."""
+        state = SpawnState(props.args, props.kwargs, restart, self._parent_ref(parent), is_down=is_held)
+        self._create_cell(kind, key, state)
+
+    def _create_cell(self, kind: HostedClass, key: Any, state: SpawnState) -> Cell:
+        """Give an actor its cell, start it unless it is to stay down, and deliver the messages that waited for it.
+
+        Raises:
+            Unreachable: If this node does not host the class.
+        """
+        host = self._host
+        if not kind.is_here:
+            raise Unreachable(
+                f"{display(kind.name, key)} cannot be started: node {host.node_id} {kind.why_not_here}",
+                certainty=NOT_SENT,
+                actor=display(kind.name, key),
+                node=host.node_id,
+            )
+        cell = host.make_cell(kind, key)
+        cell.spawn_state = state
+        cell.life = LifeState(is_spawned=True)
+        self._registry.running.add(state)
+        if host.spawned_while_fencing is not None:
+            host.spawned_while_fencing.append(cell)  # so that the fence in progress ends it too
+        if state.parent is None:
+            self._lifecycle.supervisors.root.add(cell.me, state.restart)
+        if state.is_down:
+            cell.life.stay_down()
+        else:
+            cell.revive_at(monotonic())
+        self._lifecycle.locator.started_here(kind, key)
+        return cell
+
+    def _parent_ref(self, parent: ActorId | None) -> ActorRef | None:
+        """Return the ref for a parent's class name and key. Consecutive siblings share one, to save memory."""
+        if parent is None:
+            return None
+        type_name, key = parent
+        ref = self._last_parent_ref
+        if ref is None or ref._key != key or ref._type_name != type_name:
+            node_hint = self._host.node_id if is_spawned(key) else None  # a wrong one is corrected by a lookup
+            ref = self._host.kinds.ref_by_name(type_name, key, node_hint)
+            self._last_parent_ref = ref
+        return ref
+
+    # ---- the questions of other nodes ------------------------------------------------------------
+
+    async def _on_respawn(self, type_name: str, key: Any, spec: bytes) -> str | None:
+        """Compare a living actor's arguments with the `spec` of a further spawn of its name.
+
+        An actor whose constructor no longer takes its arguments could never start again, so it gets the new ones.
+
+        Returns:
+            The name of an argument that differs, for a warning; only once for each actor on this node.
+        """
+        cell = self._lifecycle.local_cell(type_name, key)
+        state = spawn_state_of(cell)
+        if cell is None or state is None or state.row is None or state.row.is_local or state.spec == spec:
+            return None
+        if not constructor_accepts(cell.kind.actor.cls, (state.args, state.kwargs)):
+            self._lifecycle.redeclarer.store_spec(cell, spec)
+            await self._lifecycle.row_writer.write(state)
+            return None
+        if state.has_warned_of_arguments:
+            return None
+        changed = changed_argument(self._host.codec, state.spec, spec, spec)
+        state.has_warned_of_arguments = changed is not None
+        return changed
+
+    async def _on_has(self, type_name: str, key: Any) -> bool | None:
+        """Return whether an actor is up, or None if it is not here.
+
+        Its parent asks this when it spawns the name again. So an orphan goes from the root back to that parent.
+        """
+        cell = self._lifecycle.local_cell(type_name, key)
+        if cell is None or cell.life.is_ending_permanently:
+            return None
+        self._lifecycle.child_reports.return_to_parent(cell)
+        return cell.actor is not None
+
+    async def _on_load(self) -> int:
+        """Return the number of this node's activations, by which `LeastLoaded` chooses a node."""
+        return self._host.count()
+
+
+def _is_predecessor(cell: Cell, row: Row) -> bool:
+    """Return whether a cell belongs to an earlier actor of a row's name, which has to end before the new one starts."""
+    state = spawn_state_of(cell)
+    if state is None or state.row is None:
+        return True
+    return cell.life.is_ending_permanently and state.row.claim != row.claim

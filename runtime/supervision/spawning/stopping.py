@@ -1,0 +1,119 @@
+"""``stop``, on the node of the caller: finds the actor's node, and repeats the order while the actor moves.
+
+`trees.child_side` carries the order out on that node.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import CallError, CallTimeout, Unreachable
+
+from ....actors.ref import ActorRef, require_ref
+from ...routing.node_calls import AT_ONCE, NodeCalls, TryAgain
+from ...transport import rpc
+from .departures import REPORT_TIMEOUT
+
+if TYPE_CHECKING:
+    from ...activation.host import Host
+    from ..actor_ids import ActorId
+    from ..lifecycle import ActorLifecycle
+
+RETRY_DELAY = 0.02
+"""Seconds between attempts while the registry catches up with an actor that has just ended or moved."""
+
+LEAVE_DELAY = 1.0
+"""Seconds for which a leaving node may remain a member after closing its connections."""
+
+
+class ActorStopper:
+    """Carries out the stops that are asked for on one node."""
+
+    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
+        """Create the stopper, which reaches other nodes through `system`."""
+        self._host = host
+        self._system = system
+        self._lifecycle = lifecycle
+        self._registry = lifecycle.registry
+
+    async def stop(self, ref: Any, *, supervisors_reason: str | None = None) -> None:
+        """Stop an actor permanently, and wait until it has ended. A keyed actor is deactivated.
+
+        Args:
+            ref: The actor.
+            supervisors_reason: Given if its supervisor stops it, and passed to its `on_stop`. Such an order is repeated
+                until the actor has ended, whatever fails.
+
+        Raises:
+            CallError: If the actor's node stays a member, but does not answer.
+        """
+        target = require_ref(ref, "stop")
+        if supervisors_reason is None:
+            order = rpc.STOP(target._type_name, target._key)
+        else:
+            order = rpc.STOP_CHILD(target._type_name, target._key, supervisors_reason, True)
+        is_keyed = target._node is None
+        if is_keyed:
+            await self._stop_keyed(target._type_name, target._key, order)
+        else:
+            await self._stop_spawned(target, order, is_by_supervisor=supervisors_reason is not None)
+
+    async def _stop_spawned(self, ref: ActorRef, order: rpc.Request[bool | None], *, is_by_supervisor: bool) -> None:
+        """Send the order to the actor's last known node, and follow the actor until some node has stopped it."""
+        node = self._registry.known_host(ref)
+        last_tried: str | None = None
+
+        async def attempt() -> TryAgain | None:
+            nonlocal node, last_tried
+            if node is None or node == last_tried:
+                # The leader of the row ends an actor that waits for a node, since no node could.
+                host, _ = await self._registry.find(ref._type_name, ref._key, or_end=True)
+                if host is None:
+                    if not is_by_supervisor:
+                        await self._record_stop_of_name((ref._type_name, ref._key))
+                    return None
+                node, _ = host
+                if node == last_tried:  # the leader does not know yet that the actor has left that node
+                    await self._host.wait_for_view(RETRY_DELAY)
+            is_second_try = node == last_tried
+            last_tried = node
+            try:
+                was_there = await self._system.call(node, order) is not None
+            except CallError as error:
+                if is_by_supervisor or node not in self._host.kinds.members:
+                    return TryAgain()
+                if isinstance(error, CallTimeout) and await self._is_responsive(node):
+                    return TryAgain()  # a tree takes its time to stop, but each of its steps has a limit
+                if is_second_try or not isinstance(error, Unreachable):
+                    raise
+                return TryAgain(LEAVE_DELAY)  # the node may be leaving, and the actor is then found elsewhere
+            return None if was_there else AT_ONCE
+
+        await self._system.repeat(attempt, RETRY_DELAY, despite=())
+
+    async def _stop_keyed(self, type_name: str, key: Any, order: rpc.Request[Any]) -> None:
+        """Have a keyed actor's owner deactivate it. During a network split, make sure that the stop is logged."""
+        kinds = self._host.kinds
+        kind = kinds.named(type_name)
+        actor = type_name, key
+        stop_log = self._lifecycle.stop_exchange.log
+        last_stop_before = stop_log.time_for(actor, 0)
+        await self._system.call(kinds.owner(kind, key, None), order)
+        was_logged = stop_log.time_for(actor, 0) != last_stop_before
+        # Only three nodes know that an actor is always on, and all of them may be on the other side of a split.
+        if self._lifecycle.revival.may_be_split and not was_logged and not kind.is_durable:
+            await self._record_stop_of_name(actor)
+
+    async def _record_stop_of_name(self, actor: ActorId) -> None:
+        """Log the stop of an actor that runs nowhere here, because a node that is away could bring it back."""
+        stop_exchange = self._lifecycle.stop_exchange
+        stop_exchange.record(actor, None, after_ms=self._lifecycle.revival.spawned_at_ms(actor))
+        await stop_exchange.wait_until_announced()
+
+    async def _is_responsive(self, node: str) -> bool:
+        """Return whether a node answers a trivial request."""
+        try:
+            await self._system.call(node, rpc.LOAD(), seconds=min(REPORT_TIMEOUT, self._system.timeout))
+        except CallError:
+            return False
+        return True

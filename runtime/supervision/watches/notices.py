@@ -1,0 +1,129 @@
+"""On the watcher's node: fires a watch, and delivers its notice.
+
+An actor's watch stays in the table until its `on_terminated` begins. So a notice that still waits in a mailbox moves
+with the watch, and is delivered again if it leaves the mailbox without a turn.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from ....actors.ref import is_spawned
+from ...transport import rpc
+from ..spawn_state import spawn_state_of
+
+if TYPE_CHECKING:
+    from ...activation.cell import Cell
+    from ...activation.host import Host
+    from ...activation.messages.envelope import Envelope
+    from ...activation.messages.mailbox import Mailbox
+    from ...routing.node_calls import NodeCalls
+    from ..lifecycle import ActorLifecycle
+    from .watch_table import Watch, WatchTable
+
+RETRY_DELAY = 0.5
+"""Seconds until a notice is delivered again to a cell that has refused it."""
+
+
+class NoticeDelivery:
+    """Tells the watchers on one node that their targets have ended."""
+
+    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle, table: WatchTable) -> None:
+        """Install the handler for the notices of other nodes."""
+        self._host = host
+        self._lifecycle = lifecycle
+        self._table = table
+        system.serve(rpc.ENDED, self._on_ended)
+
+    async def _on_ended(self, number: int, reason: str) -> None:
+        """Fire the watch with this number, because the target's node says that the target has ended."""
+        watch = self._table.by_number.get(number)
+        if watch is not None:
+            self.fire(watch, reason)
+
+    def fire(self, watch: Watch, reason: str) -> None:
+        """Tell a watcher that its target has ended, unless the watch has ended or fired already."""
+        if not self._table.is_current(watch) or watch.end_reason is not None:
+            return
+        watch.end_reason = reason
+        if watch.callback is not None:
+            self._table.remove_fired(watch)
+            watch.callback(reason)
+        elif not watch.is_being_handed_over:  # otherwise the handover takes the reason along
+            self.deliver(watch, reason)
+
+    def fire_and_unregister(self, watch: Watch, reason: str) -> None:
+        """Fire a watch for an end that the node with which it is registered knows nothing of, and so must be told."""
+        if watch.target_node is not None:
+            watch.former_hosts += (watch.target_node,)
+        self.fire(watch, reason)
+
+    def deliver(self, watch: Watch, reason: str) -> None:
+        """Put a call of `on_terminated` into the watcher's mailbox, activating a keyed watcher if necessary."""
+        assert watch.watcher is not None, "only actors get notices by mailbox"
+        kinds = self._host.kinds
+        type_name, key = watch.watcher
+        kind = kinds.named(type_name)
+        cell = kind.cells.get(key)
+        if cell is None:
+            if is_spawned(key) or kinds.owner_or_none(kind, key) != self._host.node_id:
+                return  # the watcher has ended, or the next view triggers a handover
+            cell = self._host.activate(kind, key)
+        hook = kind.hooks["on_terminated"]
+
+        async def on_terminated(actor: Any, ref: Any, _: str) -> None:
+            due_reason = self._take_notice(cell, watch)
+            if due_reason is not None:
+                await hook.function(actor, ref, due_reason)  # type: ignore[misc]
+
+        cell.run_hook(replace(hook, function=on_terminated), watch.ref, reason)
+
+    def _take_notice(self, cell: Cell, watch: Watch) -> str | None:
+        """Return the reason for the notice whose turn begins now, and record that it is delivered.
+
+        Return None if the watch was cancelled or has begun to move while the notice waited in the mailbox.
+        """
+        if watch.is_being_handed_over or watch.number not in self._table.by_number:
+            return None
+        if watch.earlier_end_reasons:  # it is about an earlier actor of that name, and the watch continues
+            reason = watch.earlier_end_reasons[0]
+            watch.earlier_end_reasons = watch.earlier_end_reasons[1:]
+            return reason
+        if not watch.end_reason:
+            return None
+        self._table.remove_fired(watch)
+        self._prevent_second_notice(cell, watch)
+        return watch.end_reason
+
+    def _prevent_second_notice(self, cell: Cell, watch: Watch) -> None:
+        """Keep a finished watch from coming back: through a spawned watcher's row, or a keyed one's late handover."""
+        assert watch.watcher is not None, "only actors get notices by mailbox"
+        state = spawn_state_of(cell)
+        if state is None:
+            self._table.ignore_handovers(watch.watcher, watch.target, self._table.view_number)
+        elif state.watching is not None:
+            state.watching.pop(watch.target, None)
+            self._lifecycle.row_writer.write_soon(state)
+
+    def deliver_again(self, cell: Mailbox, envelope: Envelope) -> bool:
+        """Deliver a notice again that has left the mailbox without a turn. Return False if its watch has ended."""
+        target = envelope.args[0]
+        watch = self._table.find((cell.kind.name, cell.key), (target._type_name, target._key))
+        if watch is None:
+            return False
+        reason = watch.earlier_end_reasons[0] if watch.earlier_end_reasons else watch.end_reason
+        if reason is None:
+            return False
+
+        def deliver() -> None:
+            if self._host.ended is None and self._table.is_current(watch) and not watch.is_being_handed_over:
+                self.deliver(watch, reason)
+
+        # The target's node counts the notice as acknowledged. So only the backups can save it if this node is lost.
+        registration = self._lifecycle.watchers.registration
+        self._host.background(registration.back_up(watch))
+        # A cell that is still there has refused the notice, and would refuse it again now.
+        was_refused = cell.key in cell.kind.cells
+        self._host.loop.call_later(RETRY_DELAY if was_refused else 0.0, deliver)
+        return True
