@@ -14,7 +14,7 @@ ORIGIN = StartOrigin("node 1 0", "aaaa", 1000)
 
 
 @pytest.mark.parametrize(
-    ("call", "lineage", "at_ms", "cancels"),
+    ("call", "generation", "at_ms", "cancels"),
     [
         (ORIGIN.call, "bbbb", 1, True),  # whatever the clock says
         ("another", "aaaa", 2000, False),
