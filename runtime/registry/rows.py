@@ -32,7 +32,7 @@ class Notes:
 
     Attributes:
         removed: The names of its declared children that were stopped permanently, and further texts that earlier
-            releases preserve among these; see `SpawnState.notes`.
+            releases preserve among these; see `supervision.notes_format`.
         watching: The actors that it watches: class name, key, and the last known node of a spawned actor.
     """
 

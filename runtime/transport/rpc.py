@@ -91,8 +91,7 @@ Parts: TypeAlias = list[Any]
 WireReply: TypeAlias = list[Any] | None
 """A registry leader's reply. None tells the caller to retry, and an empty list means that there is no reply yet."""
 
-# ---- to a spawned actor's node: `supervision.trees.child_side`, `spawning`, `declaring` and `first_starts`
-# ---------------
+# ---- to a spawned actor's node: `supervision.trees.child_side` and `.redeclaring`, and `supervision.spawning` --------
 
 START: RpcMethod[[str, Key, float, ActorRef | None, int, bool], bool | None] = RpcMethod("start")
 START_RUN: RpcMethod[[list[str], list[str], list[str] | None, int], list[int]] = RpcMethod("start_run", feature=BATCHES)
@@ -110,8 +109,7 @@ FIRST_START: RpcMethod[[str, Key], list[Exception] | None] = RpcMethod("first_st
 HAS: RpcMethod[[str, Key], bool | None] = RpcMethod("has")
 LOAD: RpcMethod[[], int] = RpcMethod("load")
 
-# ---- to a supervisor's node: `supervision.trees.supervisor_side` and `supervision.trees.moved_children`
-# -------------------------------
+# ---- to a supervisor's node: `supervision.trees.report_handling` and `.moved_children` -------------------------------
 
 REPORT: RpcMethod[[str, Key, ActorRef, str, str], bool | None] = RpcMethod("report")
 REPORT_UP: RpcMethod[[str, Key, str, list[str], list[str]], bool] = RpcMethod("report_up", feature=BATCHES)
@@ -126,8 +124,7 @@ UNWATCH: RpcMethod[[str, Key, str, int], None] = RpcMethod("unwatch")
 END_OF: RpcMethod[[str, int], str | None] = RpcMethod("end_of")
 MISSED_STOPS: RpcMethod[[Parts | None, int, list[Target]], list[str | None]] = RpcMethod("missed_stops")
 
-# ---- to a watcher's node and its backups: `supervision.watches.watcher_side` and `supervision.watches.backups`
-# --------------
+# ---- to a watcher's node and its backups: `supervision.watches.notices`, `.watcher_moves` and `.backups` -------------
 
 ENDED: RpcMethod[[int, str], None] = RpcMethod("ended")
 REWATCH: RpcMethod[[Target, Target, str | None, Parts | None, int, str | None], bool] = RpcMethod("rewatch")
