@@ -92,8 +92,9 @@ class OutboxRelay(DurableFeature):
         self._locate = locate
         self.is_limited = is_limited
         self.receiver.node_rpc = node_rpc
-        for method in (rpc.DELIVER, rpc.DELIVER_TRACED, rpc.DELIVER_FROM):
-            node_rpc.serve(method, self.receiver.run_batch)
+        node_rpc.serve(rpc.DELIVER, self.receiver.run_batch)
+        node_rpc.serve(rpc.DELIVER_TRACED, self.receiver.run_batch)
+        node_rpc.serve(rpc.DELIVER_FROM, self.receiver.run_batch)
 
     def cell_of(self, kind: HostedClass, key: Any) -> Cell:
         """Return an actor's cell, which is activated if necessary. Raise `CallError` unless it belongs here."""

@@ -221,7 +221,7 @@ class StateTracker:
 
         # Only an attribute can refer to a part of the state. Every actor has two, `context` and `state`.
         actor: Any = cell.actor
-        has_attributes = len(actor.__dict__) > 2 or getattr(actor, "__slots__", ())
+        has_attributes = len(actor.__dict__) > 2 or bool(getattr(actor, "__slots__", ()))
         limit = RECORDED_MAX if has_attributes else 1
         if (self.parts is None or self.parts.limit < limit) and cell.kind.traits.is_guarded:
             self.parts = StateParts(actor.state, limit)
