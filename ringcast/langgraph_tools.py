@@ -151,7 +151,7 @@ class _Calls:
         # The name is part of the task's id, so that a call never gets the answer or the result of another.
         name = TASK_PREFIX + hashlib.sha256(ascii(call["id"]).encode()).hexdigest()[:16]
         try:
-            result: dict[str, Any] = await task(name=name)(call_as_task)()
+            result: dict[str, Any] = await cast("Any", task)(name=name)(call_as_task)()
         except GraphInterrupt as waiting:
             return waiting
         return _output_in(result)
