@@ -458,7 +458,9 @@ class GenerationState:
             f"member {path.source.id} cannot connect to member {path.host.id}, so {unwanted.id} is to leave the view, "
             f"and gets no keys until that path works. Look at the firewalls and routes between the two"
         )
-        return [Warn(what, path.host.id, path.host.address)]
+        # A warning about this node itself would stand for a second process with its id.
+        about = path.source if path.host.id == self.me.id else path.host
+        return [Warn(what, about.id, about.address)]
 
     def _is_watched_at(self, address: str) -> bool:
         """Return whether a member has this address. Reconnecting would replace the connection that proves its death."""

@@ -164,6 +164,11 @@ def test_a_voter_proposes_a_view_for_a_lasting_broken_path_and_logs_that_once() 
     assert "member b cannot connect to member c, so c" in warning.what
 
 
+def test_a_voter_that_is_the_unreached_host_warns_of_the_other_end() -> None:
+    effects = serve(member(B, C), 4.0, Unreached(X, (ME.identity,)))
+    assert [warning.member for warning in of(Warn, effects) if "leave the view" in warning.what] == ["b"]
+
+
 def test_a_voter_without_a_lease_heeds_no_report() -> None:
     assert words(serve(member(B, C), 4.0, Unreached(X, (C.identity,)), has_lease=False), Prepare) == []
 
