@@ -139,7 +139,7 @@ def test_a_slow_dial_keeps_the_right_of_way_once_and_only_after_its_hello() -> N
     ],
 )
 def test_only_members_that_may_be_at_a_host_are_dialled_back(address: str, host: str, expected: bool) -> None:
-    assert may_run_at(Member("a", address, 1), host) == expected
+    assert may_run_at(Member("a", address), host) == expected
 
 
 async def test_another_thread_connects_and_sends_the_preamble() -> None:
