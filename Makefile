@@ -17,7 +17,7 @@ PYTEST = $(BIN)/python $(if $(COVER),-m coverage run) -m pytest -n $(JOBS) --dis
 RANDOMISED := tests/properties tests/simulation/test_agreement.py tests/simulation/test_seeds.py
 # The quick tests that take over a fifth of a second. ALL=1 runs them too, as does COVER=1: the bounds need them.
 COSTLY := tests/costly.txt
-SOURCE := $(filter-out %/dask.py %/joblib.py,$(wildcard ringcast/*.py)) ringcast/interpreter actors discovery runtime security
+SOURCE := $(filter-out %/dask.py %/joblib.py,$(wildcard ringcast/*.py)) ringcast/interpreter ringcast/system actors discovery runtime security
 SEED ?= 0
 SEEDS ?= 200
 STORY ?= usual

@@ -50,12 +50,13 @@ def after_construction(cls: Any, hook: Callable[[object], None]) -> None:
 
 def replace_set_in_asyncio(replacement: Callable[..., set[Any]]) -> None:
     """Patch `asyncio.wait` and `as_completed` for the whole process, so that `replacement` makes their sets."""
-    vars(asyncio.tasks)["set"] = replacement
+    tasks: Any = asyncio.tasks
+    tasks.set = replacement
 
 
-def mark_for_asyncio(function: object) -> None:
+def mark_for_asyncio(function: Any) -> None:
     """Make `asyncio.iscoroutinefunction` accept a plain function, on Python 3.11, which has no public way."""
-    vars(function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
+    function._is_coroutine = vars(asyncio.coroutines)["_is_coroutine"]
 
 
 def shadow_method(loop: asyncio.AbstractEventLoop, name: str, replacement: Callable[..., Any]) -> None:
