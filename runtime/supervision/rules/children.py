@@ -490,10 +490,14 @@ class SupervisedChildren(ChildRoster):
             record.has_failed_task = False
         record.failures += 1
         record.has_failed_task |= by_task
-        return self._restart(record, now)
+        return self._restart(key, now)
 
-    def _restart(self, record: ChildRecord, now: float) -> list[Directive]:
-        """Restart a child after its backoff, with the siblings that the strategy names. Escalate if it is too often."""
+    def _restart(self, key: Hashable, now: float) -> list[Directive]:
+        """Restart a child after its backoff, with the siblings that the strategy names. Escalate if it is too often.
+
+        The directives use `key` as the child has reported it, because that ref names its present node.
+        """
+        record = self._records[key]
         intensity = self._intensity
         if self._is_root:
             if record.intensity is None:
@@ -502,7 +506,7 @@ class SupervisedChildren(ChildRoster):
         if intensity.record(now):
             if not self._is_root:
                 self._has_escalated = True
-                return [Escalate(record.key, intensity.count)]
+                return [Escalate(key, intensity.count)]
             record.is_failing = True
 
         backoff = self._strategy.backoff
@@ -510,10 +514,10 @@ class SupervisedChildren(ChildRoster):
         delay = backoff.limit if is_at_limit else backoff.delay(record.failures, self._rng)
         if self._is_root or not isinstance(self._strategy, (OneForAll, RestForOne)):
             record.phase = ChildPhase.STARTING
-            start = StartChild(record.key, delay, record.key, intensity.count, record.is_failing)
+            start = StartChild(key, delay, key, intensity.count, record.is_failing)
             return [start, *self._advance()]
         self._plan_group_restart(record)
-        self._group_restart = _GroupRestart(delay, record.key, intensity.count)
+        self._group_restart = _GroupRestart(delay, key, intensity.count)
         return self._advance()
 
     def _plan_start(self, record: ChildRecord, *, has_lost_memory: bool) -> None:

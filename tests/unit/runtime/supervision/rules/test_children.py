@@ -537,3 +537,13 @@ def test_names_are_found_until_a_close_is_over() -> None:
     assert list(one.by_name) == ["a", "b"]
     assert one.gone("a") == [Closed()]
     assert one.by_name == {}
+
+
+def test_a_restart_names_the_child_as_it_has_reported() -> None:
+    """Equal refs can name different nodes, and that of the report is the current one."""
+    children = SupervisedChildren(OneForOne(), random.Random(0))
+    stored, reported = frozenset({"child"}), frozenset({"child"})
+    children.add(stored, PERMANENT, is_up=True)
+    (start,) = children.failed(reported, 0.0)
+    assert isinstance(start, StartChild)
+    assert start.child is reported
