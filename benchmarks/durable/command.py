@@ -94,7 +94,8 @@ def main(arguments: list[str]) -> int:
     if options.page and options.rows:
         # A row that has failed or lacks its peer keeps its earlier figures.
         whole = [line for line in lines if line[-1] not in ("failed", "not measured")]
-        page.put_rows(options.page, "durable", whole, measured, ["durable", *arguments])
+        if whole:
+            page.put_rows(options.page, "durable", whole, measured, ["durable", *arguments])
     elif options.page:
         page.put(options.page, "durable", text, ["durable", *arguments])
     return int(has_failed)
