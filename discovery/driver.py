@@ -406,6 +406,10 @@ class Driver:
             # suspended, and the loop's clock with it.
             if due == self._due and due > now:
                 return
+            # A timer that is about to run must stay. The loop handles messages before timers, so on a node that has
+            # a message in every iteration, a replacement would never get its turn, and no lease would be renewed.
+            if self._timer.when() <= asyncio.get_running_loop().time():
+                return
             self._timer.cancel()
         self._due = due
         self._timer = asyncio.get_running_loop().call_later(max(0.0, due - now), self._on_time)

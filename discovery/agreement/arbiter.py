@@ -54,7 +54,7 @@ from ..messages.effects import AskStore, Depart, Dial, Effect, Send, StandBy, Wa
 from ..profile import Profile
 from .generation import GenerationState
 from .guard import announces_next, is_ahead, is_guarded
-from .guests import Unproven, checks_guests, kept_guests, with_guest
+from .guests import SeenGuests, Unproven, checks_guests, kept_guests, with_guest
 from .joining import Founding, Joiner
 from .lease import promise_seconds
 from .row_watch import RowWatch
@@ -125,6 +125,7 @@ class Arbiter:
         self._is_founder = founding.is_allowed
         self._classes = founding.classes
         self._unproven = Unproven(timeout)
+        self._seen_guests = SeenGuests()
         self._profile = profile
         self._rng = rng
         self._mark = f"{rng.getrandbits(64):016x}"
@@ -335,8 +336,13 @@ class Arbiter:
             if standing.generation not in (None, row.generation) and row.decides and self.watch.is_live(now):
                 standing.abandon(now)
             dials = self._dials(row, standing.me, now, with_guests=standing.needs_votes)
+            if standing.generation == row.generation and standing.hears_target(now):
+                dials = dials[:1]  # it has found them, and each dial costs both ends a list of all nodes
             return [*dials, *self._stand_by(standing, now), *self._warn(row, now)]
         if self._names(standing.view):
+            if self._seen_guests.add(row):
+                # Only one of the applicants that swap at the same time succeeds. So the others are still in line.
+                self._unproven.clear()
             return self._follow_own(standing, row, now)
         if self._must_yield(standing, row, now):
             self._left = standing.view.lineage
@@ -408,11 +414,13 @@ class Arbiter:
         return has_store(me) or row is None or self._binds(row) or not self.watch.is_live(now)
 
     def has_proof(self, applicant: Member, view: View, now: float) -> bool:
-        """Return whether the row shows an applicant's entry, or is another cluster's, so that it could make none."""
+        """Return whether the row has shown an applicant's entry, or is another cluster's, so that it can make none."""
         row, name = self.watch.row, guest_of(applicant).name
         if row is not None and row.is_foreign:
             return self.watch.is_live(now)
-        return row is not None and self._names(view) and any(guest.name == name for guest in row.guests)
+        if row is None or not self._names(view):
+            return False
+        return any(guest.name == name for guest in row.guests) or self._seen_guests.has(name, view.lineage)
 
     def is_on_copy(self, applicant: Member, view: View, now: float) -> bool:
         """Look for the entry of an applicant without proof; return whether this member has done so in vain for T."""

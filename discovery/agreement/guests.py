@@ -2,8 +2,9 @@
 
 A dump, a branch, a restore and a logical subscriber all keep a store's id, and the last even shows the members' beats.
 So the proof goes the other way: the applicant writes itself into the cluster's row as a *guest*, and a member takes its
-application only after reading that entry. An applicant whose entry does not appear for T is refused. Entries count
-only for the generation that the row names, and end with it, because a copy of the row has the original's guests.
+application only after reading that entry. An applicant is refused if neither its entry nor any other new one appears
+for T. Entries count only for the generation that the row names, and end with it, because a copy of the row has the
+original's guests.
 
 No proof is asked where none can be had: of a node that does not follow the row, in a view whose voters do not, and
 while another cluster has the row. A process that has been a member has given its proof. A voter that returns with its
@@ -23,10 +24,13 @@ from .generation import GenerationState
 from .next_view import fits_store
 from .quorum import voters_of
 
-__all__ = ["COPY", "Unproven", "checks_guests", "kept_guests", "needs_proof", "with_guest"]
+__all__ = ["COPY", "SeenGuests", "Unproven", "checks_guests", "kept_guests", "needs_proof", "with_guest"]
 
 GUESTS_MAX = 16
 """The most guests in a row. A beat keeps half as many, so guests can spoil only so many swaps between two beats."""
+
+_SEEN_MAX = 1024
+"""The most guests that a member remembers."""
 
 COPY = (
     "its store is a copy, a branch or a restore of theirs: what it writes does not arrive there. To run beside them, "
@@ -69,6 +73,29 @@ def kept_guests(row: Row, view: View) -> tuple[Guest, ...]:
 @once_per_view
 def _names_of(view: View) -> frozenset[str]:
     return frozenset(guest_of(member).name for member in view.members)
+
+
+class SeenGuests:
+    """The guests that a member has read in its generation's row.
+
+    If many nodes start together, a beat drops entries before their nodes are admitted. Such a proof still counts.
+    """
+
+    def __init__(self) -> None:
+        """Start with none."""
+        self._seen: dict[tuple[str, str], None] = {}
+        """The generation and the name of each guest, oldest first."""
+
+    def add(self, row: Row) -> bool:
+        """Remember the guests of a row; return whether one of them is new."""
+        new = [key for guest in row.guests if (key := (row.generation, guest.name)) not in self._seen]
+        if new:
+            self._seen = dict.fromkeys([*self._seen, *new][-_SEEN_MAX:])
+        return bool(new)
+
+    def has(self, name: str, generation: str) -> bool:
+        """Return whether a guest was seen in a generation's row."""
+        return (generation, name) in self._seen
 
 
 class Unproven:

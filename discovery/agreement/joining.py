@@ -36,6 +36,8 @@ _SILENCE_LEASES = 3
 """Lease durations without a reply after which the target generation is abandoned; sooner if its voters have left."""
 _EARLY_ROUNDS = 8
 """Rounds of requests in one retry interval that a change of target may start. Answers can change it back and forth."""
+_BYSTANDERS_MAX = 2
+"""How many peers beside the target's voters get each round of applications."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,6 +113,7 @@ class Joiner:
         self._retry_at = now
         self._early_since, self._early_rounds = now, 0
         self._peers: tuple[str, ...] = ()
+        self._next_bystander = 0
         self._given_up: set[str] = set()
         self.former_addresses: dict[str, str] = {}
         """The addresses in this node's last view, by id. Voters are known by these, although they may have moved."""
@@ -129,6 +132,11 @@ class Joiner:
     def generation(self) -> str | None:
         """The name of the target generation, if one was found."""
         return self._target.generation if self._target is not None else None
+
+    def hears_target(self, now: float) -> bool:
+        """Return whether a member of the target generation has spoken to this node within the last lease."""
+        target = self._target
+        return target is not None and bool(target.announcers) and now < target.heard_at + self._profile.lease
 
     def set_target(self, generation: str, voters: tuple[str, ...], now: float) -> _Target:
         """Make `lineage` the target that applications are sent to."""
@@ -214,8 +222,21 @@ class Joiner:
             hello = Hello(self.me, self._give_vote(now), self.is_candidate)
             return [Send(address, hello) for address in self._peers]
         application = Apply(self._target.generation, 0, self.me, self._charter)
-        at = {*self._peers, *self._target.voters} - {self.me.address}
+        at = {*self._target.voters, *self._take_bystanders(self._target)} - {self.me.address}
         return [Send(address, application) for address in sorted(at)]
+
+    def _take_bystanders(self, target: _Target) -> list[str]:
+        """Return the next few of the peers that are not known as the target's voters.
+
+        They are asked because the voters may have changed or moved. They take turns, since many nodes that start
+        together would otherwise send each other so many requests that slow ones never form a cluster.
+        """
+        others = [address for address in self._peers if address not in target.voters]
+        if len(others) <= _BYSTANDERS_MAX or not target.voters:
+            return others
+        first = self._next_bystander
+        self._next_bystander += _BYSTANDERS_MAX
+        return [others[index % len(others)] for index in range(first, self._next_bystander)]
 
     def is_due(self, now: float) -> bool:
         """Return whether this node must found a generation now."""

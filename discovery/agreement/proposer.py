@@ -3,7 +3,7 @@
 A ballot asks all voters for a promise (`Prepare`) and then to accept a view (`Accept`). It proposes the view already
 accepted under the highest ballot, if any, and otherwise this node's desired members. The desired members must first be
 stable for a quiet period, so that one view batches many changes. The most senior live voter then starts at once. The
-others wait by rank, with jitter, so that ballots rarely collide.
+others wait by rank, with jitter, so that ballots rarely collide. If they keep colliding, the others wait longer.
 
 A ballot lists the runs that were proven dead when it started. These proofs can make half of the voters a quorum, and
 cancel the lease promises made to the dead runs. A later proof starts a new ballot, because a voter's answer must not be
@@ -32,6 +32,9 @@ __all__ = ["Proposer"]
 _QUIET_PERIODS_MAX = 5
 """Maximum delay of a proposal that keeps changing, in multiples of the quiet period."""
 
+_YIELD_MAX = 8
+"""The largest factor by which repeated refusals lengthen the pause of a proposer that is not the first in rank."""
+
 
 @dataclass(slots=True)
 class _Attempt:
@@ -59,11 +62,13 @@ class Proposer:
         self._due: float | None = None
         self._retry_at = 0.0
         self._counter = 0
+        self._yield_factor = 1
         self.ballots = 0
 
     def reset(self) -> None:
         """Abandon the current ballot and any pending proposal."""
         self._attempt = self._desired = self._due = None
+        self._yield_factor = 1
 
     def saw(self, ballot: Ballot | None) -> None:
         """Record a ballot, so that this node's next ballot is higher."""
@@ -172,4 +177,7 @@ class Proposer:
         attempt = self._attempt
         if attempt is not None and attempt.ballot == message.ballot and not attempt.is_refused:
             attempt.is_refused = True
-            self._retry_at = now + self._pause(1 + (proposal.rank or 0))
+            self._retry_at = now + self._pause(1 + (proposal.rank or 0) * self._yield_factor)
+            # If a ballot takes longer than these pauses, as among nodes that lack CPU time, the proposers outbid each
+            # other for ever. So all but the first wait longer each time.
+            self._yield_factor = min(2 * self._yield_factor, _YIELD_MAX)

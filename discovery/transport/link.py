@@ -262,12 +262,20 @@ class Link(asyncio.Protocol):
             self._transport.write(framed(data))
 
     def data_received(self, data: bytes) -> None:
-        """Pass each complete frame to the owner."""
+        """Pass each complete frame to the owner, but not its copies that arrive in the same read.
+
+        Peers repeat their requests at a fixed rate. A node that lacks CPU time would answer each copy, fall further
+        behind, and never recover. This way, the further it is behind, the more it skips.
+        """
+        handled: set[bytes] = set()
         self._frames.add(data)
         was_mid_frame = self._is_mid_frame
         try:
             while self._ending is None and (frame := self._frames.take()) is not None:
                 was_mid_frame = False
+                if frame in handled:
+                    continue
+                handled.add(frame)
                 if not self._owner.on_frame(self, frame):
                     self.close()
         except ValueError:

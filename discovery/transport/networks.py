@@ -19,6 +19,9 @@ from .sockets import connected, host_toward
 
 __all__ = ["accepts_connection", "reached_only_at", "reported_host", "shared_host"]
 
+_PROBE_STEPS = 8
+"""The number of parts in which a probe's time is counted."""
+
 _PROBE_TIMEOUT = 1.0
 
 _PROBES_MAX = 16
@@ -53,9 +56,22 @@ async def reached_only_at(row: Row, own: Sequence[str]) -> str | None:
 
 async def accepts_connection(address: str, seconds: float = _PROBE_TIMEOUT) -> bool:
     """Return whether an address accepts a TCP connection within some seconds. Nothing is sent over it."""
-    try:
-        async with asyncio.timeout(seconds):
+
+    async def connects() -> bool:
+        try:
             (await connected(address)).close()
-    except OSError:
+        except OSError:
+            return False
+        return True
+
+    attempt = asyncio.create_task(connects())
+    try:
+        # Connecting takes several iterations of this loop. If they are slow, one timeout would end before that, and
+        # blame the path. Each of these waits takes at least an iteration.
+        for _ in range(_PROBE_STEPS):
+            await asyncio.wait([attempt], timeout=seconds / _PROBE_STEPS)
+            if attempt.done():
+                return attempt.result()
         return False
-    return True
+    finally:
+        attempt.cancel()

@@ -167,3 +167,16 @@ def test_a_generation_is_abandoned_when_all_its_contacts_have_left() -> None:
 
 def test_a_leaving_node_founds_no_generation() -> None:
     assert not applicant(me=Member("m", "m:1", {}, 5, leaving=True)).is_due(NOW + WINDOW)
+
+
+def test_each_round_of_applications_goes_to_all_voters_and_to_other_peers_in_turn() -> None:
+    made = applicant()
+    others = {f"other-{number}:1" for number in range(9)}
+    made.set_peers({"a:1", "b:1", *others}, NOW)
+    assert not made.hears_target(NOW)
+    made.on_meet(meet("x"), A, NOW)
+    assert made.hears_target(NOW)
+    assert not made.hears_target(NOW + LOCAL.lease)
+    rounds = [{address for address, _ in said(made.tick(made.next_deadline()))} for _ in range(5)]
+    assert all(len(asked) == 4 and {"a:1", "b:1"} < asked for asked in rounds)
+    assert set[str]().union(*rounds) > others

@@ -166,3 +166,16 @@ def test_a_proposer_backs_off_for_another_proposer() -> None:
     due = begun.proposer.next_deadline()
     begun.proposer.back_off(PROPOSAL, begun.now)
     assert begun.proposer.next_deadline() == due
+
+
+@pytest.mark.parametrize(("rank", "expected"), [(0, [1, 1, 1, 1, 1]), (2, [3, 5, 9, 17, 17])])
+def test_after_repeated_refusals_all_but_the_first_proposer_wait_longer(rank: int, expected: list[int]) -> None:
+    proposal = replace(PROPOSAL, rank=rank)
+    bench = Bench().begun(proposal)
+    ballot = FIRST
+    for retries in expected:
+        bench.proposer.on_nack(Nack("x", 4, ballot, None, ()), proposal, bench.now)
+        assert 0.75 <= (bench.proposer.next_deadline() - bench.now) / (retries * LOCAL.retry) <= 1.5
+        prepare = bench.wait(proposal)[0]
+        assert isinstance(prepare, Prepare)
+        ballot = prepare.ballot

@@ -547,3 +547,14 @@ async def test_the_final_flush_has_a_timeout(monkeypatch: pytest.MonkeyPatch) ->
                 await a.links.close()
         assert not a.links._links or all(held._ending is not None for held in a.links._links)
         link._raw.resume_reading()
+
+
+async def test_copies_of_a_frame_that_have_piled_up_are_handled_once() -> None:
+    async with ends(trust_of("a"), trust_of("b")) as (one, other):
+        one.say(other, "hello")
+        await other.until(lambda: len(other.frames) == 1)
+        [link] = other.by_link
+        request, renewal = (f"{one.name} {one.address} {text}".encode() for text in ("request", "renewal"))
+        link.data_received(b"".join(map(framed, [request, renewal, request, request])))
+        link.data_received(framed(request))
+        assert other.frames[1:] == [request, renewal, request]

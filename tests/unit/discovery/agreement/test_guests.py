@@ -1,0 +1,55 @@
+"""An applicant that competes with many others for the cluster's row is not taken for one on a copy of the store."""
+
+import random
+from dataclasses import replace
+
+from ringcast.discovery.agreement.arbiter import Arbiter
+from ringcast.discovery.agreement.death_proofs import DeathProofs
+from ringcast.discovery.agreement.generation import GenerationState
+from ringcast.discovery.agreement.joining import Founding
+from ringcast.discovery.cluster_row import ROW, Row, guest_of
+from ringcast.discovery.member import Member, View
+from ringcast.discovery.messages.agreement import Charter
+from ringcast.discovery.profile import LAN
+
+T = 5.0
+ME, LAST, *OTHERS = (Member(f"n{n}", f"n{n}:1", {}, n, features={ROW: f"process {n}"}) for n in range(12))
+VIEW = View("x", 1, (ME,))
+EMPTY = Row("x", 1, (ME.address,), False, T, "nonce", 1)
+
+
+class Reader:
+    """A member that reads the row every second."""
+
+    def __init__(self) -> None:
+        rng = random.Random(1)
+        self.now = 0.0
+        self.arbiter = Arbiter(T, LAN, rng, Founding(), self.now)
+        self._state = GenerationState(ME, LAN, rng, [VIEW], DeathProofs(LAN, trusts_refusal=True), Charter(), self.now)
+
+    def read(self, *guests: Member) -> None:
+        self.now += 1
+        self.arbiter.step(self._state, lambda _: "new", self.now)
+        self.arbiter.answered(replace(EMPTY, guests=tuple(map(guest_of, guests))), self.now, is_swapped=False)
+        self.arbiter.follow(self._state, self.now)
+
+
+def test_an_applicant_is_refused_only_after_no_new_guest_has_appeared_for_a_timeout() -> None:
+    reader = Reader()
+    for guest in OTHERS:
+        reader.read(guest)
+        assert not reader.arbiter.is_on_copy(LAST, VIEW, reader.now)
+    verdicts: list[bool] = []
+    for _ in range(5):
+        reader.read(OTHERS[-1])
+        verdicts.append(reader.arbiter.is_on_copy(LAST, VIEW, reader.now))
+    assert verdicts == [False, False, False, False, True]
+
+
+def test_a_proof_outlasts_its_entry() -> None:
+    reader = Reader()
+    reader.read(LAST)
+    reader.read()
+    assert reader.arbiter.has_proof(LAST, VIEW, reader.now)
+    assert not reader.arbiter.has_proof(OTHERS[0], VIEW, reader.now)
+    assert not reader.arbiter.has_proof(LAST, replace(VIEW, lineage="y"), reader.now)
