@@ -31,6 +31,9 @@ KEYS = (*PLAIN, *(f"durable {number}" for number in range(4)))
 PAUSE = float(os.environ.get("REPLICA_PAUSE", "0.25"))
 """Seconds between a reply and the replica's next call to that key."""
 
+WATCH_INTERVAL = float(os.environ.get("REPLICA_WATCH_INTERVAL", "0.1"))
+"""Seconds between two looks at the node's state."""
+
 FLOOD = 200
 """Concurrent saves in an overload."""
 
@@ -98,7 +101,7 @@ async def watch(node: Node) -> None:
             say("links", links)
         if state != last:
             say("state", *(last := state))
-        await asyncio.sleep(0.1)
+        await asyncio.sleep(WATCH_INTERVAL)
 
 
 async def route(node: Node, cpu_seconds: float, number: int) -> None:

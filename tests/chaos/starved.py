@@ -156,7 +156,7 @@ async def scale_out(seconds: int) -> AsyncGenerator[Figure, None]:
 
 
 async def _many_starved(count: int, split_brain: str) -> list[Figure]:
-    changes = {"RINGCAST_SPLIT_BRAIN": split_brain, "REPLICA_PAUSE": "5"}
+    changes = {"RINGCAST_SPLIT_BRAIN": split_brain, "REPLICA_PAUSE": "5", "REPLICA_WATCH_INTERVAL": "1"}
     async with cpu_quota(SHARED_CORES) as quota, service(2 * count) as made:
         made.wait_limit *= 2  # the imports alone take half of the usual time
         old = await _start(made, quota, count, changes)
@@ -189,11 +189,12 @@ async def many_starved(count: int) -> AsyncGenerator[Figure, None]:
 # ---- threads that compute ---------------------------------------------------------------------------
 
 
-async def with_threads(threads: int, seconds: float, changes: Mapping[str, str], cores: float) -> list[Figure]:
-    """One of two replicas has threads that compute without a pause."""
-    async with cpu_quota(cores) as quota, service(2) as made:
+async def _with_threads(threads: int, profile: str, seconds: float) -> list[Figure]:
+    """The junior one of two replicas has threads that compute without a pause."""
+    changes = {"RINGCAST_CONFIG": f"profile={profile}", "REPLICA_THREADS": str(threads)}
+    async with cpu_quota(REPLICA_CORES) as quota, service(2) as made:
         await made.running(1, changes={**SLOW_CALLS, **changes})
-        [busy] = await _start(made, quota, 1, {**changes, "REPLICA_THREADS": str(threads)})
+        [busy] = await _start(made, quota, 1, changes)
         await made.settled(made.replicas)
         began = time.monotonic()
         busy.strain("threads", seconds)
@@ -201,8 +202,7 @@ async def with_threads(threads: int, seconds: float, changes: Mapping[str, str],
         await made.until(lambda: "strained" in busy.said, "the threads go on")
         await made.settled(made.replicas)
 
-    setting = changes.get("RINGCAST_CONFIG", "default settings")
-    what = f"{threads} threads compute on {cores} of a core ({quota.how}), with {setting}: restarted actors"
+    what = f"{threads} threads compute on {REPLICA_CORES} of a core ({quota.how}), profile={profile}: restarted actors"
     return [
         none_of(what, made.history.restarted(began)),
         Figure("  failed calls", f"{len(made.history.failures())} of {len(made.history.calls)}"),
@@ -211,5 +211,7 @@ async def with_threads(threads: int, seconds: float, changes: Mapping[str, str],
 
 
 async def busy_threads(seconds: int) -> AsyncGenerator[Figure, None]:
-    """Try the settings that the manual advises."""
-    yield Figure("", "")
+    """Try the two remedies that the manual advises: fewer threads, and longer leases."""
+    for threads, profile in ((4, "lan"), (40, "wan")):
+        for figure in await _where_possible("busy threads", partial(_with_threads, threads, profile, seconds)):
+            yield figure
