@@ -59,6 +59,8 @@ async def _where_possible(what: str, run: Callable[[], Awaitable[list[Figure]]])
             return await run()
         except NoServer as error:
             reason = str(error)
+        except TimeoutError as error:  # the further cases still run
+            return [Figure(what, f"not finished: {error}"[:500], "finishes", False)]
     return [Figure(what, reason, "docs/operations/cpu-limits.md")]
 
 
@@ -155,8 +157,13 @@ async def scale_out(seconds: int) -> AsyncGenerator[Figure, None]:
 # ---- many nodes that share a small quota ------------------------------------------------------------
 
 
-async def _many_starved(count: int, split_brain: str) -> list[Figure]:
-    changes = {"RINGCAST_SPLIT_BRAIN": split_brain, "REPLICA_PAUSE": "5", "REPLICA_WATCH_INTERVAL": "1"}
+async def _many_starved(count: int, split_brain: str, profile: str) -> list[Figure]:
+    changes = {
+        "RINGCAST_SPLIT_BRAIN": split_brain,
+        "RINGCAST_CONFIG": f"profile={profile}",
+        "REPLICA_PAUSE": "5",
+        "REPLICA_WATCH_INTERVAL": "1",
+    }
     async with cpu_quota(SHARED_CORES) as quota, service(2 * count) as made:
         made.wait_limit *= 2  # the imports alone take half of the usual time
         old = await _start(made, quota, count, changes)
@@ -169,7 +176,7 @@ async def _many_starved(count: int, split_brain: str) -> list[Figure]:
         await made.settled(made.replicas[count:])
         deployed_at = time.monotonic()
 
-    what = f"{count} nodes share {SHARED_CORES} of a core ({quota.how}), split_brain={split_brain}: one cluster after"
+    what = f"{count} nodes share {SHARED_CORES} of a core ({quota.how}), {split_brain}, {profile}: one cluster after"
     calls = [call for call in made.history.calls if call.replied >= formed_at]
     return [
         Figure(what, f"{formed_at - made.replicas[0].began:.0f} s", "they form one", True),
@@ -181,8 +188,9 @@ async def _many_starved(count: int, split_brain: str) -> list[Figure]:
 
 async def many_starved(count: int) -> AsyncGenerator[Figure, None]:
     """Start so many nodes together under one quota, and then replace each once its successor is ready."""
-    for split_brain in ("store", "majority"):
-        for figure in await _where_possible("many nodes under a CPU limit", partial(_many_starved, count, split_brain)):
+    for settings in (("store", "wan"), ("majority", "lan"), ("store", "lan")):
+        what = f"{count} nodes under one CPU limit, {', '.join(settings)}"
+        for figure in await _where_possible(what, partial(_many_starved, count, *settings)):
             yield figure
 
 
