@@ -37,7 +37,9 @@ _SILENCE_LEASES = 3
 _EARLY_ROUNDS = 8
 """Rounds of requests in one retry interval that a change of target may start. Answers can change it back and forth."""
 _BYSTANDERS_MAX = 2
-"""How many peers beside the target's voters get each round of applications."""
+"""How many peers beside the target's voters get each round of applications, among many peers."""
+_FEW_PEERS = 8
+"""Up to this many peers, each round goes to all of them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -232,7 +234,7 @@ class Joiner:
         together would otherwise send each other so many requests that slow ones never form a cluster.
         """
         others = [address for address in self._peers if address not in target.voters]
-        if len(others) <= _BYSTANDERS_MAX or not target.voters:
+        if len(self._peers) <= _FEW_PEERS or len(others) <= _BYSTANDERS_MAX or not target.voters:
             return others
         first = self._next_bystander
         self._next_bystander += _BYSTANDERS_MAX
