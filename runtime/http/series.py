@@ -82,11 +82,11 @@ def usage_series(report: Report) -> Iterator[Series]:
         totals: Counter[tuple[str, str]] = Counter()  # long names may be equal once they are clipped
         for one in usage.get(kind, ()):
             totals.update({(one["name"], state): count for state, count in one["counts"].items()})
-        for (name, state), count in totals.items():
+        for (name, state), total in totals.items():
             if state == "items_left":  # not a state: it overlaps with the waiting and the running tasks
-                yield series("map_items_left", count, function=name)
+                yield series("map_items_left", total, function=name)
             else:
-                yield series(metric, count, **{label: name}, state=state)
+                yield series(metric, total, **{label: name}, state=state)
     for metric, kind, count in (
         ("topic_subscribers", "topics", "subscribers"),
         ("topic_events_unread", "topics", "buffered"),
