@@ -259,7 +259,7 @@ class PeerLink(LinkWriter):
         # When either node leaves, the peer reads on, so only tells that were not written in full are lost.
         peer_reads_on = self.has_sent_bye or self.router.host.ended is not None
         tells: list[Tell] = [] if receipts is None else list(receipts.close(is_read=peer_reads_on))
-        tells += filter(may_be_tell, self._batch)
+        tells += [frame for frame in self._batch if may_be_tell(frame)]
         if not tells:
             return
         reason = f"it may have been lost: the connection to node {self.peer} ended before it was confirmed ({why})"
