@@ -63,6 +63,12 @@ def codes_passed_by(error: BaseException) -> list[CodeType]:
     return [frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__)]
 
 
+def lines_passed_by(error: BaseException, *, skip: str) -> list[tuple[CodeType, int]]:
+    """Return the code and line of each place that an exception has passed, outside modules that begin with `skip`."""
+    passed = traceback.walk_tb(error.__traceback__)
+    return [(frame.f_code, line) for frame, line in passed if not frame.f_globals.get("__name__", "").startswith(skip)]
+
+
 def skip_modules(raised: TracebackType | None, prefix: str) -> TracebackType | None:
     """Return a traceback from its first frame on whose module's name does not begin with `prefix`."""
     while raised is not None and raised.tb_frame.f_globals.get("__name__", "").startswith(prefix):

@@ -6,9 +6,8 @@ of a tell. Without this log, such an exception could not be found.
 
 from __future__ import annotations
 
-import traceback
-
 from ringcast.errors import RemoteError, RingcastError
+from ringcast.interpreter.frames import lines_passed_by
 from ringcast.logger import get_logger
 from ringcast.repeated_lines import repeated_lines
 
@@ -27,11 +26,7 @@ class WithheldTracebacks:
         Nothing is logged if the error's text says it all: it was not raised in the application's code, or it is one of
         ringcast's own and the caller gets it.
         """
-        application_lines = [
-            (frame.f_code, line)
-            for frame, line in traceback.walk_tb(error.__traceback__)
-            if not frame.f_globals.get("__name__", "").startswith("ringcast.")
-        ]
+        application_lines = lines_passed_by(error, skip="ringcast.")
         is_ringcast_error = isinstance(error, RingcastError) and not isinstance(error, RemoteError)
         if not application_lines or (is_ringcast_error and not is_told):
             return

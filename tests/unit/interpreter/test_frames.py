@@ -14,6 +14,7 @@ from ringcast.interpreter.frames import (
     frames_of_thread,
     function_of,
     is_application,
+    lines_passed_by,
     made_up_frame,
     module_of_caller,
     package_of,
@@ -68,3 +69,11 @@ def test_the_caller_is_the_first_module_on_the_stack_that_is_not_skipped() -> No
     exec("def pass_on(skip): return who_calls(skip)", library)
     assert library["pass_on"]("other.") == "library.inner"
     assert library["pass_on"]("library.") == __name__
+
+
+def test_the_lines_that_an_exception_has_passed_leave_out_some_modules() -> None:
+    with pytest.raises(json.JSONDecodeError) as raised:
+        json.loads("{")
+    [(code, line)] = lines_passed_by(raised.value, skip="json")
+    assert (code.co_filename, line) == (__file__, code.co_firstlineno + 2)
+    assert len(lines_passed_by(raised.value, skip="nothing")) > 1
