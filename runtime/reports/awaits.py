@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.clock import monotonic
 from ringcast.interpreter.awaiting import futures_behind, instance_suspended_in, suspended_at
@@ -62,10 +62,11 @@ def awaited_functions(cell: Cell) -> list[str]:
     for future in _followed([*_turn_tasks(cell), *(cell.tasks or ())]):
         if not isinstance(future, asyncio.Task):
             continue
-        coroutine = future.get_coro()
+        task = cast("asyncio.Task[object]", future)
+        coroutine = task.get_coro()
         if instance_suspended_in(coroutine, _Submission.result, resumed.__code__) is not None:
-            functions[future.get_name()] = None  # `submit` names its asyncio task after the function
-        elif (results := instance_suspended_in(coroutine, Results._fill, resumed.__code__)) is not None:
+            functions[task.get_name()] = None  # `submit` names its asyncio task after the function
+        elif (results := instance_suspended_in(coroutine, Results[object]._fill, resumed.__code__)) is not None:
             functions[results._run.job.name] = None
     return [clipped(name) for name in functions][:LISTED_MAX]
 
