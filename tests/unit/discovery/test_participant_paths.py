@@ -13,6 +13,7 @@ from ringcast.discovery.messages.agreement import (
     Fetch,
     Meet,
     Prepare,
+    Release,
     Renew,
     RenewByDigest,
     Renewed,
@@ -21,6 +22,7 @@ from ringcast.discovery.messages.agreement import (
 )
 from ringcast.discovery.messages.effects import Effect, Send, SendDirect, SendUdp, StandBy, TryConnect, Warn
 from ringcast.discovery.messages.membership import Ack, DialBack, DialBackSeen, DialledBack, Envelope, Gossip, Ping
+from ringcast.discovery.partitions.handoff import Drained, Open
 from ringcast.discovery.profile import LOCAL
 from ringcast.discovery.reachability import PATHS, Paths, with_paths, without_keys
 from tests.unit.discovery import test_participant as scripted
@@ -129,6 +131,14 @@ def test_a_stuck_hand_off_names_both_nodes_once() -> None:
     [warning] = [warning for warning in of(Warn, effects) if "hand-off" in warning.what]
     assert "this node, m," in warning.what
     assert "no hand-off report from z (z:1)" in warning.what
+
+
+def test_a_late_report_of_a_member_that_has_released_its_lease_holds_nothing_back() -> None:
+    gone, other = (replace(C, id=name, address=f"{name}:1") for name in "yz")
+    bench = member(gone, other)
+    bench.hear(gone, Release(X, 5))
+    bench.hear(gone, Drained(X, 5, 1, scripted.ALL))
+    assert of(Open, bench.hear(other, Drained(X, 5, 1, 0))) == [Open("Actor", scripted.ALL)]
 
 
 # A voter
