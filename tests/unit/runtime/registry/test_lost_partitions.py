@@ -112,6 +112,7 @@ def test_a_claim_id_tells_where_the_parent_of_an_unnamed_child_ran(ends: bool | 
     child = a_row("/shop/1", is_named=False, claim=claim)
     assert parent_activation_of(child) == ParentActivation(("a node", 0xABC), ends)
     assert parent_activation_of(replace(child, is_named=True)) is None
+    assert parent_activation_of(replace(child, claim="unknown")) is None
 
 
 def shop_with_child(restart: Restart, ends: bool | None) -> tuple[World, Row, str, str]:

@@ -547,3 +547,12 @@ def test_a_restart_names_the_child_as_it_has_reported() -> None:
     (start,) = children.failed(reported, 0.0)
     assert isinstance(start, StartChild)
     assert start.child is reported
+
+
+def test_a_temporary_child_that_is_lost_while_its_stop_is_planned_is_still_ended() -> None:
+    children = SupervisedChildren(OneForAll(), random.Random(0))
+    for name, restart in (("a", TEMPORARY), ("b", PERMANENT), ("c", PERMANENT)):
+        children.add(name, restart, is_up=True)
+    assert children.failed("c", 0.0) == [StopChild("b", False)]
+    assert children.moved("a") == []
+    assert children.halted("b") == [StopChild("a", True)]
