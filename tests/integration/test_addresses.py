@@ -130,7 +130,7 @@ async def test_a_member_that_only_dials_out_is_admitted_and_named(make: Make, lo
     async with running(make(listen=seed, discovery=[])), running(node):
         entry = await warned(logs, "cannot be reached at the address that it advertises")
         assert (entry["address"], node.id in entry["event"]) == (wrong, True)
-        assert [member.hosts_by_value or bool(member.hosts) for member in node.members] == [True, False]
+        assert [member.id for member in node.members if not (member.hosts or member.hosts_by_value)] == [node.id]
 
 
 @pytest.mark.slow
