@@ -12,6 +12,9 @@ not outlive it.
 
 This class is what the rest of the runtime sees of an activation. Its attributes are in `cell_state`. The cell of a
 durable actor is a subclass, which overrides the hooks at the end of this file.
+
+A message's *sink* is where its reply goes. The *gate* has the time until which the node's lease lets it run turns. A
+peer's waiting messages are *charged* to its *account*, which limits the memory that they take.
 """
 
 from __future__ import annotations
@@ -64,7 +67,8 @@ class Cell(CellState):
         """Run the first step of a turn on the caller's stack, if the actor is idle.
 
         Most handlers never suspend, so this spares most calls the mailbox and a trip through the event loop. Every
-        message comes here, which is why the method is not split. The caller has checked `Message.may_begin`.
+        message comes here, which is why the method is not split. The caller has checked `Message.may_begin`, which
+        excludes streams, background calls and workflows.
 
         Args:
             envelope: The message.
@@ -253,10 +257,12 @@ class Cell(CellState):
         if self.task is None and not waits_for_side_turns:
             self.start()
         elif self.side and self.life.is_graceful:
+            # A stream without a time limit may never finish, so it is waited for only while it sends items.
             end_quiet_feeds(self)
 
     def fail(self, error: BaseException) -> None:
         """Fail the actor from outside its turns, for example because its children failed too often."""
+        # This is False if the actor has failed already, or ends anyway.
         if self.life.interrupt(error):
             self.wake()
             if self.task is None and not self.has_readers():  # otherwise the last reader starts the task

@@ -4,6 +4,10 @@ A cell has a task only while it has work. `drain` is the whole of that task's jo
 returns, and `LifeState.drained` decides whether a new task takes over.
 
 Every queued message passes through `_run_mailbox`, which is therefore one function with headings.
+
+A *side turn* runs beside others, in a task of its own; a *reader* is one that exclusive turns must wait for. A *runner*
+is a task from the node's pool. A message's *sink* takes its reply, and its *chain* lists the turns that wait for that.
+A durable actor is *dormant* while only stored work has activated it, and its `on_start` has not run.
 """
 
 from __future__ import annotations
@@ -47,6 +51,7 @@ async def drain(cell: Cell, begun: Awaitable[Any] | None = None) -> None:
                 begun = cell.transaction.finish(begun)
             await _finish_inline_turn(cell, begun, cell.current)
             cell.current = None
+            # The call was cancelled as its turn ended. That must not hit the next turn.
             if cell.cancelling:
                 await handler_errors.absorb_late_cancellation(cell)
             if cell.conditions and cell.check_conditions():
@@ -129,6 +134,7 @@ async def _run_mailbox(cell: Cell, mailbox: Queue) -> None:
     context = runners.tasks[cell.task].context
     gate = host.gate
     turn_queue = host.turn_queue
+    # `share` is the length of a time slice. On an overloaded node a cell has none until it has waited in line.
     slice_end = 0.0 if turn_queue.holds(cell) else monotonic() + runners.share()
 
     # The runner's context has one variable, the current turn. If a handler has set another, the next turn needs a new
@@ -139,12 +145,14 @@ async def _run_mailbox(cell: Cell, mailbox: Queue) -> None:
 
         # The time slice is over: let other actors run. Anything may change meanwhile, so start from the top.
         if now > slice_end:
+            # The line exists only under overload, and a call that another turn waits for skips it.
             if turn_queue.line is None or mailbox[0].chain:
                 await asyncio.sleep(0)
             if turn_queue.holds(cell):  # the node is overloaded, and its actors wait in line for the event loop
                 await turn_queue.wait(cell)
             now = monotonic()
             slice_end = now + runners.share()
+            # A mailbox that has fallen behind gets a backlog, which drops the messages that would be late.
             cell.backlog = updated_backlog(cell, now)
             continue
 
@@ -166,6 +174,8 @@ async def _run_mailbox(cell: Cell, mailbox: Queue) -> None:
         envelope = mailbox.popleft()
         message = envelope.message
         if envelope.weight is not None:
+            # It is from a peer, whose account limits the memory of its messages. A small one counts as `LIGHT` bytes.
+            # For a large one, `leave` only returns any credit that was due when it left the mailbox.
             weight = envelope.weight
             if weight.is_light:
                 weight.account.remove(LIGHT)

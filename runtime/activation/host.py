@@ -7,7 +7,13 @@ Views come from `discovery`, and messages from `links` and `routing`. Spawned ac
 the host knows as `lifecycle`.
 
 Work on many cells is written as a `Job`: a generator that yields the estimated cost of what it has done, so that it can
-be paused between slices and does not block the event loop.
+be paused between slices and does not block the event loop. `CHECK`, `UPDATE` and `TASK` are the costs of inspecting an
+item, changing one and waking a task, and `SHORT` is that of one slice.
+
+`kind` is the node's record of one actor class. `kinds` is its table of them, which also has the view and the owners of
+keys. A *sink* is where a call's replies go; a told message has none. A remote sender spends one *credit* on each
+message, and stops when it has none. A key that is *pinned* stays with a former owner, where its actor *lingers* to
+finish long work. A cell is *paused* while the node may not run it yet.
 """
 
 from __future__ import annotations
@@ -138,6 +144,7 @@ class Host(HostServices):
         if type(key) is not str and type(key) is not int and is_spawned(key):
             actor = display(kind.name, key)
             raise ActorStopped(f"{actor} has ended; spawn it again", certainty=NOT_SENT, actor=actor, node=self.node_id)
+        # `required` names the constructor's parameters that have no default.
         if not kind.is_here or kind.actor.required:
             actor = display(kind.name, key)
             what = (
@@ -454,6 +461,7 @@ class Host(HostServices):
 
     def _pass_on_messages(self, cell: Cell, reason: str) -> None:
         """Fail or redeliver the messages of a removed cell. This is not sliced, or later messages would overtake."""
+        # A spawned actor that does not continue on another node has nobody to pass its messages to.
         if is_final(cell, reason):
             cell.refuse_waiting(partial(stopped, cell))
             return
@@ -467,6 +475,7 @@ class Host(HostServices):
             elif cell.spawn_state is None:
                 self.redeliver(cell.kind, cell.key, envelope)
             else:
+                # Forward it to the node on which the spawned actor continues.
                 self.lifecycle.seek(cell, envelope)
 
     def redeliver(self, kind: HostedClass, key: Any, envelope: Envelope) -> None:

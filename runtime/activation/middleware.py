@@ -116,6 +116,7 @@ def around(invoke: Invoke, middleware: Middleware) -> Invoke:
     create_coroutine = middleware if is_plain_async_def(middleware) else call_when_awaited
 
     def invoke_with_middleware(cell: Cell, envelope: Envelope) -> Awaitable[Any]:
+        # Hooks and the runtime's own messages have no `attribute`.
         if envelope.message.attribute is None or not cell.kind.traits.is_intercepted:
             return invoke(cell, envelope)
         return create_coroutine(Call(cell, envelope), partial(invoke, cell, envelope))

@@ -3,6 +3,10 @@
 Whatever has an effect outside the actor first checks that the activation was not *fenced*: if its node was declared
 lost, another node may be running the same actor. The context of a durable actor is a subclass, which implements the
 methods that only raise `TypeError` here.
+
+A message's *sink* takes its reply, and its class shows where the message came from: a client (`ClientSink`), an outbox
+(`DeliveryAttempt`) or a workflow (`WorkflowSink`). `refuse_between_steps` raises in a workflow's code outside its
+steps, which every replay runs again.
 """
 
 from __future__ import annotations
@@ -258,6 +262,7 @@ class ActivationContext:
         if message is None:
             raise TypeError(f"context.cancel takes a message of the actor itself, such as self.reply, not {method!r}")
         refuse_between_steps("context.cancel()")
+        # The handler is a workflow, and its calls are runs.
         if message.options.resumable:
             return self._cancel_runs(message, children)
         if children:
@@ -313,6 +318,7 @@ def caller_of(envelope: Envelope) -> Identity | None:
     """Return the client on whose behalf a message runs, if any. Among calls with one idempotency key, the first."""
     sink = envelope.sink
     if isinstance(sink, IdempotentCall):
+        # It stands for all callers that have used one idempotency key.
         sink = sink.first
     return sink.caller if isinstance(sink, ClientSink | WorkflowSink) else None
 

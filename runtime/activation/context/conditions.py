@@ -105,6 +105,7 @@ class WaitingConditions:
 
     def _evaluate(self, waiter: Waiter) -> None:
         """Resolve a wait if its condition is true, or fail it if the condition raises."""
+        # An activation is not sound if its actor is gone, or if another activation may have replaced it.
         if waiter.done() or not self._cell.is_sound:
             return
         try:

@@ -160,7 +160,8 @@ class CellTimer(Timer):
         wall_clock = self._cell.host.wall_clock
         now = wall_clock.now()
         is_due = now >= self._due
-        # A due time far ahead was computed while the clock was wrong.
+        # A due time that skips two or more matches was computed while the clock was wrong. `latest` is the latest time
+        # that may be right, given a recent jump of the clock.
         if is_due or is_far_ahead(cron.pattern, str(cron.tz), self._due, wall_clock.latest()):
             self._due = cron.next_after(now)
         self._arm(min(max(self._due - now, SLEEP_MIN), CLOCK_CHECK))

@@ -3,9 +3,11 @@
 Callers of running turns get MAYBE_EXECUTED, and further effects of those turns are suppressed. Queued messages stay on
 this node until a view names their owner.
 
-The work runs in slices, during which the lease gate stays shut. A keyed actor that is called meanwhile gets a cell that
-cannot start, so it belongs to the node's next incarnation and needs no fencing. An actor that is spawned meanwhile does
-need it, and is fenced at the end.
+The work runs in slices, during which the lease gate stays shut, so that no turn starts. A keyed actor that is called
+meanwhile gets a cell that cannot start, so it belongs to the node's next incarnation and needs no fencing. An actor
+that is spawned meanwhile does need it, and is fenced at the end.
+
+`UPDATE` and `TASK` are the estimated costs of changing an item and of waking a task. `SHORT` is that of one slice.
 """
 
 from __future__ import annotations
@@ -41,6 +43,7 @@ def fence_activations(host: Host) -> Job:
     for cell in spawned_meanwhile:
         if cell.is_registered:
             _fence(cell)
+    # Forget the keys that were pinned to this node, and release the counts that keep partitions from moving.
     host.lingering.fenced()
     host.ownership.fenced()
 
@@ -83,6 +86,7 @@ def _fence(cell: Cell) -> int:
     cell.cancel_timers()
     host.remove(cell, FENCED)
     if cell.spawn_state is not None:
+        # Tell the registry and the watchers that the actor has left this node.
         host.lifecycle.released(cell, FENCED)
         cost += 2 * UPDATE
 

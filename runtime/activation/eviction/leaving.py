@@ -4,6 +4,10 @@ While other members remain, actors are retired at once, and their queued message
 has nobody to hand them to, so each actor first works through its mailbox. Callers that never stop could then keep it
 from leaving, in two ways: they *revive* an actor that has ended, or *refill* the mailbox of one that is about to. After
 a few of either, their asks are refused. An ask that a turn waits for is not, because that turn must finish.
+
+An actor *lingers* if its key is *pinned* to this node until its long work is done. A *feed* is a stream without a real
+time limit. A class that `leaves_last` is a built-in one whose data is only in memory, such as that of locks. `kind` is
+the node's record of an actor class, and `kinds` its table of them.
 """
 
 from __future__ import annotations
@@ -91,6 +95,7 @@ class NodeDrain:
         self.is_over = True
         await run_to_end(self._cancel_remaining())
         for _ in range(FINAL_POLLS):
+            # `is_clear`: no key is pinned here, and the members have heard of each release.
             if not self._host.count() and self._host.kinds.pins.is_clear:
                 break
             await asyncio.sleep(POLL_INTERVAL)
@@ -102,6 +107,7 @@ class NodeDrain:
         deadline = began + seconds
         self._queues_until = began + QUEUES_FOR
         self._refills_until = deadline - seconds / 2
+        # `QUIET` is how long a silent feed may delay an actor that moves.
         warn_at = began + 2 * QUIET
         while True:
             host.lifecycle.refuse_spawns()
@@ -184,6 +190,7 @@ class NodeDrain:
         is_revived_too_often = self._revivals[cell.kind, cell.key] > REVIVALS_MAX
         if not (is_overfilled or is_revived_too_often):
             return False
+        # A message from an outbox is not refused, and nor is any while another member can take over.
         if isinstance(envelope.sink, DeliveryAttempt) or self._host.lifecycle.has_successors():
             return False
         self._host.refuse(envelope, cell.key, self.not_begun(cell.name, envelope))

@@ -12,6 +12,10 @@ node leaves (`Host.serves_feeds`). An actor with long work goes through these st
 
 A leaving node waits no longer than `Host.drain` allows. If a member does not honour pins, or does not acknowledge them
 in time, the work gets `Host.move_seconds` like any other.
+
+A *feed* is a stream without a real time limit. A *share* has this node's partitions of one group of classes, and counts
+the activations in each. `kind` is the node's record of an actor class, and `kinds` its table of them, which also has
+the view and the pins.
 """
 
 from __future__ import annotations
@@ -50,7 +54,7 @@ class LingeringActors:
     def __init__(self, host: Host) -> None:
         """Create an empty set. `PinExchange`, which talks to the other members, sets the callbacks."""
         self.is_limited: Callable[[], bool] = lambda: True
-        """Returns whether the other members refuse this node's requests."""
+        """Returns whether this node has a limited credential, so that the other members refuse its pins."""
         self.on_changed: Callable[[bool], None] = lambda has_moved: None
         """Called when there may be updates to send. The argument says whether owners have changed."""
         self._host = host
@@ -136,9 +140,11 @@ class LingeringActors:
         counts = self._pin_counts[share]
         counts[partition] -= 1
         if not counts[partition]:
+            # That was the partition's last pin. `emptied` has the membership thread check whether it has drained.
             share.pinned &= ~(1 << partition)
             self._host.ownership.emptied()
         self._host.loop.call_later(RELEASE_TIMEOUT, self._stop_waiting_for_members, key, partition)
+        # This node remains the key's holder until the members have acknowledged the release, or until `let_go`.
         self.follow(self._pins.release(key))
 
     def _stop_waiting_for_members(self, key: Key, partition: int) -> None:
@@ -160,20 +166,29 @@ class LingeringActors:
     # ---- all actors ------------------------------------------------------------------------------
 
     def view_changed(self) -> None:
-        """Bring the pins up to date with the view that was just installed, before any message is routed by it."""
+        """Bring the pins up to date with the view that was just installed, before any message is routed by it.
+
+        Also decide whether actors may linger under this view. If they no longer may, those that do are retired.
+        """
         host = self._host
         kinds = host.kinds
         view = kinds.view
         assert view is not None, "a view was installed"
         me = kinds.members[host.node_id]
+        # Members that honour pins announce the feature `HOSTING`; those of earlier releases lack it. `install` drops
+        # the pins of members that have gone, and stops waiting for their acknowledgements. It returns the keys that
+        # have thereby lost a holder.
         members_with_pins = (member.identity for member in view.members if HOSTING in member.features)
         changed_keys = self._pins.install(me.identity, members_with_pins)
 
+        # A pin is safe only if every member honours it, which is what `is_agreed` checks. Any other member would start
+        # a second activation. Below the quorum no actor may run at all.
         could_linger = self._may_linger
         has_quorum = len(view.members) >= kinds.groups.quorum
         self._are_pins_honoured = is_agreed(view) and has_quorum and not self.is_limited()
         if could_linger and not self._may_linger:
             self.check_all()
+        # The changed keys may have messages waiting, and new members must hear of this node's own pins.
         if changed_keys or self._partitions:
             host.loop.call_soon(self.follow, changed_keys)
 
@@ -231,6 +246,8 @@ class LingeringActors:
         is_new_view = any(share.pins_known_in != view.number for share in self._pin_counts)
         if not newly_announced and not is_new_view:
             return
+        # Take the actors off their partitions' counts, record the view whose members all know the pins, and have the
+        # membership thread check which partitions have now drained.
         ownership = self._host.ownership
         for cell in newly_announced:
             share, partition = self._partitions[cell.kind.name, cell.key]

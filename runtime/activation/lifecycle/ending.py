@@ -5,6 +5,10 @@ activation holds, and a durable actor's last save.
 
 The cell's task may be cancelled at any point, because the end is overdue. That only cuts the current wait short: the
 remaining steps still run, unless the node has stopped.
+
+`lifecycle` is the node's supervision. A *side turn* is a call that runs beside others. A cell's `requests` are turns
+that go ahead of its mailbox, and its `lifespan` is the task that ran `on_start`. `FENCED` is the reason to end when the
+node was declared lost. A `Job` yields the estimated cost of its work, and a whole `BUDGET` ends its slice.
 """
 
 from __future__ import annotations
@@ -50,6 +54,7 @@ async def recover(cell: Cell) -> None:
     has_moved = not life.is_spawned and host.kinds.owner_or_none(cell.kind, cell.key) != host.node_id
     strategy = cell.kind.actor.options.supervision
     action = life.recovered(monotonic(), strategy, host.rng, has_moved=has_moved)
+    # A spawned actor is now down, and its supervisor decides. Any other cell continues by itself.
     if action is NextAction.REPORT:
         host.lifecycle.report_down(cell, "failed", description, fault)
 
@@ -109,6 +114,7 @@ async def _deactivate(cell: Cell, reason: str) -> None:
     cell.life.deactivating(is_done=False)
     try:
         cell.cancel_timers()
+        # This stops the children, unless they are kept for the actor's next start.
         await cell.host.lifecycle.close(cell, reason)
         await _run_on_stop(cell, reason)
         await _end_tasks(cell)
@@ -116,6 +122,7 @@ async def _deactivate(cell: Cell, reason: str) -> None:
     finally:
         cell.life.deactivating(is_done=True)
     cell.actor = None
+    # Drop the replies that were cached under idempotency keys.
     forget_replies(cell.remembered)
 
 

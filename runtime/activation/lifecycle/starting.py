@@ -4,6 +4,9 @@ The usual way is `start_actor`, in the cell's task. An actor with no `on_start`,
 nothing to await, so `create_inline` can make it on the stack of its first caller.
 
 ``__init__`` and `on_start` count as the activation's first turn, so they can use the actor's context like a handler.
+
+A durable actor is *dormant* if only work in its stored row has activated it: it exists, but `on_start` waits for its
+first message. A *runner* is one of the pooled tasks in which turns run.
 """
 
 from __future__ import annotations
@@ -43,6 +46,7 @@ async def start_actor(cell: Cell) -> bool:
         await cell.sleep(backoff)
     if life.is_ending:
         return True
+    # Without the node's lease or the actor's partition, the cell is paused, and is started again later.
     if not host.ownership.admits(cell):
         return False
 
@@ -68,6 +72,7 @@ async def start_actor(cell: Cell) -> bool:
             await _run_on_start(cell, cell.actor)  # the hook is empty, but a durable cell has work around it
         has_run_on_start = True
 
+        # A supervisor starts the children that it declares. Any other parent takes over those that still run.
         if isinstance(cell.actor, Supervisor):
             await host.lifecycle.declare(cell, cell.actor)
         elif cell.children is not None:

@@ -1,6 +1,8 @@
 """The errors of calls that end without a reply. This module words them; its callers decide when they are due.
 
 An error's *place* says how far the call had got, and its *certainty* whether the handler may have run.
+
+A *sink* takes a call's reply. That of a durable message from an outbox is a `DeliveryAttempt`.
 """
 
 from __future__ import annotations
@@ -109,6 +111,7 @@ def not_loaded(cell: Cell, waiting: int, envelope: Envelope) -> CallError:
         f"{cell.name} was not loaded for {envelope.message.name}: the store is overloaded, and {waiting} more actors "
         f"of node {cell.host.node_id} wait for it; call fewer inactive actors at once, or give the call more time"
     )
+    # `early` puts the time that the call had left into `retry_after`, so that a retry does not lose it.
     return early(_overloaded(cell, envelope.message, what), envelope.deadline - monotonic())
 
 

@@ -2,6 +2,9 @@
 
 A message is *asked* if its sender waits for a reply, and *told* if not. An ask is identified by its sink together with
 its number, which the caller has chosen.
+
+A client calls through a *gateway* node, which passes its arguments and replies on *sealed*: still encoded as the client
+sends and receives them.
 """
 
 from __future__ import annotations
@@ -104,8 +107,8 @@ class Envelope:
         item_limit: Seconds that each item of a stream may take; None if the caller expects no stream.
         sealed: A client's arguments as it sent them, until the actor's node has decoded them.
         cause: The span that the turn's span follows. Only the node's tracer reads it.
-        teller: The packed identity of the other node that has told the message. If the message is forwarded, the next
-            owner's authorization hook needs it.
+        teller: For a told message from another node, the packed identity of that sender. If the message is forwarded,
+            the next owner's authorization hook needs it.
     """
 
     message: Message

@@ -7,6 +7,10 @@ cached.
 Clients choose both keys and actors, so their replies have a second limit. These replies are cached in encoded form and
 counted in bytes per credential and node. Above `CLIENT_BYTES_MAX` that credential's oldest reply is evicted, whichever
 actor holds it. So one client cannot use up the bytes of another.
+
+A *sink* is where a call's reply goes. That of a client's call is a `ClientSink`, and to *seal* a reply is to encode it
+as the client receives it. A caller is *dismissed* if it must no longer get the reply that it waits for. A parameter
+`once` holds an idempotency key.
 """
 
 from __future__ import annotations
@@ -111,6 +115,7 @@ def callers_of(envelope: Envelope) -> list[tuple[Sink, int]]:
 
 def is_step_ask(envelope: Envelope) -> bool:
     """Return whether an ask is a step of a workflow. Its key alone finds its call, whatever the arguments are now."""
+    # The chain usually lists the turns that wait for an ask. A step's has one entry, with `STEP_ASK` as its class.
     if len(envelope.chain) != 1:
         return False
     class_name, _, _, _ = envelope.chain[0]

@@ -11,6 +11,9 @@ The bound is the class's ``mailbox`` option. It slows senders down in two ways:
 
 The bytes of a peer's queued messages are also *charged* to that peer's account, which limits its use of memory across
 all mailboxes (`flow.in_flight`).
+
+A message's `weight` has that account and its bytes; a local message has none. A *sink* is where the reply to an ask
+goes, and `key_of` identifies a message: by its sink and call number, or for a tell by its envelope.
 """
 
 from __future__ import annotations

@@ -6,6 +6,11 @@ mailbox at two points: when an ask arrives, and when a message is about to start
 
 A cell has a backlog only from the time when a message has waited long, until the mailbox is empty or keeps up again.
 The owner knows only deadlines, not timeouts. So it takes the time that the newest message has left for the timeout.
+
+Of `Line`'s methods, `admits` says whether a new call would get through in time, and `starts` whether the first has
+enough time left. Both say yes until a call has missed its deadline. `wait` estimates the seconds for a number of turns,
+and `served` and `advance` record the time that passes. `early` marks a refusal with the time that its call had left, so
+that a retry does not lose it.
 """
 
 from __future__ import annotations
@@ -118,8 +123,10 @@ def updated_backlog(cell: Cell, now: float) -> MailboxBacklog | None:
         # The newest message has about its whole timeout left, which shows how much of it the oldest has used up.
         oldest_has_left = queue[0].deadline - now
         newest_has_left = queue[-1].deadline - now
+        # The mailbox has fallen behind once that is more than the fraction `EARLY`.
         if oldest_has_left < (1.0 - EARLY) * newest_has_left < math.inf:
             return backlog or MailboxBacklog(now)
+    # A backlog is over when no call has been late or refused for some seconds.
     if backlog is None or backlog.is_over(now):
         return None
     return backlog

@@ -8,6 +8,10 @@ each time slice of turns, and only a few are released in each *round*. A call th
 time is refused. `Line`, from `flow.overload`, measures the slices and decides that.
 
 A call from a running turn, which has a `chain`, skips the queue, because its caller has already waited in it.
+
+Of `Line`'s methods, `admits` says whether a new call would get through in time, and `starts` whether the first has
+enough time left. `wait` estimates the seconds for a number of slices, and `served` and `advance` record the time that
+passes. `early` marks a refusal with the time that its call had left, so that a retry does not lose it.
 """
 
 from __future__ import annotations
@@ -114,7 +118,8 @@ class TurnQueue:
         ahead = len(self._waiting)
 
         # A line refuses nothing before a call has missed its deadline. But by the first real miss, all calls in this
-        # queue would be as late, so a well-founded estimate counts as one.
+        # queue would be as late, so a well-founded estimate counts as one: that the wait exceeds the fraction `FULL`
+        # of the call's time.
         has_estimate = self._measured_slices >= SLICES_FOR_ESTIMATE
         if not line.is_refusing and has_estimate and line.wait(ahead) > FULL * seconds_left:
             line.missed(now)
@@ -171,6 +176,7 @@ class TurnQueue:
             slice_seconds = line.wait(1)  # 0 until enough slices were measured
             fitting = max(int(ROUND / slice_seconds), 1) if slice_seconds else 1
             count = min(count, ROUND_ACTORS_MAX, fitting)
+            # The overload ends once the queue has been short for `CALM` seconds, and this round empties it.
             if now >= self._last_long_at + CALM and count == len(self._waiting):
                 self.line = None
                 self._was_busy = False

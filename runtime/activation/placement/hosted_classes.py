@@ -7,6 +7,9 @@ The keys of a class are hashed into *partitions*. The owner of each partition is
 agreed list of members: it comes from a hash ring over the members that host the class and match its placement. Classes
 with the same hosts form a *group*, and share a ring (`discovery.partitions.groups`). The exception is a *pinned* key,
 which belongs to the node where its actor is still finishing long work.
+
+A variable `kind` holds a `HostedClass`, the node's record of one actor class. Elsewhere `kinds` is the node's
+`HostedClasses`. A member's *features* are labels by which it announces what its release and configuration support.
 """
 
 from __future__ import annotations
@@ -356,6 +359,8 @@ class HostedClasses:
 
         `node` is where a spawned actor runs, and None for a keyed actor.
         """
+        # A pool of actors is named by its supervisor, a spawned actor of the built-in class `POOL`. An ordinary ref
+        # would call that supervisor. The pool's own ref has the methods of the pool's actors, and calls those.
         if name == POOL and self.pool_ref is not None and is_spawned(key):
             return self.pool_ref(key, node)
         kind = self.named(name)
@@ -391,7 +396,7 @@ class HostedClasses:
         return self.ref_by_name(name, key, node)
 
     def wire_key(self, key: Any) -> Any:
-        """Return a key in the form that all members understand.
+        """Return a key in the form that all members understand: if need be, with values in place of enum members.
 
         The release after 0.1.0 expects the value of an enum member. Given the member, it would open another row.
         """
@@ -448,7 +453,9 @@ class HostedClasses:
                 return None  # it cannot be sent
             if isinstance(actor.options.placement, Labels):
                 wanted = actor.options.placement.wanted
+            # A member announces each of its providers as a feature, so a needed provider is one more wanted label.
             wanted += tuple((FEATURE + provider_feature(need), "") for need in needs_of(actor.cls))
+        # Classes that want the same labels share a group, which is registered at its first use.
         return self.groups.learn(wanted)
 
     def is_about_to_host(self, kind: HostedClass) -> bool:

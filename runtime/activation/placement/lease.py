@@ -1,7 +1,8 @@
 """Holds work back while this node has no lease, and then resumes or refuses it.
 
 A node may run actors only while it holds a *lease* from a majority of the voters, who promise not to hand its actors to
-another node before the lease expires. The membership thread renews it, and writes its expiry time to the `Gate`.
+another node before the lease expires. The membership thread renews it, and writes its expiry time to the `Gate`,
+which is *open* until then.
 
 The actors' loop finds the gate closed in two cases. A renewal may be late, on a busy machine or during a view change;
 then the lease returns shortly. Or a majority of the voters is unreachable; then it returns only when the network heals.

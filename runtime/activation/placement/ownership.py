@@ -18,6 +18,11 @@ removed.
 class owns all its partitions, so it skips the hash: one count on every partition covers any number of activations. When
 a view adds another host, the existing activations are counted individually, in slices, and only then is the bulk count
 released.
+
+`kind` is the node's record of one actor class, and `kinds` its table of them. The *gate* has the time until which the
+lease holds. A *pinned* key stays with its former owner until its actor has finished long work. A share's `open` and
+`draining` are bit masks of partitions, and `Share.leave` returns whether it has emptied a draining one. A `Job` yields
+the estimated cost of its work, such as `CHECK`, so that it can be run in slices.
 """
 
 from __future__ import annotations
@@ -98,6 +103,7 @@ class PartitionOwnership:
         If the node's lease is lost, the cell's messages are refused instead of waiting.
         """
         if boot_time() >= self._gate.until:  # no lease
+            # `hold` arranges a later call of `resume` or `give_up`, and is False if the lease is lost already.
             if not self._lease_watch.hold(self):
                 self._refuse(cell)
                 if cell.spawn_state is None and not cell.is_always_on:

@@ -145,6 +145,7 @@ def _is_actors_own(cell: Cell, task: Task) -> bool:
     """Guess whether a task is meant to end with its actor, so that its cancellation needs no warning."""
     if task in cell.host.runners.handler_tasks.adopted:
         return True
+    # `BetweenSteps` is the turn of a workflow's own code, outside its steps.
     if type(_turn_of(task)) is BetweenSteps:
         return True  # a part of a workflow, which the next execution starts again
 

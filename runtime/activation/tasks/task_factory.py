@@ -2,7 +2,7 @@
 
 A task inherits its creator's context, which holds the current turn. If there is one, the factory adds the task to that
 cell's `tasks`, and wraps its coroutine in a `GuardedCoroutine`. A task that a workflow starts between its steps is also
-registered with the workflow's scheduler.
+registered with the workflow's scheduler. The current turn of such code is a `BetweenSteps`.
 
 The application may have a factory of its own, called `inner` here, which ours then calls. If the application sets its
 factory later, on top of ours, we wrap that again. So a task can pass through this code twice.

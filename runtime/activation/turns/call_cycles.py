@@ -54,6 +54,7 @@ def _is_waiting_turn(cell: Cell, class_name: str, key: object, epoch: int, turn:
 def _cycle_error(cell: Cell, envelope: Envelope) -> CallCycle:
     """Return the error that shows the actors of the cycle, and says how to break it."""
     method = envelope.message.name
+    # An entry with `STEP_ASK` describes a workflow's step, and names no actor.
     callers = [display(class_name, key) for class_name, key, _, _ in envelope.chain if class_name != STEP_ASK]
     path = " -> ".join([*callers, cell.name])
     remedy = "use context.send()" if cell.kind.is_durable else "mark the handler @handler(reentrant=True)"

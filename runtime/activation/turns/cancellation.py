@@ -1,7 +1,8 @@
 """Ends calls early: when their caller cancels them, when their time runs out, or by `Context.cancel`.
 
 A call that still waits is taken out, and has certainly not run. A running call is cancelled for its caller only if its
-handler is `cancellable` or streams; any other runs to its end. A call is identified by its sink and its number.
+handler is `cancellable` or streams; any other runs to its end. A call is identified by its *sink*, which takes its
+reply, and its number.
 """
 
 from __future__ import annotations
@@ -44,6 +45,7 @@ def cancel_call(cell: Cell, sink: Sink, number: int, *, expired: bool) -> bool:
     # It may be queued.
     queued = cell.withdraw((sink, number))
     if queued is not None:
+        # Release its bytes from its peer's memory limit, and let a waiting sender have its place.
         uncharge(queued)
         cell.use_freed_room()
         if expired:
@@ -82,6 +84,7 @@ def _cancel_running(
         # A save must not be interrupted. The cancellation is not dropped, since the save need not be the call's last.
         cell.host.loop.call_later(RETRY_AFTER_SAVE, cell.cancel_call, sink, envelope.number, False)
     elif is_exclusive:
+        # By this the cell's task knows that only this call is cancelled, and carries on with the next.
         cell.cancelling = turn
         task.cancel()
     elif cell.side:

@@ -96,6 +96,8 @@ def report_error(cell: Cell, envelope: Envelope, error: BaseException) -> bool:
     """
     sink = envelope.sink
     cell.kind.handler_errors += 1
+    # Any error of a told handler fails the actor. In an ask only `SystemExit` and the class's `failures` do, which are
+    # `Fatal` and its ``restart_on``.
     blamed = blame(
         error,
         is_asked=sink is not None,
@@ -121,5 +123,6 @@ def report_error(cell: Cell, envelope: Envelope, error: BaseException) -> bool:
 def _was_refused(cell: Cell, envelope: Envelope, error: BaseException) -> bool:
     """Return whether the error says that this very handler was never called, and is not from a call that it made."""
     message = envelope.message
+    # A workflow (`resumable`) may also be refused a new run, with `MailboxFull`.
     refusals = (WrongArguments, MailboxFull) if message.options.resumable else (WrongArguments,)
     return isinstance(error, refusals) and error.actor == cell.name and error.method == message.name

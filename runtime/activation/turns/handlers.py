@@ -70,6 +70,7 @@ def _current_function(cls: type, message: Message) -> Callable[..., Any] | None:
             continue
         method = method_of(message.name, value) if inspect.isfunction(value) else None
         if method is None:
+            # The replacement is no ordinary handler, so it is wrapped to be called like one.
             return stand_in(value, streams=message.streams)
         return method.function
     return message.function

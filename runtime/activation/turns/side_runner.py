@@ -2,6 +2,9 @@
 
 `SideTurns` records them. An exclusive turn waits until the *readers* have ended, which are the side turns that are
 neither streams nor background calls. A background call waits if too many others are running.
+
+A *runner* is a task from the node's pool. `RunnerPool.begin` runs a coroutine's first step on the caller's stack, and
+returns its *remainder* if it has not finished. A *sink* takes a call's reply.
 """
 
 from __future__ import annotations
@@ -119,6 +122,7 @@ def must_wait(cell: Cell, side: SideTurns, message: Message) -> bool:
     """
     if message.options.background and side.background - side.steps >= cell.kind.bound:
         return True
+    # Everything waits for readers, except other readers and `on_terminated`.
     return side.blocking > 0 and message.waits_for_readers
 
 

@@ -6,6 +6,8 @@ the stream here.
 
 A *feed* is a stream whose handler has no real time limit, so that it may be quiet for ever. Other streams are allowed
 to finish before their actor moves, but a quiet feed is not.
+
+A stream's *sink* leads to its reader, and takes its items and its end.
 """
 
 from __future__ import annotations
@@ -132,6 +134,7 @@ async def serve_stream(cell: Cell, envelope: Envelope, items: AsyncGenerator[obj
 
 def is_feed(call: Envelope) -> bool:
     """Return whether a call is a stream that may be quiet for ever."""
+    # `TIMEOUT_MAX` is the longest timeout that there is, and stands for none.
     return call.message.streams and (call.message.options.timeout or 0) >= TIMEOUT_MAX
 
 
