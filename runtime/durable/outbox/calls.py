@@ -60,6 +60,7 @@ def _why_undeliverable(ref: ActorRef, handler: Message, args: tuple[Any, ...], k
     """Return why a message could never be delivered, or None if it can be."""
     if handler.streams:
         return "it streams its reply, which nobody would read"
+    # The ref of a pool passes each call to one of several actors.
     if ref._type_name == POOL:
         return "a pool is not one target; send to a queue that its workers serve"
     if ref._options is not None and ref._options.idempotency_key is not None:

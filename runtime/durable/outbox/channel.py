@@ -11,7 +11,7 @@ from .batches import Attempt
 from .message import OutboxMessage
 
 TRIES = 8
-"""How often a handler may raise before its message is dead-lettered."""
+"""How often a handler may raise before its message is dead-lettered: kept undelivered, for an operator."""
 
 CRASHES_MAX = 5
 """How often a node may die during a try of a message before the message is dead-lettered."""
@@ -71,12 +71,17 @@ class OutboxChannel(OrderedDict[int, OutboxMessage]):
         self.unbatched = BATCH_MAX
 
     def next_attempt(self) -> Attempt:
-        """Return what the target's node is to do with the head, given how often that has failed."""
+        """Return what the target's node is to do with the head, given how often that has failed.
+
+        The target gives a message up, and not the sender, because an earlier try may still be on its way or may have
+        succeeded unseen. Only the target can tell. A durable one then stores that the message will never run, and the
+        sender dead-letters it after that answer.
+        """
         if self.crashes >= CRASHES_MAX:
-            return Attempt.GIVE_UP
+            return Attempt.GIVE_UP  # Give it up without running it, because it seems to crash the process.
         if self.tries >= TRIES - 1:
-            return Attempt.LAST
-        return Attempt.NORMAL
+            return Attempt.LAST  # Run it, and give it up if its handler raises.
+        return Attempt.NORMAL  # Run it. If its handler raises, the sender tries again.
 
     def may_crash_node(self, unavailable_calls: int) -> bool:
         """Return whether the next try of the head is so suspect that it is worth a write to count it as a crash first.

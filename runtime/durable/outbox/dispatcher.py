@@ -105,7 +105,8 @@ class OutboxDispatcher:
         backoff = self._new_backoff()
         unavailable_calls = 0
         while channel:
-            # Decide how to try the oldest message.
+            # Decide how to try the oldest message. A node that gave no answer and has left the cluster has crashed.
+            # The attempt says whether the target is to give the message up: if it raises, or without running it.
             self._set_head(channel, next(iter(channel)))
             if channel.silent_node is not None and channel.silent_node not in host.kinds.members:
                 channel.count_crash()
@@ -136,6 +137,7 @@ class OutboxDispatcher:
                 self._record_delivered(channel, batch[: report.delivered])
                 backoff = self._new_backoff()
                 unavailable_calls = 0
+            # Nothing has failed: the whole batch has taken effect, or its next message is still running.
             if report.outcome is BatchOutcome.CONTINUE:
                 if report.delivered:
                     channel.running_since = None
@@ -145,7 +147,8 @@ class OutboxDispatcher:
             if outbox.is_closed:
                 break
 
-            # A message has not taken effect. It becomes the head, and is tried again or dead-lettered.
+            # A message has not taken effect. It becomes the head, and is tried again or dead-lettered. FAILED means
+            # that its handler has raised, and GIVEN_UP that the target will never run it.
             message = batch[report.delivered]
             if report.outcome is BatchOutcome.UNAVAILABLE:
                 unavailable_calls += 1
@@ -207,7 +210,7 @@ class OutboxDispatcher:
                 self._outbox.delivered.append(message.number)
                 self._relay.delivered += 1
         if not self._outbox.is_closed:
-            self._cell.maintenance.check_soon()
+            self._cell.maintenance.check_soon()  # makes that write if the sender takes no turn of its own
 
     def _record_failure(self, channel: OutboxChannel, message: OutboxMessage, report: BatchReport) -> None:
         """Make a message that has not taken effect the head of its channel, count its try, and log the reason."""

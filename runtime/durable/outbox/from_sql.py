@@ -2,6 +2,8 @@
 
 Anybody who may call that function in the database can name any class and handler, and writes the arguments as JSON. So
 only handlers that opt in are reached, and their arguments are validated against their annotations.
+
+`kind` is the node's record of the target's class. It `is_here` if this process has imported the class.
 """
 
 from __future__ import annotations

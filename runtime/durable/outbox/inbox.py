@@ -5,6 +5,10 @@ It is saved in the same write as the message's effect. Numbers only grow, so a m
 
 A receipt is removed from the store once its sender has no message left. So a message that finds no receipt is either
 the first of its channel, or a late repetition from a paused node. Only the first is still in its sender's row.
+
+A *delivery* is one attempt to run a message. It is the *sink* of the message's envelope, which takes the turn's
+outcome, and its `sender` is the id of the channel. `items` are the entries of the target's row beside its state, with a
+cache of the receipts among them.
 """
 
 from __future__ import annotations
@@ -46,8 +50,10 @@ async def run_sent_message(
     # Is the message new? A shared commit has read ahead for all its messages already.
     if cell.shared is None and not items.has_looked_for(channel_id):
         await _prefetch_with_waiting(relay, cell, delivery)
+    # The number is 0 if there is no receipt. It leaves the cache, because this turn may replace it.
     receipt = await items.take_receipt(channel_id)
     last_number, _ = receipt
+    # A read ahead may have found this very message in its sender's row already.
     was_seen_in_outbox = items.take_waiting(channel_id) == delivery.number
     is_new = last_number < delivery.number
     if is_new and not last_number:  # There is no receipt, which may have been removed.
@@ -112,6 +118,7 @@ async def _check_sender_rows(
         channel_id = delivery.sender
         if not isinstance(delivery, OutboxDelivery):
             continue
+        # Its receipt was looked for in vain, and no message of it has been found in the sender's row yet.
         if items.lacks_receipt(channel_id) and not items.is_known_to_wait(channel_id):
             first_of_channel.setdefault(channel_id, delivery)
     if len(first_of_channel) > 1:  # A single read gains nothing from being made early.

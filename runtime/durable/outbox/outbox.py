@@ -15,6 +15,10 @@ harmless, even by an activation that has ended; `retention.rules` says when that
 dead-lettered only after the target has recorded that it will never handle that number, and later messages follow only
 after that is saved here. A retry gets a new number.
 
+A *channel* is the queue of messages from this sender to one target. The target's record of the last number is its
+*receipt*. The outbox's items lie in one *key range* of the row (an `Extent`), which has the name `OUTBOX` and knows
+their prefix, their count and the size of the largest.
+
 References:
     Helland. "Life beyond distributed transactions: an apostate's opinion". CIDR 2007.
 """
@@ -250,6 +254,7 @@ class Outbox(TurnParticipant):
         cell = self._cell
         own_name = (self._relay.target_classes.stored_name(cell.me), plain_key(cell.key))
         own_handlers = cell.kind.actor.messages
+        # The actor is its own target here, so its cached receipt says which messages have run already.
         last_handled = self._items.last_received(channel_id_of(self.row, own_name))
         saved = [self._stored[number] for number in self._channels.get(own_name, ())]
         count = 0

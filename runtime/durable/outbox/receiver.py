@@ -6,6 +6,10 @@ sender repeats the batch at the new owner.
 
 A batch is answered within a few seconds even if a handler still runs. The sender then sends the same message again,
 and that call waits for the delivery that is under way instead of starting another.
+
+A *delivery* is one attempt to run a message, and is the *sink* that takes the outcome of its turn. A durable target
+stores a *receipt* with the number of each sender's last message, by which it drops repetitions. `kind` is the node's
+record of the target's class.
 """
 
 from __future__ import annotations
@@ -144,12 +148,14 @@ class BatchReceiver:
             class_blob: The class itself, if it is sent by value.
             channel_id: Names the sender and the target.
             messages: Each is ``[number, id, handler's name, encoded arguments]``.
-            attempt: An `Attempt`, which applies to the first message only.
+            attempt: An `Attempt`, for the first message only. With `LAST` it is given up if its handler raises, and
+                with `GIVE_UP` without running.
             traces: The spans in which the messages were sent, by their ids.
             origin: Where the messages are stored. Nodes of earlier releases do not send it.
 
         Returns:
-            ``[how many have taken effect, the BatchOutcome of the next, the reason for it]``.
+            ``[how many have taken effect, the BatchOutcome of the next, the reason for it]``. `CONTINUE` says that
+            nothing has failed, and `FAILED` that a handler has raised.
         """
         kind = self._host.kinds.learn(class_name, class_blob)
         answer_by = monotonic() + min(self.node_rpc.timeout / 2, ANSWER_SECONDS)
@@ -225,6 +231,7 @@ class BatchReceiver:
         delivery = OutboxDelivery(host.node_id, batch, message_id, number, classify, self._on_delivery_ended)
         self._running[message_id] = delivery
         try:
+            # A message of the SQL function ``ringcast_send`` has this prefix, and its arguments are unchecked JSON.
             if method.startswith(FROM_SQL) and kind.is_here and host.kinds.owner(kind, key, None) == host.node_id:
                 handler, (args, kwargs) = checked_call(kind, method.removeprefix(FROM_SQL), packed, self.read_json)
             elif handler is None or handler.streams:
@@ -232,6 +239,8 @@ class BatchReceiver:
                 raise CallError(f"{display(kind.name, key)}: node {host.node_id} {why}")
             else:
                 codec = self._store.codec
+                # With `spare`, a record that cannot be rebuilt is no error yet. The handler's hints then find its
+                # class.
                 args, kwargs, typed_key = codec.unpack_stored(packed, spare=lambda parts: parts)
                 # A class may have been renamed. So may a field, whose value would be lost with the delivered message.
                 args, kwargs = codec.decoded_for(handler.function, (args, kwargs), is_strict=True)
@@ -260,12 +269,14 @@ class BatchReceiver:
             cell: The target's activation.
             store_failures: How often this node's store had failed when the delivery started.
         """
+        # An interruption is a deadlock or an outage of the application's database.
         if isinstance(error, MailboxFull) or is_interruption(error):
             return False
         if isinstance(error, StoreError) and self._store.failures.count != store_failures:
             return False
         if isinstance(error, CallError | StoreError):
             is_out_of_service = cell is not None and (cell.actor is None or cell.life.is_ending)
+            # Only built-in classes have that trait: a call or a save of theirs fails by no fault of the message.
             return not (is_out_of_service or kind.traits.fails_by_outage)
         return True
 
@@ -343,6 +354,7 @@ class BatchReceiver:
     async def _give_up_rejected(self, batch: _IncomingBatch, number: int, message_id: str) -> BatchOutcome | None:
         """Give up a message from SQL that does not fit its target. Return None if it took effect under earlier code."""
         kind = batch.kind
+        # `takes_sql`: some handler of the class is open to SQL.
         if takes_sql(kind) or not kind.is_durable:
             return await self._give_up(batch, number, message_id)
         # SQL must not even activate an actor of this class, so its receipt is only read.

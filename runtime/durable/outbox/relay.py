@@ -4,6 +4,9 @@ A batch is one call between nodes, which the `BatchReceiver` of the target's nod
 ``DELIVER``, ``DELIVER_TRACED``, which adds the spans of the senders, and ``DELIVER_FROM``, which also says where the
 messages are stored. The relay uses the newest that the other node offers. A node from before `Context.send` refuses all
 three, so the messages wait.
+
+A *receipt* is a durable target's record of the last message from one sender, by which it drops repetitions. A message's
+*origin* is its sender's row, with the prefix of the outbox's keys.
 """
 
 from __future__ import annotations

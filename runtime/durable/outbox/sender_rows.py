@@ -5,6 +5,8 @@ only if it still waits. And a receipt may be removed once no message up to its n
 
 A *channel* is the sequence of messages from one sender to one target. Its id is a hash, which does not reveal the
 sender's row. Where that row is not known otherwise, all rows that have messages are searched.
+
+A *receipt* is a target's stored record of the last message from one channel. Its key is `RECEIPT` and the channel's id.
 """
 
 from __future__ import annotations
@@ -83,7 +85,8 @@ class SenderRows:
             number: The message's number.
         """
         if origin is None:
-            # The search is expensive. It is needless while no receipt was ever removed from this store.
+            # The search is expensive. It is needless while no receipt was ever removed from this store. The row
+            # `COLLECTED` is created before the first removal.
             has_removed_receipts = await self._store.read_rows([COLLECTED], RECEIPT)
             if not has_removed_receipts:
                 return True

@@ -85,7 +85,8 @@ class MailboxThrottle:
             return
         while queue.waiting:
             delivery, envelope = queue.waiting[0]
-            # A whole shared commit holds up a caller no longer than one other message does.
+            # Up to `SHARED_MAX` such turns are saved with one write, and so hold up a caller no longer than one other
+            # message does.
             room = SHARED_MAX if envelope.message.is_shared else ALWAYS_ADMITTED
             other_messages = max(cell.waiting - queue.admitted, 0)
             if queue.admitted >= room + other_messages // OTHERS_PER_EXTRA:

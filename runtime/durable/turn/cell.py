@@ -5,6 +5,11 @@ turns in a `Transaction`, and ends the activation when the claim is in doubt. It
 workflows, by name: those join as participants, and its subclass `DurableCell` routes their messages.
 
 A failed claim fails the waiting calls and is retried with the next call, so an outage of the store ends no actor.
+
+A *participant* adds one feature's changes to each write of the row. The claim is *stale* once another activation may
+own the row, or the outcome of a write is unknown. A *sink* takes a turn's reply, and its class shows where the message
+came from: `DeliveryAttempt` for a sent message or maintenance, `WorkflowSink` for a workflow's code. `kind` is the
+node's record of the actor's class.
 """
 
 from __future__ import annotations

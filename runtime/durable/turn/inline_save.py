@@ -5,6 +5,8 @@ once instead of awaiting the write, so one runner serves any number of actors th
 
 Only a successful write is handled here. If it fails, its outcome is unknown, or the turn is cancelled, a runner takes
 over and finishes the turn like any other.
+
+A turn's *effects* are its tells, spawns and timers, which wait for the save. Its *sink* takes its reply.
 """
 
 from __future__ import annotations

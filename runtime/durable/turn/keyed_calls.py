@@ -7,7 +7,9 @@ the handler running again. A stored reply is a list:
 * ``[digest of the arguments, None, exception, status]`` for a workflow's run that has raised. Releases before 0.3
   refuse this longer form.
 
-If the call is a step of a workflow, the reply is also saved as a receipt; see `step_receipts`.
+If the call is a step of a workflow, the reply is also saved as a *receipt*: an item of the row that stays for as long
+as the workflow needs it (`step_receipts`). The handler of a step with ``once=True`` must not run again after it was cut
+off. The *sink* of a keyed call takes its reply, and has its idempotency key.
 """
 
 from __future__ import annotations
@@ -60,12 +62,14 @@ async def run_keyed(cell: TransactionalCell, sink: IdempotentCall, envelope: Env
         await cell.transaction.save_early()
         return await cell.invoke(envelope)
 
-    # The row often knows that it has no such reply, which saves a read. It does not know that of a step's receipt.
+    # The row often knows that it has no such reply, which saves a read. It does not know that of a step's receipt, or
+    # of a reply under another name of a renamed handler.
     if step is not None or cell.row.may_have_reply(key) or method in cell.kind.actor.aliases:
         found = await stored_reply(cell, sink, envelope)
         if found is not None:
             return found[0]
     if step is not None:
+        # A step only asks again after a timeout, so the handler's own calls must not inherit the default deadline.
         lift_deadline(envelope, step)
     handling = run_at_most_once(step) if step is not None and step.once else cell.invoke(envelope)
     return await transact(cell, handling, envelope, encode_reply)
@@ -143,6 +147,7 @@ async def stored_reply(
     arguments, value, *failure = cell.store.codec.unpack_stored(found, value_at=1)
     check_same_arguments(cell, arguments, sink, envelope)
     if failure and raises:
+        # The mark says that this is the call's outcome, so that the caller does not ask again.
         raise mark_final(rebuild_error(failure[0], cell.store.codec))
     return (value,)
 

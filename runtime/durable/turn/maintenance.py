@@ -7,6 +7,8 @@ They do two things:
 
 Both wait a little, because the actor's next own write does most of that anyway. Other parts of the runtime also use
 `run` to change an actor's row in a turn of their own.
+
+A *participant* is a feature, such as the outbox, that adds its changes to the actor's writes.
 """
 
 from __future__ import annotations
@@ -128,6 +130,7 @@ class MaintenanceTurns:
         Removed items may be many, and are left to the next activation.
         """
         cell = self._cell
+        # Nothing is saved for an actor that has failed, or whose row another activation may own.
         if cell.actor is None or cell.row.is_stale or cell.life.fault is not None:
             return
         if cell.life.is_fenced:
@@ -182,6 +185,7 @@ class MaintenanceTurns:
         cell = self._cell
         # By the empty sender, the cell knows to call the envelope's argument instead of a handler.
         delivery = DeliveryAttempt(cell.host.node_id, "", "", 0, _describe_failure)
+        # An envelope needs a handler, but this one is never called. The name marks the turn as maintenance.
         placeholder = replace(cell.kind.hooks["on_start"], name=UPKEEP)
         cell.post(placeholder, (work,), sink=delivery)
         return delivery

@@ -11,6 +11,9 @@ After a failed write:
 
 A row has a *payload* with the encoded state, *items* such as the elements of stored collections, stored replies, and a
 *due* time at which its actor must be activated. If it has items, its payload begins with a *head* that describes them.
+
+A *participant* adds one feature's changes to each write. The due time `AT_ONCE` is long past, so that whichever node
+owns the actor activates it.
 """
 
 from __future__ import annotations
@@ -192,6 +195,7 @@ class RowClaim:
         """Log each collection in the row that the actor's class no longer has. Its items stay in the store."""
         cell = self._cell
         declared = declared_in(cell.kind.actor.cls)
+        # The `RESERVED` names are those of the outbox and of the workflows' runs, which are no collections.
         for name in sorted(items.committed.keys() - declared.keys() - RESERVED):
             advice = f"if its attribute was renamed, declare it with name={name!r}"
             cell.host.log.warning("a stored collection is not declared", actor=cell.name, name=name, advice=advice)

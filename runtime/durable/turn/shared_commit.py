@@ -8,6 +8,9 @@ A turn that asks another actor, saves, or takes long has the turns before it wri
 into that write. They are hidden only for the two moments in which the write is planned and is recorded as committed, so
 its handler can keep running.
 
+A *sink* takes a turn's reply. *Items* are the entries of the actor's row beside its state, and a *receipt* is the item
+which records that a sent message was handled. A *participant*, such as the outbox, adds its own changes to each write.
+
 References:
     DeWitt and others. "Implementation techniques for main memory database systems". SIGMOD 1984: group commit.
 """
@@ -181,6 +184,7 @@ class SharedCommit:
         uncharge(envelope)
         if cell.backlog is not None:  # It measures how fast an overloaded actor works.
             cell.backlog.turns += 1
+        # Local senders wait in `parked`, and remote ones for their credit.
         if cell.parked or cell.withheld_credit:
             cell.use_freed_room()
 
@@ -242,16 +246,15 @@ class SharedCommit:
         if self._write_error is not None:
             raise self._write_error
 
-        # May it share?
+        # May it share? Not if it has deleted the state or saved early, or a `read_only` handler has changed the state.
         if turn.deleted_state or turn.spoiled_by or turn.has_saved:
             return False
         packed = state.pack()
         if len(packed) > cell.store.max_state_bytes // 2:  # If the row turns out too large, this turn must fail alone.
             return False
         has_changed = packed != (self._savepoint_state or state.last_saved)
-        if (
-            has_changed and not cell.row.is_stored
-        ):  # A later turn may go back to the initial state, which is not stored.
+        # A later turn may go back to the initial state, which is not stored.
+        if has_changed and not cell.row.is_stored:
             return False
         for participant in cell.participants:
             if not participant.may_share(has_changed):
@@ -292,6 +295,7 @@ class SharedCommit:
         self._savepoint.restore(cell)
         if cell.items is not None:
             cell.items.note_rollback()  # tells the loops over collections that are open
+        # `stray_state` is the state at the turn's start, if code outside any turn may have changed it.
         cell.state.restore(turn.stray_state or self._savepoint_state)
         return True
 

@@ -8,6 +8,9 @@ A change of the state outside any turn is *stray*, as when a background task mak
 of its own (`maintenance`). If that is impossible, it is logged.
 
 The state of a built-in actor, such as a queue, is not *guarded*: ringcast's own code needs none of these precautions.
+
+The activation's claim on its row is *stale* once another activation may own the row, or the outcome of a write is
+unknown. The activation then ends, so nothing needs to be restored.
 """
 
 from __future__ import annotations
@@ -92,6 +95,7 @@ class StateTracker:
         # A migrated state is not written until it changes. Rollbacks restore this encoding of it.
         self.last_saved = self.pack(actor)
         if cell.spawn_state is None and cell.kind.traits.is_guarded:
+            # The spy sees whether `__init__` or `on_start` uses the state, and so may build attributes from it.
             self._startup_spy = StartupSpy.install(actor)
         return reminders
 

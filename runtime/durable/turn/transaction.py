@@ -11,6 +11,10 @@
 A turn that raises or cannot be saved is rolled back, and its effects are dropped. A handler may also *save early*, with
 ``context.save()``. That saves and releases what it has done so far, and a later rollback goes back only to there.
 
+*Items* are the entries of the row beside the state, such as the elements of stored collections. A *participant* adds
+one feature's changes to the write, as the outbox does. A *carrier* is a participant that makes the write itself, in a
+transaction of the application's database. An error's certainty NOT_SENT says that the write was certainly not applied.
+
 References:
     Strom, Yemini. "Optimistic recovery in distributed systems". TOCS 1985: output commit.
 """
@@ -161,7 +165,7 @@ class Transaction:
         cell = self.cell
         try:
             value = await running
-            if cell.cancelling == cell.turn:
+            if cell.cancelling == cell.turn:  # This turn's call has been cancelled.
                 await asyncio.sleep(0)  # raises a cancellation that arrived during the handler's last step
             if self._awaited_calls is not None and self._awaited_calls.has_unawaited_call:
                 raise self._unawaited_error(self._awaited_calls)
@@ -220,6 +224,8 @@ class Transaction:
         """
         cell = self.cell
         begin_write = cell.store.begin  # None if the store has no callbacks
+        # Effects, a deletion, a cancellation, a large state, a forgotten `await` and a participant that must read from
+        # the store all need a task.
         if (
             begin_write is None
             or self.effects
@@ -263,7 +269,7 @@ class Transaction:
             packed = state.pack()
         has_changed = packed != state.last_saved or self.has_changed
         if len(packed) > SLICED_STATE:
-            # This predicts whether a comparison in slices is worth trying after the handler's next call.
+            # So large a state is compared in slices. This predicts whether that pays after the handler's next call.
             state.row_format.writers[self.method] = has_changed
         is_deletion = packed == self.deleted_state
         if is_deletion:
@@ -277,6 +283,7 @@ class Transaction:
 
         # After a save that may or may not have been applied, only another write shows that the claim still holds.
         if has_changed or self.items or self.is_in_doubt or self.replies:
+            # A reply or a sent message may rest on an initial state, which may then have to be stored too.
             is_state_used = bool(self.replies) or (participants_changed and not self.is_maintenance)
             return cell.row.next_write(packed, self.items, self.replies, is_deletion, is_state_used), packed
         if is_deletion:  # Nothing was stored, but this initial state may differ from the last one.
