@@ -12,6 +12,9 @@ Every way in ends in `AuthorizationGuard.check`, with the real caller, at the no
 first, so that a refusal is cheap. What was allowed is checked again for as long as it waits; see `revocation`.
 
 A link between unlimited nodes without a hook is not checked at all. Every other link gets one of the `frame_filters`.
+
+A *gateway* is the node through which a client calls. A node or a client is *limited* if its certificate has such
+patterns, which are its identity's `allow`.
 """
 
 from __future__ import annotations
@@ -167,6 +170,7 @@ class AuthorizationGuard:
         if "#" in method:  # an operation of a run's handle, as in "place#cancel"
             method, operation = split_operation(method)
         if class_name == TOPIC_ENDPOINT:
+            # Clients use topics and queues through this built-in class. The rules see the topic's name and the right.
             key, method = check_topic(caller, key, method)
             if method == "put":
                 class_name = "ringcast:Queue"

@@ -5,7 +5,9 @@ whose certificate lists what it may call. Such a node is a member and runs appli
 confined to its patterns. It cannot reply to calls made to other nodes, act for other nodes or clients, spawn or stop
 actors, or send classes or pickles.
 
-The layouts of the frames are listed in `transport.frames`.
+The layouts of the frames are listed in `transport.frames`. REQUEST is an ask, the frames that end in _X have options,
+SYSTEM is an RPC, FOR_CLIENT is a call that a gateway makes for a client, and DEFINE gives a handler its number. A
+forwarded tell may name its *teller*, the node that first sent it.
 """
 
 from __future__ import annotations

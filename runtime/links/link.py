@@ -5,12 +5,17 @@ frames that arrive: replies to outstanding calls, messages to active actors, and
 `IncomingMessages`. The base class `LinkWriter` does the sending. The frames are listed in `transport.frames`.
 
 **Pings.** An ask that was written to a machine which has vanished has an unknown outcome, while one that still waits in
-its route goes to the next owner. So messages can wait for the answer to a *ping*, which is a request for a receipt.
-Asks do so while the peer has been quiet (`RouteTable.ping_after`), and all messages once it is suspected (`doubt`).
+its route goes to the next owner. So messages can wait for the answer to a *ping*, which is a request for a *receipt*:
+the peer's confirmation that it has read all that was written before. Asks do so while the peer has been quiet
+(`RouteTable.ping_after`), and all messages once it is suspected (`doubt`).
 
 **Backpressure.** When too many bytes of a peer's messages are queued on this node, it sends that peer a HOLD frame.
 The peer then *holds back*: it keeps new messages in their routes, except for a trickle. `is_held` is that state on the
 sending side, and `account.is_held` on the receiving side. See `flow.in_flight`.
+
+Each ask or tell has cost its sender one *credit*, which `grant` returns. A peer's `account` counts the bytes of its
+queued messages, and a message's *weight* is its part of that. `kind` is the node's record of an actor class, whose
+`cells` are its activations here.
 """
 
 from __future__ import annotations
@@ -180,7 +185,8 @@ class PeerLink(LinkWriter):
             self.receipts = TellReceipts(self.loop, partial(self.send_control, [wire.RECEIPT, True]))
         self.set_identity(connection.identity)
 
-        # The connection chooses a decoder by the size of each batch.
+        # The connection chooses a decoder by the size of each batch. The two for small batches limit the lengths of
+        # arrays, and so need no validation of the data beforehand.
         connection.link = self
         connection.unpacker = codec.unpacker(wire.MAX_BATCH * 2)
         connection.small_unpacker = codec.unpacker(SMALL * 2, SMALL)
@@ -411,6 +417,7 @@ class PeerLink(LinkWriter):
 
     def _reserve(self) -> int:
         """Return how many bytes of new messages the peer still accepts while it applies backpressure."""
+        # `room` is the peer's limit on the bytes of this node's messages that it holds, from its hello.
         return 0 if self.connection is None else self.connection.room // 4
 
     def _reset_backpressure(self) -> None:
@@ -576,6 +583,7 @@ class PeerLink(LinkWriter):
         """
         message = envelope.message
         read_at = self.read_at
+        # Streams, background calls and workflows always start from the mailbox, so `may_begin` is false for them.
         if cell.task is None and message.may_begin and monotonic() < read_at + SLICE:
             # The result is the reply, NOT_NOW if the turn could not start, or SUSPENDED if it continues in a task.
             value = cell.run_now(envelope, read_at)

@@ -12,6 +12,10 @@ write, since the loop may have been blocked after the turn. Without a lease, eff
 are dropped and reported once it is given up (`give_up`).
 
 **Replies.** A writer is also the *sink* through which this node's actors answer the peer's calls.
+
+Among effects, an `Answer` is a reply, a stream's item or its end, a `Request` is an ask, and a `Told` is a tell. The
+*gate* has the time at which the lease ends. `receipts` remembers the written tells until the peer confirms them. Values
+of the `PLAIN` types are packed without a search for large buffers, and a frame of `wire.PIECE_BYTES` or more is large.
 """
 
 from __future__ import annotations
@@ -209,7 +213,11 @@ class LinkWriter:
     # ---- packing -----------------------------------------------------------------------------------
 
     def use(self, codec: Codec) -> None:
-        """Switch to the codec that was negotiated with the peer, and cache its three ways to pack a frame."""
+        """Switch to the codec that was negotiated with the peer, and cache its three ways to pack a frame.
+
+        `pack` is the cheapest. `pack_lists` packs many records compactly, as *columns*, if the peer reads those.
+        `pack_parts` does so too, and also sets large buffers aside.
+        """
         self.codec = codec
         self.pack = codec.pack
         self.pack_lists = codec.pack_lists if self.reads_columns else codec.pack
@@ -602,6 +610,7 @@ class LinkWriter:
     def reply(self, number: int, value: Any) -> None:
         """Send the reply to the peer's ask `number`. If it cannot be encoded or is too large, send an error instead."""
         try:
+            # Bytes are sent beside the frame only from the size `OUT_OF_BAND` on.
             if type(value) in PLAIN or (type(value) is bytes and len(value) < OUT_OF_BAND):
                 pack = self.pack  # an instance attribute is faster to call through a local
                 frame = pack([REPLY, number, value])
@@ -711,6 +720,7 @@ class LinkWriter:
         host = self.incoming.host
         member = host.kinds.members.get(self.peer)
         if member is None:
+            # The answer is dropped. If it is a stream's item, that stream must fail rather than go on with a gap.
             host.break_stream(self, number)
             return
         if not self._unsent_replies:

@@ -12,6 +12,9 @@ key. `recheck` closes links to non-members whose key was dropped, and links whos
 being renewed (see `certificate_renewal`).
 
 When a member leaves, the others send it BYE once their view has dropped it. Until then it forwards what they send.
+
+A certificate is *issued* unless its node has made it itself, from the secret. It is *limited* if it lists what its node
+may call, in its identity's `allow`. `kinds` is the node's table of actor classes, which also has the members.
 """
 
 from __future__ import annotations
@@ -217,7 +220,7 @@ class PeerConnections:
         latest_removed = list(self._removed.items())[-REMOVED_MAX:]
         self._removed = {node_id: incarnation for node_id, incarnation in latest_removed if node_id not in members}
         self._expired &= members.keys()
-        self.trust.seated = frozenset(members)
+        self.trust.seated = frozenset(members)  # the ids of the current members, for its checks of certificates
         for member in view.members:
             self._check_against_view(member)
 
@@ -487,7 +490,7 @@ class PeerConnections:
         if self._stopped:
             sock.close()
             return
-        fail_fast(sock)
+        fail_fast(sock)  # has the kernel end the connection soon if the peer becomes unreachable
         connection = self._connection(self._on_authenticated, self._on_hello, self._ended)
         tls = self.trust.serving(LINKS)
         protocol = connection if tls is None else Tunnel(tls, connection, is_server=True)
@@ -624,9 +627,11 @@ class PeerConnections:
         self._learn_accepted_keys(connection.identity, hello)
         connection.room = int_field(hello, "in_flight")
         link.incarnation = int_field(hello, "incarnation")
+        # Whether the peer decodes many records packed as columns, and the first sender's identity in a forwarded tell.
         link.reads_columns = hello.get(columns.HELLO_KEY) is True
         link.reads_tellers = hello.get("tellers") is True
         codec = self._codec if self.handshake.uses_pickle(hello, connection.identity) else self._plain_codec
+        # A peer that runs another script is sent the definitions of this script's classes along with their values.
         runs_other_script = hello.get("script") != main_module_name()
         codec = codec.with_scripts(own=runs_other_script)
         max_message = self.handshake.max_message(hello)

@@ -8,6 +8,9 @@ A node has one `Reauthorizer`. It covers the calls that the node makes for clien
 nodes have sent to its actors and indexes, because either end may be the only one with a hook. The hook is application
 code and there may be thousands of streams, so rounds use at most `SHARE` of the event loop's time, and run less often
 if necessary.
+
+A *sink* is where a call's reply goes: the `PeerLink` to another node, a `SealedReplies` for a client, or an
+`IdempotentCall` for all callers that have used one idempotency key.
 """
 
 from __future__ import annotations
@@ -158,11 +161,11 @@ def withdraw(cell: Cell, asker: Sink, number: int, known: Envelope | None = None
         shared = envelope.sink
         if not isinstance(shared, IdempotentCall) or (asker, number) not in shared.waiting():
             continue
-        shared.dismiss(asker, number)
+        shared.dismiss(asker, number)  # this caller will not get the reply
         if not shared.waiting():
             call_key = key_of(envelope)
             has_not_begun = cell.is_queued(call_key) or call_key in (cell.parked or ())
             if has_not_begun:
-                shared.forget()
+                shared.forget()  # frees the idempotency key
                 cell.revoke_call(shared, envelope.number)
         return

@@ -58,6 +58,7 @@ class DialTimeout:
         finally:
             timer.cancel()
             peer_was_slow = scope.expired() and self._socket is not None
+            # The timer counts its limit in `TICKS` steps. This loop was late if it has lost more than one of them.
             self.was_too_slow = peer_was_slow or timer.own_delay > self._seconds / TICKS
 
     def connected(self, sock: socket.socket) -> None:
@@ -72,6 +73,7 @@ class DialTimeout:
     def step_done(self) -> None:
         """Start the time of the next step."""
         assert self._timer is not None, "the dial is running"
+        # `UNREAD_SECONDS` is the longest that a busy peer may go without reading.
         self._timer.restart(max(self._seconds, UNREAD_SECONDS) if self._waits_for_busy_peer else self._seconds)
 
     def handshake_done(self) -> None:

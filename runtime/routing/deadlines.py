@@ -8,6 +8,9 @@ A call that expires while it is still queued here has certainly not run. For one
 where it is, so that the error can say whether it has run. The owner has `REPORT` seconds for that.
 
 The sweep also reports the calls and tells that have used much of their time, from which `overload` starts its work.
+
+A route's `ask_load` and `tell_load` are those estimates of how long a message would wait, and are None without
+overload. A route or a call whose `link` is None is local. `CHECK`, `UPDATE` and `SHORT` are estimated costs of work.
 """
 
 from __future__ import annotations
@@ -228,7 +231,7 @@ class DeadlineSweeper:
                 tell = self._tells[accepted]
                 load = tell.route.tell_load
                 if tell.route in newly_slow and load is not None:
-                    load.count_teller(accepted, tell.timeout, monotonic())
+                    load.count_teller(accepted, tell.timeout, monotonic())  # pending until it is accepted or refused
             yield 1
 
     # ---- expired calls -----------------------------------------------------------------------------
@@ -246,7 +249,7 @@ class DeadlineSweeper:
     def _expire(self, call: OutstandingCall, now: float) -> None:
         """Fail a call whose deadline has passed, or first ask its owner where it is."""
         number = call.number
-        if call.is_waiting:
+        if call.is_waiting:  # still queued in its route
             del self._calls[number]
             call.fail(self._unsent_error(call))
             return

@@ -5,6 +5,10 @@ no longer depends on its connection to this node.
 
 A message is packed only when it is sent, because pickle support and the maximum size are negotiated per connection. One
 that cannot be packed fails alone: later messages follow, and the actor's handover is not blocked.
+
+A message's *sink* is where its reply goes, and names the caller's node as its `peer`; a tell has none. A client's call
+has a `SealedReplies`, and its arguments are *sealed*: packed separately, so that only the owner decodes them. `kind` is
+the node's record of the actor's class.
 """
 
 from __future__ import annotations
@@ -213,7 +217,7 @@ class ForwardedMessage(BacklogMessage):
         if sink is None:
             frame = [wire.TELL_X, message.number, key, view, [*arguments, ttl_ms, envelope.trace, self.hops]]
             # The new owner's `authorize` hook is to see who told it. Release 0.3.0 and earlier reject that field.
-            if envelope.teller is not None and self._link.reads_tellers:
+            if envelope.teller is not None and self._link.reads_tellers:  # the identity of the tell's first sender
                 frame.append(envelope.teller)
             return frame
 

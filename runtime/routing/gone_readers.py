@@ -55,6 +55,7 @@ class GoneReaders:
 
     async def _check_periodically(self, node: str) -> None:
         """Ask a node every few seconds about its streams that are still running, until all have been checked."""
+        # The open streams of this node, by sink and call number.
         running = self._host.outflows
         while self._unchecked[node]:
             await asyncio.sleep(SEARCH_EVERY)
@@ -74,7 +75,7 @@ class GoneReaders:
             except (Unreachable, CallTimeout):
                 return False
             except (RingcastError, TypeError):
-                return True  # it will never say: it runs an earlier release, or one of the two nodes is limited
+                return True  # it will never say: it runs an earlier release, or either node has a limited credential
         for stream in streams:
             if stream.number not in awaited:
                 self._host.stop_stream(stream.sink, stream.number)

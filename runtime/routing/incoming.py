@@ -11,6 +11,11 @@ here, this module returns it, with `link.grant`. Throughout, `link` is the link 
 comes from this node: it was queued here when its actor moved here, or this node is the gateway of its client.
 
 A `CodecError` that is raised to the link ends the connection. That is for frames which no correct node sends.
+
+A *sink* is where a call's reply goes; a tell has none. A *gateway* is the node that makes a client's calls, whose
+values are *sealed*: packed separately, so that only the actor's node decodes them. A *limited* node has a credential
+that restricts what it may call. `kind` is the node's record of an actor class, and `kinds` its table of them, which
+also knows the members and the owner of each key.
 """
 
 from __future__ import annotations
@@ -100,7 +105,8 @@ class IncomingMessages:
         Raises:
             CodecError: If the frame is malformed.
         """
-        # The layouts are listed in `transport.frames`. `origin` is the caller's node if the ask was forwarded.
+        # REQUEST is an ask, and the frames that end in _X have options; `transport.frames` lists the layouts. `origin`
+        # is the caller's node if the ask was forwarded.
         code = frame[0]
         args: list[Any]
         kwargs: dict[str, Any]
@@ -143,7 +149,8 @@ class IncomingMessages:
         if link is not None:
             kind.remote_messages += 1
             if sink is None:
-                # If the tell is forwarded later, the next owner's `authorize` hook is to see who told it.
+                # If the tell is forwarded later, the next owner's `authorize` hook is to see who told it: the
+                # sender that a forwarded frame names, or else this peer.
                 envelope.teller = wire.teller_in(frame) or link.packed_peer
         _set_weight_and_deadline(envelope, link, ttl_ms)
         self._place(link, kind, key, envelope, view, hops, idempotency_key)
@@ -242,6 +249,7 @@ class IncomingMessages:
         if link is not None and link.cancelled and self.drop_if_cancelled(link, key, envelope):
             return
         if key not in kind.cells and is_spawned(key):
+            # The locator holds the message while it asks the registry where the actor runs.
             self._routes.locator.seek(link, kind, key, envelope, hops, idempotency_key)
             return
         self.place(link, kind, key, envelope, hops, idempotency_key, view)
@@ -346,7 +354,8 @@ class IncomingMessages:
             raise CodecError(f"the arguments could not be decoded on node {self.node_id}: {error}") from None
         if sink.arguments is not None:
             # The digest by which calls with one idempotency key are compared. It is made only now, when the bytes are
-            # known to be within bounds. An HTTP request is compared as it was sent.
+            # known to be within bounds. An HTTP request is compared as it was sent: `either` makes a digest that equals
+            # both of the two that it is given.
             sink.arguments = digest_of(sealed) if sink.request is None else either(sink.arguments, sink.request)
         envelope.args = args
         envelope.kwargs = kwargs or None

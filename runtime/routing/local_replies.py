@@ -122,5 +122,6 @@ class LocalSink:
             call = self._calls.get(reply.number)
             if call is not None:
                 error = self._router.lease_watch.suppressed()
+                # `blamed` adds the call's actor and method to the error.
                 self.fail(reply.number, call.blamed(error))
                 self._router.local.stop_stream(self, reply.number)

@@ -93,7 +93,7 @@ class NodeCalls:
             self.rpc_handlers[method.name] = handler
 
     def serve_limited(self, method: RpcMethod[P, R], handler: Callable[Concatenate[PeerLink, P], Awaitable[R]]) -> None:
-        """Answer an RPC method that is open to nodes with a limited credential.
+        """Answer an RPC method that is open to nodes with a limited credential, which restricts what they may call.
 
         The handler gets the caller's link as its first argument, so that it can check the caller's rights.
         """

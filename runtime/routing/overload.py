@@ -5,6 +5,11 @@ a message has waited for much of its timeout, its route gets a `RemoteLoad`, whi
 how long a new message would wait. Asks and tells have one each. An estimate is dropped when the overload has ended.
 
 While a route has an estimate for asks, its credit is hidden from the router's fast path, so that each ask comes here.
+
+A route's *credit* is the number of further messages that it may send; `RouteSender.set_credit` hides it or shows it,
+depending on whether the route has an estimate. A `RemoteLoad` counts the pending messages of each handler, with all
+tells under the name `TELLS`. Its `too_long` returns the expected wait if that is a reason to refuse, and otherwise
+None. A tell's `taken` is the future that its sender awaits until it is sent.
 """
 
 from __future__ import annotations
@@ -104,6 +109,7 @@ class OverloadControl:
         load.refused(handler, now)
         self.refused += 1
         error = actor_overloaded(route, call.message, ahead, expected_wait, seconds_left, self._node_id)
+        # `early` puts the time that was left into the error's `retry_after`, so that a retry does not lose it.
         self._sender.refuse(outbound, early(error, seconds_left))
         return False
 

@@ -6,6 +6,8 @@ not affected.
 
 `OutstandingCall.link` is the link on which the reply is expected. When a peer forwards a call, it says so in a MOVED
 frame, and the call then depends on the link to the new owner instead.
+
+A link `is_silent` while its peer is suspected and has not answered a ping. A call `is_waiting` while it is queued.
 """
 
 from __future__ import annotations
@@ -140,7 +142,7 @@ class CallRecovery:
         for link in links:
             if link is not None and not link.is_up:
                 self.link_down(link, f"node {self._host.node_id} was removed from the cluster")
-        self._sender.refuse_fenced()
+        self._sender.refuse_fenced()  # fails the queued RPCs, and the queued messages that turns have sent
 
     # ---- forwarded calls ---------------------------------------------------------------------------
 

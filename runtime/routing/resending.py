@@ -38,6 +38,8 @@ def may_run_again(call: OutstandingCall) -> bool:
     # A call that is kept as a bare frame took the fast path, which no call with an idempotency key does.
     if not message.is_transaction or not isinstance(sent, OutboundMessage):
         return False
+    # `outline` unpacks a frame without running the application's code. Only an ask with options, REQUEST_X, can have an
+    # idempotency key.
     frame_type, *_, options = outline(sent.frame)
     if frame_type != REQUEST_X:
         return False
@@ -58,7 +60,7 @@ def queue_again(call: OutstandingCall, *, is_ahead: bool) -> None:
         outbound = OutboundMessage(call.message, call.number, sent, None, None)
     outbound.repeats = call.repeats + 1
     call.outbound = outbound
-    if outbound.is_nested:
+    if outbound.is_nested:  # a running turn has sent it, which exempts it from backpressure
         route.has_nested = True
     route.enqueue(outbound)
     if is_ahead:

@@ -12,6 +12,11 @@ these checks, the credit is moved to `Route.hidden_credit`. At most one of the t
 
 A queued message has not been sent. So it can go to another node when its actor moves, and if it fails, then with the
 certainty NOT_SENT.
+
+A message is *nested* if a running turn has sent it. A tell has the `number` 0, and its `taken` is the future that its
+sender awaits until it is sent. A link `is_held` under backpressure, and `is_silent` while its peer is suspected and has
+not answered a ping. A route's `blockers` count what its messages must wait behind, and `ask_load` is set while its
+actor is overloaded. `wire.WINDOW` is a route's whole credit.
 """
 
 from __future__ import annotations
@@ -96,7 +101,8 @@ class RouteSender:
             else:
                 link.connect_soon()
         elif route.kind.name == SYSTEM:
-            # RPCs enter no mailbox, so they need no credit, and nobody grants any for them.
+            # RPCs enter no mailbox, so they need no credit, and nobody grants any for them. They wait only if the
+            # link is congested, that is held for another reason than the peer's full mailboxes.
             while waiting and not (route.blockers or link.is_congested):
                 self._send_one(route, waiting.popleft())
         elif link.is_silent or self._must_wait_for_ping(route, link):
@@ -121,6 +127,7 @@ class RouteSender:
         An ask that is written to a vanished machine has an unknown outcome, while one that still waits here can go to
         the next owner. A tell waits only behind an ask: its sender does not expect to wait for a peer's blocked loop.
         """
+        # No ping is needed while the answer to one is being handled, or if the peer was heard recently.
         if link.is_answering or monotonic() - link.read_at < self._routes.ping_after:
             return False
         waiting = route.waiting
@@ -169,7 +176,10 @@ class RouteSender:
                 route.put_nested_first()  # also clears `has_nested` if none is left
 
     def _send_trickle(self, route: Route, link: PeerLink) -> None:
-        """Under backpressure, send the few small messages that each actor may still get, so that idle ones answer."""
+        """Under backpressure, send the few small messages that each actor may still get, so that idle ones answer.
+
+        The link's `trickle` is a small reserve of bytes. Each message borrows from it until its credit returns.
+        """
         waiting = route.waiting
         while waiting and route.hidden_credit > 0 and not route.blockers:
             outbound = waiting[0]
@@ -217,6 +227,7 @@ class RouteSender:
         if outbound.view != view_number:
             # With the old number, a peer that has not got the new view yet would forward it to the former owner.
             outbound.frame = with_view(outbound.frame, view_number)
+        # A peer of an earlier release cannot decode records that were packed compactly, as columns.
         if not link.reads_columns:
             outbound.frame = link.readable(outbound.frame)
         too_large = link.refusal(outbound, route.kind.name)

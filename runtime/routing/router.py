@@ -6,6 +6,11 @@ sent from within a turn inherits that turn's deadline, trace and call chain.
 
 `ask` and `tell` run for every message, so their common cases are written out and avoid function calls. Whatever cannot
 be sent at once goes to the `RouteSender`, which queues it.
+
+A route's *credit* is the number of further messages that it may send, and its `blockers` count what those must wait
+behind, such as a large message. A *sink* is where a reply goes. A tell's `taken` is the future that its sender awaits
+until it is sent. `route.kind` is the node's record of the actor's class, whose `cells` are its local activations.
+`SCALARS` are the immutable types, which need no copy.
 """
 
 from __future__ import annotations
@@ -199,13 +204,16 @@ class Router:
             # the receiver detects a cycle.
             if turn is not None:
                 cell: Cell = turn.cell
-                # Usually it is a plain turn of an actor that is not stopping, which needs neither of these.
+                # Usually it is a plain turn of an actor that is not stopping, which needs neither of these. No call may
+                # come from a node that was declared lost, or from a workflow outside its steps. A workflow's step that
+                # asks a durable actor has its whole chain ready.
                 if cell.life.reason is not None or type(turn) is not Turn:
                     check_not_fenced(cell)
                     if type(turn) is AskingStep:
                         chain = turn.envelope.chain
                 trace = trace or self.trace_of(turn)
                 if options is not None and options.timeout:
+                    # A workflow's step repeats a call that fails, and must know not to do so past this limit.
                     report_limited_call(route.name, message.name, options.timeout)
                 # A task that a handler has started may outlive the turn, and then inherits nothing more.
                 if (options is None or not options.detached) and cell.is_running(turn.number):
@@ -268,10 +276,12 @@ class Router:
 
         # Inline turns get a window of time in each loop iteration, so that a caller in a loop cannot starve others.
         # `run_now` returns the reply, NOT_NOW if the actor is busy, or SUSPENDED if the handler continues in a task.
+        # Streams, background calls and workflows never `may_begin` inline.
         value = NOT_NOW
         in_window = now < host.inline_until or host.open_window(now)
         if message.may_begin and idempotency_key is None and (in_window or self._may_save_inline(envelope, now)):
             value = cell.run_now(envelope, now)
+        # Return the reply at once if the lease still holds. After the window, its caller first yields to the loop.
         if value is not NOT_NOW and value is not SUSPENDED and boot_time() < self.gate.until:
             if type(value) not in SCALARS:
                 value = self._isolate_reply(route, message, value)
@@ -294,6 +304,7 @@ class Router:
         """
         if not (envelope.message.is_transaction and self.loop.is_running()):
             return False
+        # On an overloaded node, the actors wait in line for the event loop.
         return not self.local.turn_queue.must_queue(envelope, now)
 
     def _ask_remote(
@@ -464,7 +475,7 @@ class Router:
         if turn is not None:
             check_not_fenced(turn.cell)
             if own_timeout:
-                report_limited_call(route.name, message.name, own_timeout)
+                report_limited_call(route.name, message.name, own_timeout)  # so that a workflow's step keeps to it
             envelope.trace = envelope.trace or self.trace_of(turn)
             # A turn waits no longer than its own deadline. That no longer applies once it is saved or has ended.
             if saved_turn is None and not (options and options.detached) and turn.cell.is_running(turn.number):
@@ -492,7 +503,7 @@ class Router:
         # To a peer. A tell has the call number 0.
         frame, buffers = link.pack_call(route, message, 0, own_timeout, args, kwargs, (), envelope.trace, None)
         outbound = OutboundMessage(message, 0, frame, buffers, None)
-        if route.tell_load is None and route.send_now(outbound):
+        if route.tell_load is None and route.send_now(outbound):  # with a load estimate, the tell may be refused
             return None
         outbound.taken = self.loop.create_future()
         outbound.is_nested = turn is not None

@@ -6,6 +6,10 @@ current view of the cluster. That of a spawned actor is taken from a cache, or l
 Each ref caches its route, so a message costs no lookup here. A new view makes all routes stale at once, by raising the
 table's `version`, and each is resolved again on its next use. A route with queued messages is resolved at once, so that
 these go to the new owner. The queues are the job of `route_sender`.
+
+A route's *credit* is the number of further messages that it may send, and its `blockers` count what those must wait
+behind, such as a large message. `kind` is the node's record of an actor class. `kinds` is its table of them, which also
+knows the members and the owner of each key.
 """
 
 from __future__ import annotations
@@ -184,13 +188,16 @@ class RouteTable:
             return
         link = self._target_link(route)
         if link is not None:
+            # Frames are packed with the route's key. While a member is of the release that cannot take enum members in
+            # keys, `wire_key` gives their values instead. Doing that here spares each message the test. The two keys
+            # are equal and hash alike, so the table still finds the route.
             route.key = self.host.kinds.wire_key(route.key)
         route.last_used = monotonic()
         if link is not route.link or route.version == Route.UNRESOLVED:
             # Credit and load estimates belong to a mailbox on one node, so the route starts afresh.
             route.move_to(link)
             if link is not None:
-                self.sender.set_credit(route, wire.WINDOW)
+                self.sender.set_credit(route, wire.WINDOW)  # the whole allowance of messages to one actor
                 if not link.is_up:
                     link.connect_soon()
         route.version = self.version
