@@ -10,6 +10,11 @@ but on a small network all nodes are often fenced together. So each node saves w
 4. It gives each supervisor the children that were added or removed at run time (`tree_changes`).
 
 If stops may be missing from the log, the node brings back only what release 0.4 did.
+
+A *row* is a spawned actor's entry in the registry, and its `claim` is the id of the spawn. That id holds the actor's
+*origin*, by which a logged stop says which start it cancels. A *generation* is one chain of views, and is named by
+`View.lineage`. A cluster is *decided by the store* if the store, and not a majority, says which members continue; a
+*takeover* then founds a new generation. `registry.me` is this node's incarnation, or None if it is no member.
 """
 
 from __future__ import annotations
@@ -154,6 +159,7 @@ class ActorRevival:
     def _on_fenced(self, last_view: View, replicated: Iterable[Row]) -> None:
         """Save this node's actors and `replicated` rows before a fence drops them, and start to bring them back."""
         self._losses.fence_count += 1
+        # Every member goes on without a majority, so the others may now be serving apart from this node.
         if all_continue(last_view):
             self._missing_peers.update(member.id for member in last_view.members)
         snapshot = self._new_snapshot(last_view)

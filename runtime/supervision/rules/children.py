@@ -30,6 +30,10 @@ Consecutive children on one other node form a *batch*. That node stops or starts
 Invariants: at most one `StopChild` is pending. While one is, no `StartChild` is returned, except by `OneForOne` for the
 failed child. A child is started only if it has gone down or moved since its last start.
 
+A child's *phase* is `UP`, `STARTING`, `DOWN` (it waits for its turn to start), `AWAY` (it has lost its node),
+`UNCERTAIN` (it may be running) or `GONE`. `MAY_RUN` are the phases in which it may have an activation. Its *rank* is
+its position in start order. To *halt* a child is to end its activation and keep its mailbox, for a restart.
+
 References:
     Erlang/OTP. "Supervisor Behaviour", and the reference manual of ``supervisor``.
 """
@@ -457,7 +461,7 @@ class SupervisedChildren(ChildRoster):
     def _went_down(self, key: Hashable, now: float, *, has_failed: bool, by_task: bool = False) -> list[Directive]:
         """Decide about a child's failure or normal end, or only record it if `declare` is still to come."""
         record = self._records.get(key)
-        if record is None or record.stays_down:
+        if record is None or record.stays_down:  # it is known to be down until it is started, so this is stale
             return []
         if self.awaits_declaration:
             self._early_downs[key] = has_failed
@@ -503,6 +507,7 @@ class SupervisedChildren(ChildRoster):
             if record.intensity is None:
                 record.intensity = self._new_intensity()
             intensity = record.intensity
+        # This counts the restart, and is true if there have been too many within the strategy's window.
         if intensity.record(now):
             if not self._is_root:
                 self._has_escalated = True

@@ -1,6 +1,10 @@
 """Tells the registry, the supervisor and the watchers that a spawned actor has left this node: it has ended, or moves.
 
 The reports run in the background. A call of ``stop`` waits for them, and so does a node before it leaves.
+
+A *row* is a spawned actor's entry in the registry. `registry.me` is this node's incarnation, or None if it is no
+member. The reason `FENCED` says that the node was declared lost, and "leaving" that it leaves in good order. A
+`TRANSIENT` actor is restarted only after a failure.
 """
 
 from __future__ import annotations
@@ -93,6 +97,7 @@ class DepartureReports:
             self._registry.locations.record_stop(type_name, cell.key)
         # A stop on purpose is logged, so that a node which is away does not bring the actor back.
         if reason not in (FENCED, "leaving") and not state.is_stopped_by_parent:
+            # The origin identifies the actor's start. Only an actor that could be brought back has one.
             origin = lifecycle.stop_exchange.origin_of(cell)
             if origin is not None:
                 lifecycle.stop_exchange.record((type_name, cell.key), origin)
@@ -171,7 +176,7 @@ class DepartureReports:
             if self._reports:
                 await asyncio.wait(list(self._reports.values()), timeout=min(left, HANDOVER_CHECK_INTERVAL))
             elif self._registry.is_clear and self._lifecycle.locator.is_clear:
-                return
+                return  # no replica is left to hand over, and no message waits for a lookup
             else:
                 await self._host.wait_for_view(HANDOVER_CHECK_INTERVAL)
 

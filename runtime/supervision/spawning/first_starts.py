@@ -48,6 +48,7 @@ class FirstStarts:
             error = await self._start(parent, child, node)
 
         # Shielded, because the child must start or end even if the caller stops waiting.
+        # Meanwhile the supervisor answers `Supervisor.child`, which the starting child may call.
         with self._lifecycle.child_lookups.while_waiting(parent, child):
             await asyncio.shield(self._host.background(start()))
         if error is None:
@@ -94,6 +95,7 @@ class FirstStarts:
         if outcome is None:  # otherwise the request was repeated
             outcome = self._host.loop.create_future()
             self._outcomes[cell] = outcome
+            # Start it at once, as a first start and not as a restart.
             self._lifecycle.child_side.revive(type_name, key, 0.0, None, 0, False)
         errors = await asyncio.shield(outcome)
         if errors:

@@ -1,4 +1,10 @@
-"""Spawning, on the node that runs the actor: creates its cell when the leader of its registry row says so."""
+"""Spawning, on the node that runs the actor: creates its cell when the leader of its registry row says so.
+
+A *row* is a spawned actor's entry in the replicated registry, and its *leader* is the member that decides its changes.
+The row's `claim` is the id of the spawn, its `spec` has the encoded arguments and placement, and its `notes` the
+supervision state that moves with the actor. `registry.me` is this node's incarnation. `kind` is the node's record of an
+actor class, which `is_here` if this process has imported it.
+"""
 
 from __future__ import annotations
 
@@ -98,6 +104,7 @@ class SpawnedCells:
             state.restore_from(row.notes)
             lifecycle.watchers.resume(cell)
 
+        # A revived claim is that of an actor which a node has brought back after it was declared lost and has rejoined.
         has_run_before = is_restart or is_revived_claim(row.claim)
         if has_run_before and lifecycle.stop_exchange.is_row_stopped(row):
             cell.retire("stopped")  # another part of the cluster has stopped it, while it had no node in this one

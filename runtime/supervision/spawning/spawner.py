@@ -2,6 +2,11 @@
 
 A spawn first adds the child to its parent, and then *claims* its row in the registry. The row's leader either has the
 actor started on some node, or answers with the living actor of that name.
+
+A *row* is a spawned actor's entry in the replicated registry, and its *leader* is the member that decides its changes.
+A *spec* is the encoded form of an actor's arguments and placement. A *held* actor gets a cell, and starts only when its
+supervisor says so. A node *stands by* while it has no view, because nodes that it cannot reach serve its cluster.
+`kind` is the node's record of an actor class, and `kinds` its table of them.
 """
 
 from __future__ import annotations
@@ -144,6 +149,7 @@ class Spawner:
 
         self.add_to_parent(parent, ref, restart, is_up=False, is_named=name is not None)
         options = NO_OPTIONS if shutdown is None else ChildOptions(shutdown=shutdown)
+        # The parent declares children or restarts them in groups, so the child's position is recorded.
         if parent is not None and name is not None and orders_children(parent.kind):
             options = self._lifecycle.declarer.record_added_child(parent, ref, options, is_new=not was_child)
         new_parent = None if was_child else parent
@@ -209,10 +215,12 @@ class Spawner:
             raise
         self._mark_finished(ref)
 
+        # No node fits the placement yet. The parent's other children must not wait for this one.
         if parent is not None and node is None:
             lifecycle.absent_children.mark_away(parent, ref, is_expected=False)
         if parent is not None and is_held and is_new:
             await lifecycle.first_starts.start_and_wait(parent, ref, node)
+        # A living actor was found. Its arguments are compared, unless it is node-local or the supervisor of a pool.
         if node is not None and not is_new and not declaration.is_local and ref._type_name != POOL:
             await self._warn_of_other_arguments(ref, node, declaration.spec)
         if parent is not None and parent.spawn_state is not None:
@@ -329,6 +337,7 @@ class Spawner:
 
         claim_id = self._new_claim_id(me, parent, is_named=is_named)
         if is_revivable:
+            # The origin adds when the spawn was made, so that a logged stop can say whether it cancels this start.
             claim_id = str(lifecycle.stop_exchange.new_origin((kind.name, ref._key), claim_id))
         _, path = ref._key
         row_id = kind.name, path
@@ -367,7 +376,7 @@ class Spawner:
         if relatives.is_last_member_leaving():
             raise relatives.no_host_error(ref._type_name, ref._key)
         host, is_new = await self._registry.claim(row, is_held=is_held)
-        if host is None:
+        if host is None:  # the actor waits for a suitable node
             return SpawnResult(None, is_new)
         node, _ = host
         if not is_new and await self.ask_if_up(ref, node) is None:

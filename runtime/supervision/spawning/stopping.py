@@ -1,6 +1,9 @@
 """``stop``, on the node of the caller: finds the actor's node, and repeats the order while the actor moves.
 
 `trees.child_side` carries the order out on that node.
+
+A *row* is a spawned actor's entry in the registry, and its *leader* is the member that decides its changes. An attempt
+returns None when it is done, and a `TryAgain`, such as `AT_ONCE`, to be repeated.
 """
 
 from __future__ import annotations
@@ -68,7 +71,7 @@ class ActorStopper:
             if node is None or node == last_tried:
                 # The leader of the row ends an actor that waits for a node, since no node could.
                 host, _ = await self._registry.find(ref._type_name, ref._key, or_end=True)
-                if host is None:
+                if host is None:  # the actor has ended
                     if not is_by_supervisor:
                         await self._record_stop_of_name((ref._type_name, ref._key))
                     return None
@@ -97,6 +100,7 @@ class ActorStopper:
         kind = kinds.named(type_name)
         actor = type_name, key
         stop_log = self._lifecycle.stop_exchange.log
+        # This is just after the actor's last logged stop, or 0. So it changes if the order below is logged.
         last_stop_before = stop_log.time_for(actor, 0)
         await self._system.call(kinds.owner(kind, key, None), order)
         was_logged = stop_log.time_for(actor, 0) != last_stop_before

@@ -2,6 +2,10 @@
 
 Such a child is *away*. The registry either finds it another node, from which it reports, or ends it. Its later siblings
 may *expect* it for a short while, so that children which move together start in order.
+
+A *row* is a spawned actor's entry in the registry, and its *leader* is the member that decides its changes. A parent
+`orders_children` if it declares them or restarts them in groups. The methods of `children` are the supervisor's rules:
+they take an event, and return directives for the `executor`.
 """
 
 from __future__ import annotations
@@ -73,7 +77,7 @@ class AbsentChildren:
             state = spawn_state_of(cell)
             waits_for_parent = state is not None and state.is_down and state.parent is not None and not state.is_orphan
             if waits_for_parent and cell.is_registered:
-                self._lifecycle.child_reports.report(cell, ChildEvent.PROBE)
+                self._lifecycle.child_reports.report(cell, ChildEvent.PROBE)  # only asks whether it is still known
                 yield TASK
             yield CHECK
 

@@ -49,6 +49,7 @@ class ChildLookups:
         lookups = [envelope for envelope in supervisor.queue or () if envelope.message.name == _LOOKUP]
         for envelope in lookups:
             if self._may_skip_queue(supervisor, envelope) and supervisor.withdraw(key_of(envelope)) is not None:
+                # Release what it has taken of its sender's and the mailbox's room, and run it beside the blocked turn.
                 uncharge(envelope)
                 supervisor.use_freed_room()
                 side_runner.start(supervisor, envelope)
@@ -67,6 +68,7 @@ class ChildLookups:
             return False
         # A subclass may have replaced the method with one that needs its own turn.
         is_read_only = supervisor.kind.supervises and envelope.message.options.read_only
+        # No turn may start unless the actor exists, cannot have been replaced, and its node holds its lease.
         if not (is_read_only and supervisor.is_sound and supervisor.host.gate.is_open):
             return False
         if _is_from_descendant(supervisor, envelope):

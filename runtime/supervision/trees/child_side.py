@@ -3,6 +3,10 @@
 To *halt* an actor is to end its activation and keep its cell, so that it can start again with its mailbox. A supervisor
 on another node repeats unanswered orders, so each may arrive twice. An answer of None means "the actor is not here",
 and makes the sender look it up again.
+
+A spawned actor is *down* while it has a cell but no activation, and waits for its supervisor's order. A node is
+*fenced* if it was declared lost, which ends all its activations with the reason `FENCED`. `registry.me` is this node's
+incarnation.
 """
 
 from __future__ import annotations
@@ -241,7 +245,7 @@ class ChildSide:
         if cell is None or cell.spawn_state is None:
             return
         state = require_spawn_state(cell)
-        cell.life.give_up()
+        cell.life.give_up()  # no restart follows, so retiring the cell removes it
         has_only_waited_here = state.down_event == ChildEvent.HALTED and not state.started_at
         if has_only_waited_here:
             cell.retire("stopped")
@@ -322,6 +326,7 @@ class ChildSide:
         stop_timeout = self._lifecycle.stop_timeout_of(cell)
 
         def cancel_turns() -> None:
+            # Side turns are the calls that run beside the exclusive turn, which is `current`.
             running = [envelope for envelope, *_ in cell.side_turns]
             if cell.current is not None:
                 running.append(cell.current)

@@ -6,6 +6,9 @@ no longer declared.
 
 Every start leaves out the children that were *removed*. A start after a move also leaves out the declarations that are
 *completed*: their children have had their run, or another child was added in their place.
+
+The *rules* are the supervisor's state machine, `SupervisedChildren`. A child that is created *held* gets a cell, and
+starts only when the rules say so. `kind` is the node's record of an actor class.
 """
 
 from __future__ import annotations
@@ -169,7 +172,7 @@ class _DeclaringSupervisor:
             return ref  # it may have ended just now, and must not be created again
 
         node, is_new = await self._spawner.create(ref, spec.props, declaration, parent, is_named=True, is_held=True)
-        if node is None:
+        if node is None:  # no node fits its placement yet
             self._spawner.add_to_parent(parent, ref, spec.restart, is_up=False)
             lifecycle.absent_children.mark_away(parent, ref, is_expected=False)
         elif is_new:

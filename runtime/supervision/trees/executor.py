@@ -2,6 +2,12 @@
 
 A child on this node gets its order by a plain call. Consecutive children on one other node get theirs in a batch, which
 falls back to single orders if it fails. The result of each order goes back to the rules as an event.
+
+To *halt* a child is to end its activation and keep its mailbox, for a restart. A `TEMPORARY` child is never restarted,
+and a `TRANSIENT` one only after a failure. `mark_completed` records that a declared child with such a policy has had
+its run, so that a move of its supervisor does not start it again. `call_host_of` follows a child that moves, and
+returns None if it has ended. `children.awaited` and `children.stopping` are the children whose start and stop the rules
+are waiting for.
 """
 
 from __future__ import annotations
@@ -65,18 +71,18 @@ class DirectiveExecutor:
                         directives += children.halted(child)
                     else:
                         self._host.background(self._halt(parent, children, child))
-                case Resume():
+                case Resume():  # the rules have paused a long search for the next child
                     self._host.loop.call_soon(self._resume, parent, children)
                 case RemoveChild():
                     self._remove(parent, cast("ActorRef", directive.child))
                 case Escalate():
                     assert parent is not None, "the root never fails"
                     self._escalate(parent, cast("ActorRef", directive.child), directive.restarts)
-                case Ready():
+                case Ready():  # each declared child has been started once
                     assert parent is not None, "the root declares no children"
                     if parent.spawn_state is not None and parent.kind.supervises:
                         lifecycle.child_reports.report_up(parent)
-                case Closed():
+                case Closed():  # all children of a stopping supervisor have stopped
                     lifecycle.supervisors.finish_closing(children)
 
     def _resume(self, parent: Cell | None, children: SupervisedChildren) -> None:

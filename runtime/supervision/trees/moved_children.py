@@ -200,6 +200,7 @@ class MovedChildren:
         state = spawn_state_of(parent)
         children = lifecycle.supervisors.ensure_children(parent)
         declaration = None if state is None else state.declaration_of(child_name(parent.me, child))
+        # A declaration can be sent if it is for the child's class, and has its arguments in encoded form.
         if declaration is not None and children.is_declared(child) and declaration.can_be_sent_to(child):
             child_node, _ = child_host
             if not await lifecycle.redeclarer.send_declaration(parent, child, child_node, declaration):
@@ -224,6 +225,7 @@ def _turn_wait_under(parent: HostedClass) -> float:
 def _start_unless_started(cell: Cell) -> None:
     """Start a waiting child without its supervisor's order, unless it has already run on this node or is ending."""
     state = require_spawn_state(cell)
+    # `down_event` is HALTED until the actor has gone down on this node for another reason.
     has_run = state.started_at > 0 or state.down_event != ChildEvent.HALTED
     if cell.is_registered and cell.actor is None and not has_run and not cell.life.is_ending:
         cell.revive_at(monotonic())

@@ -1,4 +1,9 @@
-"""What happens to an actor's children when that actor, their supervisor, starts, stops or moves."""
+"""What happens to an actor's children when that actor, their supervisor, starts, stops or moves.
+
+The *rules* are the supervisor's state machine, `SupervisedChildren`, which returns directives for the `executor`. A
+*row* is a spawned actor's entry in the registry. A child is *away* while it has no node, and its later siblings may
+*expect* it, that is wait briefly for its return. A node is *fenced* if it was declared lost.
+"""
 
 from __future__ import annotations
 
@@ -189,6 +194,7 @@ class SupervisorSide:
         if children is None:
             return
         state = spawn_state_of(cell)
+        # A spawned actor may restart after it has ended, failed or been halted, unless its supervisor has given up.
         may_restart = state is not None and not cell.life.is_over and reason in RESTARTABLE_REASONS
         keeps_children = may_restart and issubclass(cell.kind.actor.cls, Supervisor)
         if state is not None and keeps_children:

@@ -51,7 +51,7 @@ class PinExchange:
                 self._sending_to.add(member)
                 self._host.background(self._send_updates(member))
         if has_moved and self._pins.me is not None:
-            self._routes.view_changed(self._routes.view_number)
+            self._routes.view_changed(self._routes.view_number)  # the view is the same, but all routes become stale
             if not self._is_review_scheduled:
                 self._is_review_scheduled = True
                 self._host.loop.call_later(REVIEW_DELAY, self._review_watches)
@@ -81,12 +81,14 @@ class PinExchange:
         is_accepted = await self._system.call_while(lambda: True, node, rpc.PINS(me, member, update.number, changes))
         if not is_accepted:
             return TryAgain()
+        # This returns the released keys of which all members now know. Their waiting messages go to the new owners.
         self._host.lingering.follow(self._pins.acknowledged(member, update))
         return AT_ONCE
 
     async def _on_update(self, sender: Identity, to: Identity, number: int, changes: list[list[Any]]) -> bool:
         """Apply another member's changes. Return False if this node cannot yet, so that they are sent again."""
         update = Update(number, [((type_name, key), is_pinned) for type_name, key, is_pinned in changes])
+        # These are the keys whose holders have changed; None if either node's view is behind.
         moved_keys = self._pins.receive((sender[0], sender[1]), (to[0], to[1]), update)
         if moved_keys:
             self._watchers.unpinned.update(actor for actor, is_pinned in update.changes if not is_pinned)

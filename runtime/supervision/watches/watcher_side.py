@@ -2,6 +2,10 @@
 
 A watch of application code stays on its node. If the cluster removes that node, the watch asks all members for the
 stops that it has missed, once the node has rejoined.
+
+A watch *fires* when its target has ended, and an actor then gets a *notice*: a call of its `on_terminated`. A
+*handover* passes a keyed watcher's watch to its new owner. A spawned watcher has its watches in its *row*, its entry in
+the registry. `STOPPED_REASONS` are those with which an actor has ended, rather than moved or gone idle.
 """
 
 from __future__ import annotations
@@ -86,7 +90,7 @@ class WatcherSide:
         with contextlib.suppress(CallError):
             if watch.end_reason is None and watch.target_node is not None:
                 # A notice may be on its way. The reply to any call to that node arrives after it.
-                await self._system.call(watch.target_node, rpc.LOAD())
+                await self._system.call(watch.target_node, rpc.LOAD())  # a trivial request, whose result is unused
                 await asyncio.sleep(0)
             if watch.end_reason is None:
                 return False
