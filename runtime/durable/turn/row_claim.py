@@ -28,7 +28,7 @@ from ringcast.errors import NOT_SENT, CodecError, StaleActivation, StoreError
 from ....actors.stored import declared_in
 from ...activation.messages.idempotency import REMEMBERED_MAX
 from ...activation.tracer import NO_SPAN
-from ...stores import Claimed, Reply, Write, Written
+from ...stores import Claimed, PatchedPayload, Reply, Write, Written
 from ..rows.row_format import as_patch_of, is_only_head, split_head
 from ..rows.row_items import AT_ONCE, RESERVED, RowItems
 from .recent_replies import PRUNE_EVERY, RecentReplies
@@ -267,7 +267,11 @@ class RowClaim:
         """
         self.last_op_id += 1
         op_id = self.last_op_id.to_bytes(16, "big")
-        write = Write(self.name, self.version, op_id, last.schema, last.payload, last.due, (), None, items)
+        payload = last.payload
+        if self._stored_payload is None and type(payload) is PatchedPayload:
+            # That patch has made the payload too small for further patches. It would not fit the row a second time.
+            payload = bytes(payload)
+        write = Write(self.name, self.version, op_id, last.schema, payload, last.due, (), None, items)
         return write if self._stored_payload is None else _as_patch(write, self._stored_payload)
 
     # ---- writing ---------------------------------------------------------------------------------

@@ -6,6 +6,7 @@ import asyncio
 import os
 import random
 import time
+from contextvars import Context
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, cast
@@ -21,6 +22,7 @@ from ringcast.stores import (
     PatchedPayload,
     Reply,
     Store,
+    Told,
     Write,
     Written,
     commit,
@@ -177,6 +179,11 @@ class Desk(DurableActor[Notes], name="patched.Desk"):
         for number in range(steps):
             await self.context.step(f"step {number}", abs, number)
 
+    @handler(resumable=True)
+    async def work_slowly(self, steps: int) -> None:
+        for number in range(steps):
+            await self.context.step(f"step {number}", asyncio.sleep, 0.5)
+
     @handler(read_only=True)
     async def content(self) -> tuple[Notes, list[int]]:
         return self.state, [line async for line in self.lines.items()]
@@ -308,3 +315,35 @@ async def test_an_own_store_gets_patches_only_if_it_asks_for_them(kind: type[Wat
         await nodes.ref(Desk, 1).append(1)
         await nodes.ref(Desk, 1).work(2)
     assert (PatchedPayload in store.types) == (kind is OptedIn)
+
+
+class CountingFences(MemoryStore):
+    """Has callbacks, as the PostgreSQL store does, so that a step takes the shortcut of repeating the last write."""
+
+    patches_payloads_from = 500
+    fenced = 0
+
+    async def write(self, write: Write) -> Written:
+        written = await super().write(write)
+        self.fenced += written == FENCED
+        return written
+
+    def begin(self, write: Write, told: Told[Written], /) -> None:
+        task = Context().run(asyncio.ensure_future, self.write(write))
+        task.add_done_callback(lambda done: told(done.result(), None))
+
+
+@simulated
+async def test_a_step_does_not_repeat_the_patch_that_has_made_a_payload_too_small_for_patches() -> None:
+    async def shrink_head_during_run(desk: Any, state_bytes: int) -> None:
+        await desk.fill(bytes(state_bytes))
+        await desk.append(1)
+        run = asyncio.ensure_future(desk.work_slowly(3))
+        await asyncio.sleep(0.1)
+        await desk.clear()
+        await run
+
+    store = CountingFences()
+    async with cluster(1, store=store) as nodes:
+        await asyncio.gather(*(shrink_head_during_run(nodes.ref(Desk, size), size) for size in range(200, 500, 20)))
+    assert store.fenced == 0
