@@ -94,7 +94,8 @@ def with_parts(target: Any, parts: Any, template: object) -> Any:
 def refill(container: Any, content: Any) -> Any:
     """Replace all that is in a list, a deque, a bytearray, a set or a dict, and return the container."""
     container.clear()
-    if hasattr(container, "extend"):
+    # The class decides, because a dict of the application may answer to every attribute's name.
+    if hasattr(container.__class__, "extend"):
         container.extend(content)
     else:
         container.update(content)
