@@ -222,9 +222,9 @@ class Outbox(TurnParticipant):
 
     def _why_full(self, target: TargetName, size: int) -> str | None:
         """Return which limit one more message, with `size` bytes of arguments, would exceed. None if it fits."""
-        # Of the turns that have a message id, only those of sent messages count here, and not the ticks of reminders.
-        is_in_sent_message = ActivationContext(self._cell).message_id is not None
-        factor = HEADROOM if is_in_sent_message else 1
+        # The base class has an id for sent messages and for the code of workflows, but not for the ticks of reminders.
+        gets_headroom = ActivationContext(self._cell).message_id is not None
+        factor = HEADROOM if gets_headroom else 1
         for_target = len(self._channels.get(target, ())) + self._added_per_target.get(target, 0)
         if for_target >= CHANNEL_MAX * factor:
             return f"its outbox is full, with {for_target} messages for that target"
