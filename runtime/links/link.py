@@ -6,7 +6,7 @@ frames that arrive: replies to outstanding calls, messages to active actors, and
 
 **Pings.** An ask that was written to a machine which has vanished has an unknown outcome, while one that still waits in
 its route goes to the next owner. So messages can wait for the answer to a *ping*, which is a request for a *receipt*:
-the peer's confirmation that it has read all that was written before. Asks do so while the peer has been quiet
+the peer's confirmation that it has read all that was written before. Asks wait while the peer has been quiet
 (`RouteTable.ping_after`), and all messages once it is suspected (`doubt`).
 
 **Backpressure.** When too many bytes of a peer's messages are queued on this node, it sends that peer a HOLD frame.

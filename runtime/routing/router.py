@@ -213,7 +213,7 @@ class Router:
                         chain = turn.envelope.chain
                 trace = trace or self.trace_of(turn)
                 if options is not None and options.timeout:
-                    # A workflow's step repeats a call that fails, and must know not to do so past this limit.
+                    # A workflow's step repeats a call to an unavailable actor, but must not override this limit.
                     report_limited_call(route.name, message.name, options.timeout)
                 # A task that a handler has started may outlive the turn, and then inherits nothing more.
                 if (options is None or not options.detached) and cell.is_running(turn.number):

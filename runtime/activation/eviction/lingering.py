@@ -182,7 +182,7 @@ class LingeringActors:
         changed_keys = self._pins.install(me.identity, members_with_pins)
 
         # A pin is safe only if every member honours it, which is what `is_agreed` checks. Any other member would start
-        # a second activation. Below the quorum no actor may run at all.
+        # a second activation. Below the quorum no partition has an owner.
         could_linger = self._may_linger
         has_quorum = len(view.members) >= kinds.groups.quorum
         self._are_pins_honoured = is_agreed(view) and has_quorum and not self.is_limited()

@@ -122,7 +122,7 @@ def must_wait(cell: Cell, side: SideTurns, message: Message) -> bool:
     """
     if message.options.background and side.background - side.steps >= cell.kind.bound:
         return True
-    # Everything waits for readers, except other readers and `on_terminated`.
+    # Everything waits for readers, except `read_only` calls and `on_terminated`.
     return side.blocking > 0 and message.waits_for_readers
 
 

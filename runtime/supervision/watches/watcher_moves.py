@@ -6,8 +6,8 @@ if the watcher moves to one, the watch stays behind and is handed over only once
 A spawned watcher restores its watches from its row. Its leaving node only passes on the ends of keyed targets that
 happen during the move, which nobody else remembers.
 
-A watch *fires* when its target has ended. A *limited* node has a credential that restricts what it may call; any other
-member with a valid one *is unrestricted*. A spawned actor's *row* is its entry in the registry. A node is *fenced* if
+A watch *fires* when its target has ended. A *limited* node has a credential that restricts what it may call. A valid,
+unlimited one makes it *unrestricted*. A spawned actor's *row* is its entry in the registry. A node is *fenced* if
 it was declared lost, which ends all its activations with the reason `FENCED`.
 """
 
