@@ -125,8 +125,20 @@ class Forget:
 
 Message = Offer | OfferAck | Safe | Digests | Fetch | Rows | InSync | Put | PutAck | Forget
 
-_KINDS: tuple[type[Message], ...] = (Offer, OfferAck, Safe, Digests, Fetch, Rows, InSync, Put, PutAck, Forget)
-_KINDS += (FetchRunning, RunningRows)
+_KINDS: tuple[type[Message], ...] = (
+    Offer,
+    OfferAck,
+    Safe,
+    Digests,
+    Fetch,
+    Rows,
+    InSync,
+    Put,
+    PutAck,
+    Forget,
+    FetchRunning,
+    RunningRows,
+)
 """The position of each class is its code on the wire."""
 
 
